@@ -52,8 +52,7 @@ impl PortListeners {
         if let Some(error) = error.as_ref().filter(|error| self.error.as_ref() != Some(error)) {
             tracing::error!(
                 %error,
-                "a port of a floating IP cannot be opened here, its other ports are served: `ss -ltnp` shows which program \\
-                 uses it"
+                "cannot open a port of a floating IP on this host; its other ports are served; `ss -ltnp` shows which program uses the port"
             );
         }
         self.error = error;

@@ -62,7 +62,7 @@ pub enum AddressProviderError {
     },
     /// A routed address is on no interface of this host.
     #[error(
-        "{0} is on no interface of this host, so traffic that its provider routes here would be lost: add it to the network configuration (`ip address add {0} dev lo` until then), or write `interface = \"lo\"` in its [[floating_ip]]"
+        "{0} is on no interface of this host, so traffic that its provider routes here would be lost: add it to the network configuration (temporarily: `ip address add {0} dev lo`), or set `interface = \"lo\"` in its [[floating_ip]]"
     )]
     Absent(IpAddr),
     /// A listener remains after the release.

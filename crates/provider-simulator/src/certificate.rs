@@ -30,7 +30,7 @@ pub enum SimulatorCertificateError {
         source: io::Error,
     },
     /// The files are not a certificate and its matching key.
-    #[error("certificate: {0}; `chain` and `key` are PEM files that belong together")]
+    #[error("certificate: {0}; `chain` and `key` must be matching PEM files")]
     Unusable(String),
 }
 

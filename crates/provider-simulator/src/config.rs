@@ -328,7 +328,7 @@ impl Config {
             return Err(SimulatorConfigError::new(format!("{key}: more than {EACH_MAX}")));
         }
         if self.servers.is_empty() || self.addresses.is_empty() {
-            let problem = "there is nothing to simulate: name at least one [[server]] and one [[address]]";
+            let problem = "no server or no address to simulate: add at least one [[server]] and one [[address]]";
             return Err(SimulatorConfigError::new(problem));
         }
         for (at, server) in self.servers.iter().enumerate() {
@@ -337,7 +337,7 @@ impl Config {
         for (at, address) in self.addresses.iter().enumerate() {
             let block = address.block;
             if self.addresses[..at].iter().any(|other| other.block == block) {
-                return Err(SimulatorConfigError::new(format!("address {block}: is there twice")));
+                return Err(SimulatorConfigError::new(format!("address {block}: is defined twice")));
             }
             if !self.servers.iter().any(|server| server.name == address.routed_to) {
                 let problem = format!(
@@ -380,13 +380,13 @@ impl Config {
         let problem = if self.servers[..at].iter().any(|other| other.name == server.name) {
             "is there twice"
         } else if server.via.is_some() && !server.command.is_empty() {
-            "say either `via` or `command`"
+            "set either `via` or `command`, not both"
         } else if server.device.is_some() && server.via.is_none() {
-            "device: only together with `via`"
+            "device: requires `via`"
         } else if provider == SimulatedProvider::HetznerRobot
             && (server.ip.is_none() || server.number.is_none())
         {
-            "Robot knows servers by `ip` and `number`: write both"
+            "Robot identifies servers by `ip` and `number`: set both"
         } else {
             return Ok(());
         };
@@ -427,7 +427,7 @@ mod tests {
         for (text, expected) in [
             ("seed = 1\nspeed = 2\n".to_owned(), "Some(2) unknown field `speed`"),
             ("time_scale = 0.0\n".to_owned(), "0.1 to 1000"),
-            (String::new(), "nothing to simulate"),
+            (String::new(), "no address to simulate"),
             (format!("{server}[[address]]\nblock = \"198.51.100.7\"\nrouted_to = \"b\"\n"), "called b"),
             (format!("{server}{server}[[address]]\nblock = \"198.51.100.7\"\nrouted_to = \"a\"\n"), "twice"),
             (

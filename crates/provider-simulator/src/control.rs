@@ -60,7 +60,7 @@ pub enum SimulatorResponse {
 
 /// Failure to reach the simulator.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: {source}; no simulator answers there: start one, or name its folder with --directory", path.display())]
+#[error("{}: {source}; no simulator responds there: start one, or give its folder with --directory", path.display())]
 pub struct ControlSocketError {
     path: PathBuf,
     source: io::Error,
@@ -125,7 +125,7 @@ fn inject_fault(said: ScheduledApiFault, shared: &SimulatorContext) -> Simulator
             tracing::info!(number, trouble = text, "fault injected");
             SimulatorResponse::Done(format!("trouble {number}: {text}"))
         }
-        None => SimulatorResponse::Refused("there are too many troubles already; end some".to_owned()),
+        None => SimulatorResponse::Refused("too many troubles are scheduled; end some first".to_owned()),
     }
 }
 
@@ -133,7 +133,7 @@ fn inject_fault(said: ScheduledApiFault, shared: &SimulatorContext) -> Simulator
 pub(crate) fn bind(directory: &Path) -> io::Result<UnixListener> {
     let path = directory.join(SOCKET);
     if Stream::connect(&path).is_ok() {
-        return Err(io::Error::other("another simulator has this folder"));
+        return Err(io::Error::other("another simulator uses this folder"));
     }
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -172,7 +172,7 @@ async fn handle_connection(stream: UnixStream, shared: &SimulatorContext) -> io:
     tokio::io::BufReader::new(reading.take(LINE_MAX)).read_until(b'\n', &mut asked).await?;
     let outcome = match serde_json::from_slice(&asked) {
         Ok(wish) => execute(wish, shared),
-        Err(error) => SimulatorResponse::Refused(format!("not understood: {error}")),
+        Err(error) => SimulatorResponse::Refused(format!("invalid request: {error}")),
     };
     writing.write_all(&line(&outcome)?).await
 }

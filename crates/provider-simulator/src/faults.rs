@@ -244,11 +244,11 @@ impl ApiFault {
                 Err(format!("status: {status} is not simulated; write one of {STATUSES:?}"))
             }
             Self::RateLimit { most, per } if *most == 0 || per.is_zero() => {
-                Err("most, per: write at least one call in some time, as in most = 10, per = \"1m\""
+                Err("most, per: allow at least one call in a period above zero, as in most = 10, per = \"1m\""
                     .to_owned())
             }
             Self::Clock { ahead, behind } if ahead.is_some() == behind.is_some() => {
-                Err("say either `ahead` or `behind`".to_owned())
+                Err("set either `ahead` or `behind`".to_owned())
             }
             Self::TaskEnds { how, delay: Some(_), .. }
                 if !matches!(
@@ -256,16 +256,16 @@ impl ApiFault {
                     TaskFailureMode::Stuck | TaskFailureMode::Late | TaskFailureMode::RoutedLater
                 ) =>
             {
-                Err("delay: only stuck, late and routed-later have one".to_owned())
+                Err("delay: applies only to stuck, late and routed-later".to_owned())
             }
             Self::RevokedPermission { .. } | Self::Clock { .. }
                 if provider == SimulatedProvider::HetznerRobot =>
             {
-                Err("Hetzner's Robot knows neither permissions nor signatures".to_owned())
+                Err("Hetzner's Robot has neither permissions nor signatures".to_owned())
             }
             Self::RevokedPermission { action } if !permission::ALL.contains(&action.as_str()) => {
                 Err(format!(
-                    "action: nothing here asks for `{action}`; write one of {}",
+                    "action: no simulated call requires `{action}`; write one of {}",
                     permission::ALL.join(", ")
                 ))
             }
@@ -308,7 +308,7 @@ impl ScheduledApiFault {
             let number = value.parse::<u64>().ok().filter(|_| NUMBERS.contains(&key));
             let value = number.map_or_else(|| Value::from(value), Value::from);
             if said.insert(key.to_owned(), value).is_some() {
-                return Err(format!("`{key}` is said twice"));
+                return Err(format!("`{key}` is given twice"));
             }
         }
         Self::from_map(said)
@@ -319,7 +319,7 @@ impl ScheduledApiFault {
         let trouble: ApiFault =
             serde_json::from_value(Value::Object(said)).map_err(|error| error.to_string())?;
         if matches!(trouble, ApiFault::MoveByHand { .. }) && lasts.is_some() {
-            return Err("for: a move by hand happens once".to_owned());
+            return Err("for: does not apply, because move-by-hand happens once".to_owned());
         }
         Ok(Self { after, lasts, trouble })
     }
@@ -433,7 +433,7 @@ mod tests {
             ("slow", "missing field `by`"),
             ("slow by=much", "20s..90s"),
             ("down for", "KEY=VALUE"),
-            ("down for=5m for=6m", "said twice"),
+            ("down for=5m for=6m", "given twice"),
             ("move-by-hand address=198.51.100.7 for=5m", "happens once"),
             ("unreachable from=here", "not an address prefix"),
         ] {

@@ -15,7 +15,7 @@ pub(crate) const AUTHORITY: &str = "ca.pem";
 
 /// Failure to set up the folder.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: {source}; name another folder with --directory", path.display())]
+#[error("{}: {source}; choose another folder with --directory", path.display())]
 pub struct FolderError {
     path: PathBuf,
     source: io::Error,

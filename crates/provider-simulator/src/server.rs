@@ -171,7 +171,7 @@ async fn read_request(request: Request<Incoming>, from: IpAddr) -> Option<ApiReq
 fn log(call: &ApiRequest, answer: &ApiResponse, query: &str, is_lost: bool, took: Duration) {
     let (client, method, path) = (call.from, &call.method, call.path.as_str());
     let (status, milliseconds) = (answer.status.as_u16(), took.as_millis());
-    let lost = if is_lost { "; the answer is lost, as asked for" } else { "" };
+    let lost = if is_lost { "; the response is dropped by an injected fault" } else { "" };
     match &answer.error {
         Some(error) => {
             tracing::warn!(%client, %method, path, status, error, query, milliseconds, "call refused{lost}");

@@ -16,7 +16,7 @@ pub enum GuardianError {
         source: io::Error,
     },
     /// The connection to the guardian broke.
-    #[error("the guardian does not listen any more")]
+    #[error("the guardian no longer listens")]
     Lost,
     /// Another guardian is already running.
     #[error("another guardian already guards {path}; stop it first")]
@@ -36,7 +36,7 @@ pub enum GuardianError {
     },
     /// A task that watches a process panicked.
     #[error(
-        "the watch over a node's process broke; start the guardian again: it goes on where this one ended"
+        "monitoring of a node process failed; restart the guardian, which resumes from its record"
     )]
     Broken,
     /// The peer sent an invalid frame.

@@ -29,7 +29,7 @@ impl Process {
         // The PID may have been reused before the pidfd was opened. If the connection is still open, the peer
         // is alive and its PID was not reused.
         if poll_now(stream, PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR)? {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "it ended at once"));
+            return Err(io::Error::new(io::ErrorKind::NotFound, "the process exited immediately"));
         }
         Ok(process)
     }

@@ -65,7 +65,7 @@ pub async fn run(
     protect_this_process();
     let _lock = lock(&config.data)?;
     let (record, before) = Record::open(&config.data).map_err(|source| GuardianError::Setup {
-        what: "read what the guardian before this one watched in",
+        what: "read the previous guardian's record in",
         path: config.data.clone(),
         source,
     })?;
@@ -337,7 +337,7 @@ async fn cleared(ip: &FloatingIpName, addresses: &[SocketAddr], interface: &Inte
             Err(error) => error.to_string(),
         };
         if told.as_ref() != Some(&error) {
-            tracing::error!(%ip, %error, "the node's process is gone, yet its address is not cleared away: not released");
+            tracing::error!(%ip, %error, "the node's process is gone, but removing its address failed: not released");
         }
         told = Some(error);
         sleep(CLEAR_EVERY).await;
@@ -348,8 +348,8 @@ async fn cleared(ip: &FloatingIpName, addresses: &[SocketAddr], interface: &Inte
 fn not_free(address: SocketAddr) -> Option<String> {
     match address_is_free(address) {
         Ok(true) => None,
-        Ok(false) => Some("it is held".to_owned()),
-        Err(error) => Some(format!("it cannot be told: {error}")),
+        Ok(false) => Some("the address is in use".to_owned()),
+        Err(error) => Some(format!("the check failed: {error}")),
     }
 }
 
@@ -359,7 +359,7 @@ async fn all_free(addresses: &[SocketAddr]) {
     let mut warned = false;
     while let Some((taken, why)) = addresses.iter().find_map(|address| Some((address, not_free(*address)?))) {
         if !warned && Instant::now() >= warn_at {
-            tracing::error!(address = %taken, %why, "the node's process is gone, yet its address is not free: not released");
+            tracing::error!(address = %taken, %why, "the node's process is gone, but its address is still in use: not released");
             warned = true;
         }
         sleep(if warned { FREE_WITHIN } else { FREE_EVERY }).await;

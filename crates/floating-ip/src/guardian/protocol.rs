@@ -28,7 +28,7 @@ pub(super) enum Frame {
 
 /// An invalid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a frame makes no sense")]
+#[error("invalid frame")]
 pub struct BadFrame;
 
 #[derive(Clone, PartialEq, prost::Message)]

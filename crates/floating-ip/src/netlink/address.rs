@@ -123,14 +123,13 @@ impl AddressHandle {
 
     fn configured(&self, Assignment { interface, prefix }: &Assignment) -> String {
         let place = if *interface == self.interface {
-            format!("the network configuration of this host has put it on `{interface}`")
+            format!("the network configuration of this host assigns it to `{interface}`")
         } else {
-            "it is on another interface of this host already".to_owned()
+            "it is already on another interface of this host".to_owned()
         };
         let ip = self.ip;
         format!(
-            "{place}: remove it there (`ip address del {ip}/{prefix} dev {interface}`), and take it out of the \
-             network configuration"
+            "{place}: remove it there (`ip address del {ip}/{prefix} dev {interface}`), and delete it from the network configuration"
         )
     }
 

@@ -102,7 +102,7 @@ impl Firewall {
             Ok(())
         } else {
             Err(io::Error::other(
-                "the rules that were just made are not there: does something else remove them?",
+                "the rules are missing right after their creation: check whether something else removes them",
             ))
         }
     }
@@ -242,7 +242,7 @@ impl Firewall {
             GenAttribute::Id(id) => Some(id),
             _ => None,
         });
-        generations.next().ok_or_else(|| io::Error::other("the kernel told no generation of its rule set"))
+        generations.next().ok_or_else(|| io::Error::other("the kernel reported no generation for its rule set"))
     }
 
     fn commit(&mut self, generation: Option<u32>, changes: Vec<Change>) -> io::Result<()> {

@@ -173,7 +173,7 @@ impl FirewallRefresher {
 
     async fn order(&self, order: impl FnOnce(ResultSender) -> WorkerCommand) -> io::Result<()> {
         let (done, answered) = oneshot::channel();
-        let gone = || io::Error::other("the thread that keeps the address has ended");
+        let gone = || io::Error::other("the thread that maintains the address has exited");
         self.orders.send(order(done)).map_err(|_| gone())?;
         answered.await.map_err(|_| gone())?
     }
@@ -265,7 +265,7 @@ impl Worker {
 
     fn unblock(&mut self, lease: Lease) -> io::Result<()> {
         if !self.unblock_once(&lease)? {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "its lease was over before it could be lit"));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "the lease expired before the address could be unblocked"));
         }
         let interface = locked(&self.presence).guard()?;
         self.holding = Some(ActiveLease { lease: lease.clone(), lit_at: Instant::now() });

@@ -349,7 +349,7 @@ fn if_missing(
     look().map_err(|error: io::Error| {
         let why = match error.raw_os_error().map(Errno::from_raw_os_error) {
             Some(Errno::PERM | Errno::ACCESS) => {
-                "not allowed: give this program CAP_NET_ADMIN, or have the host's network configuration put it there"
+                "not allowed: give this program CAP_NET_ADMIN, or add the address to the host's network configuration"
                     .to_owned()
             }
             Some(Errno::NODEV) => {
@@ -392,8 +392,7 @@ fn refused(place: &InterfaceBinding, error: &io::Error) -> AddressProviderError 
         }
         Some(Errno::OPNOTSUPP | Errno::AFNOSUPPORT | Errno::PROTONOSUPPORT) => {
             format!(
-                "this kernel has no nftables ({error}), which keeps the address dark: load the module `nf_tables` \
-                 (CONFIG_NF_TABLES, CONFIG_NF_TABLES_INET); the program `nft` is not needed"
+                "this kernel has no nftables ({error}), which is needed to block the address: load the module `nf_tables` (CONFIG_NF_TABLES, CONFIG_NF_TABLES_INET); the program `nft` is not needed"
             )
         }
         _ => error.to_string(),

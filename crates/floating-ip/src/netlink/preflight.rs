@@ -12,8 +12,8 @@ use twinsite_model::{HardwareAddress, InterfaceName};
 
 /// The required capabilities, with their numbers (`include/uapi/linux/capability.h`).
 const NEEDED: [(u32, &str, &str); 3] = [
-    (12, "CAP_NET_ADMIN", "to put the address on its interface, and to keep it dark"),
-    (13, "CAP_NET_RAW", "to tell the network where the address is"),
+    (12, "CAP_NET_ADMIN", "to assign the address to its interface and to block it"),
+    (13, "CAP_NET_RAW", "to announce on the network where the address is"),
     (10, "CAP_NET_BIND_SERVICE", "to listen on ports below 1024"),
 ];
 
@@ -45,7 +45,7 @@ fn lookup_failure_message(interface: &InterfaceName, error: &io::Error) -> Strin
     if is_errno(error, Errno::NODEV) {
         format!("this host has no interface `{interface}`; `ip link` lists what it has")
     } else {
-        format!("the interface `{interface}` cannot be looked at: {error}")
+        format!("cannot inspect the interface `{interface}`: {error}")
     }
 }
 
@@ -56,8 +56,7 @@ pub fn preflight_check(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding
         Ok(state) => {
             if let Some(holder) = state.answered_by {
                 let what = format!(
-                    "{ip} is answered for by the host with the hardware address {holder}: unless that is the node that \
-                     holds it now, take it off there"
+                    "{ip} is answered for by the host with the hardware address {holder}: remove the address from that host, unless it is the node that owns it now"
                 );
                 findings.push(HostFinding { forbids: false, what });
             }
@@ -66,7 +65,7 @@ pub fn preflight_check(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding
             }
             if !state.hardware {
                 let what =
-                    format!("the interface `{interface}` has no Ethernet address: nobody can be told there");
+                    format!("the interface `{interface}` has no Ethernet address, so the floating IP cannot be announced on it");
                 findings.push(HostFinding { forbids: false, what });
             }
             if let Some(what) = state.foreign {
@@ -75,7 +74,7 @@ pub fn preflight_check(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding
                 findings.push(HostFinding { forbids: true, what });
             } else if state.has_address {
                 let what = format!(
-                    "{ip} is on this host now: if no twinsite holds it here, take it out of the network configuration"
+                    "{ip} is on this host now: unless a twinsite node holds it here, remove it from the network configuration"
                 );
                 findings.push(HostFinding { forbids: false, what });
             }
@@ -115,12 +114,12 @@ fn capabilities() -> Vec<String> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     let Some(effective) = effective.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()) else {
-        return vec!["/proc/self/status does not tell what this process may do".to_owned()];
+        return vec!["/proc/self/status does not list the capabilities of this process".to_owned()];
     };
     let missing = NEEDED.iter().filter(|(bit, ..)| effective >> bit & 1 == 0);
     missing
         .map(|(_, name, why)| {
-            format!("this process has no {name}, which a node needs {why}; the systemd units give it")
+            format!("this process has no {name}, which a node needs {why}; the systemd units grant it")
         })
         .collect()
 }
@@ -135,12 +134,10 @@ fn virtual_machine() -> Option<String> {
     let clock = if Path::new("/dev/ptp0").exists() {
         "/dev/ptp0 shows the host's time"
     } else {
-        "there is no /dev/ptp0 that would show the host's time"
+        "there is no /dev/ptp0 to show the host's time"
     };
     Some(format!(
-        "this is a virtual machine: while a hypervisor pauses all of it, its clocks may stand still, and a lease with \
-         them ({clock}); forbid live migration and snapshots of running guests, or choose a lease that is longer than \
-         their pauses"
+        "this is a virtual machine: while the hypervisor pauses it, its clocks may stop, so a lease may not expire in time ({clock}); disable live migration and snapshots of running guests, or choose a lease longer than their pauses"
     ))
 }
 

@@ -108,7 +108,7 @@ impl NetlinkSocket {
                         None => over = true,
                     },
                     NetlinkPayload::Overrun(_) => {
-                        return Err(io::Error::other("the kernel's answer was lost"));
+                        return Err(io::Error::other("the kernel's response was lost"));
                     }
                     _ => {}
                 }
@@ -117,7 +117,7 @@ impl NetlinkSocket {
         match failed {
             Some(code) => Err(io::Error::from_raw_os_error(code.abs())),
             None if over => Ok(found),
-            None => Err(io::Error::other("the kernel did not say that it is done")),
+            None => Err(io::Error::other("the kernel did not confirm that the request is done")),
         }
     }
 

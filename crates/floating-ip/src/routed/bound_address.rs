@@ -149,7 +149,7 @@ impl RoutedAddress {
             ports_changed: Notify::new(),
             admission: AtomicU8::new(Admission::Closed as u8),
             lease: Mutex::default(),
-            trouble: Mutex::new(Some("it is only being looked for".to_owned())),
+            trouble: Mutex::new(Some("the address has not been checked yet".to_owned())),
             closed_port: Mutex::default(),
         });
         let acceptor = accepted(ServePermit(Arc::clone(&state)));
@@ -177,7 +177,7 @@ impl AddressListeners {
             if wanted != Admission::Open {
                 self.close().await;
                 // Closed on purpose, so this is not logged.
-                *self.state.error() = Some("no quorum is known, or this node ends".to_owned());
+                *self.state.error() = Some("no quorum is known, or this node is stopping".to_owned());
                 looks = 0;
             } else if looks.is_multiple_of(SEEK_EVERY) || !self.are_open() {
                 let served = self.open().await;

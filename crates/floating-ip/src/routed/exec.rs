@@ -136,9 +136,9 @@ impl Route {
             Err(RunError::Badly(why)) => return Err(RoutedError::Unanswered(told(&why))),
         };
         let answer: ExecResponse = serde_json::from_slice(&output)
-            .map_err(|error| RoutedError::Unanswered(told(&format!("its answer makes no sense: {error}"))))?;
+            .map_err(|error| RoutedError::Unanswered(told(&format!("invalid response: {error}"))))?;
         if answer.version != VERSION {
-            let why = format!("it speaks version {}, and this program version {VERSION}", answer.version);
+            let why = format!("the response has protocol version {}, but twinsite uses version {VERSION}", answer.version);
             return Err(RoutedError::Unanswered(told(&why)));
         }
         Ok(answer)
@@ -169,7 +169,7 @@ impl Route {
             (Some(why), _) => Err(RoutedError::Refused(format!("{}: {why}", self.config.program.display()))),
             (None, true) => Ok(()),
             (None, false) => {
-                let why = "it says neither `accepted` nor `refused`";
+                let why = "the response contains neither `accepted` nor `refused`";
                 Err(RoutedError::Unanswered(format!("{}: {why}", self.config.program.display())))
             }
         }

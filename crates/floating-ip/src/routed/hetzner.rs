@@ -124,18 +124,18 @@ impl From<CallError> for RoutedError {
             CallError::NoAnswer(why @ HttpsError::NotSent(_)) => Self::Refused(why.to_string()),
             CallError::NoAnswer(why @ HttpsError::Lost(_)) => Self::Unanswered(why.to_string()),
             CallError::NotUnderstood(why) => {
-                Self::Unanswered(format!("Hetzner's answer makes no sense: {why}"))
+                Self::Unanswered(format!("invalid response from Hetzner: {why}"))
             }
             CallError::Said { status, error } => {
                 let remedy = match (status, &*error.code) {
                     (StatusCode::UNAUTHORIZED, _) => {
-                        "; see that user and password are those of the web service"
+                        "; check that the user and password are those of the web service"
                     }
-                    (_, "RATE_LIMIT_EXCEEDED") => "; all hosts of this user together ask too often",
+                    (_, "RATE_LIMIT_EXCEEDED") => "; the hosts of this user together exceed the rate limit",
                     (_, "FAILOVER_NEW_SERVER_NOT_FOUND") => {
-                        "; write the server's main address as `server` of its node"
+                        "; set `server` of the node to the server's main address"
                     }
-                    (StatusCode::NOT_FOUND, _) => "; see that it is a failover address of this customer",
+                    (StatusCode::NOT_FOUND, _) => "; check that it is a failover address of this customer",
                     _ => "",
                 };
                 let (status, code) = (status.as_u16(), if error.code.is_empty() { "" } else { ", " });
@@ -262,7 +262,7 @@ impl RoutedApi for Route {
             self.to.servers.iter().filter(|server| server.server.as_str().parse::<IpAddr>().is_err());
         let findings = no_address.map(|server| {
             format!(
-                "Hetzner knows servers by their main address, and `server` of node {} is `{}`: write the address",
+                "Hetzner identifies servers by their main address, but `server` of node {} is `{}`: use the address",
                 server.name, server.server
             )
         });

@@ -113,7 +113,7 @@ impl HttpsClient {
         send_request(line, request, |response| async {
             let (head, body) = response.into_parts();
             let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| format!("the answer broke off: {error}"))?;
+            let body = body.map_err(|error| format!("the response is incomplete: {error}"))?;
             Ok(HttpResponse { status: head.status, headers: head.headers, body: body.to_bytes() })
         })
         .await
@@ -123,7 +123,7 @@ impl HttpsClient {
 /// Builds a sensitive header value, which is never printed or stored in an HTTP/2 table.
 pub(super) fn secret_header(value: &str) -> Result<HeaderValue, HttpsError> {
     let mut value = HeaderValue::from_str(value)
-        .map_err(|_| HttpsError::NotSent("a secret has characters that no header can hold".to_owned()))?;
+        .map_err(|_| HttpsError::NotSent("a secret contains characters that are invalid in an HTTP header".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
 }

@@ -45,7 +45,7 @@ pub enum RoutedError {
     #[error("the provider refused: {0}")]
     Refused(String),
     /// No valid response arrived. The call may still have taken effect.
-    #[error("the provider did not answer: {0}")]
+    #[error("the provider did not respond: {0}")]
     Unanswered(String),
 }
 

@@ -36,7 +36,7 @@ impl SecretFile {
         if is_one {
             Ok(secret.to_owned())
         } else {
-            Err(told(&"write the secret there, on a line of its own"))
+            Err(told(&"the file must contain only the secret, on one line"))
         }
     }
 }

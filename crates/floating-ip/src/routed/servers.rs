@@ -51,7 +51,7 @@ impl RouteTargets {
 
 /// Error message for a node without a server name.
 pub(super) fn unnamed(node: NodeId) -> String {
-    format!("the specification does not say what the provider calls the server of node {node}")
+    format!("the specification does not set `server`, the provider's name for the server of node {node}")
 }
 
 /// Whether two names denote the same server.

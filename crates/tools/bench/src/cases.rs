@@ -48,17 +48,17 @@ pub(crate) const CASES: [Case; 14] = [
     },
     Case {
         name: "small-half",
-        says: "the slowest of 100 at half of the most",
+        says: "p99 latency at half the maximum rate",
         what: Workload::Half(requests("/small", 32, ClientProtocol::Http1)),
     },
     Case {
         name: "64k",
-        says: "answer of 64 KiB",
+        says: "response of 64 KiB",
         what: Workload::Requests(requests("/64k", 16, ClientProtocol::Http1)),
     },
     Case {
         name: "10m",
-        says: "answer of 10 MiB",
+        says: "response of 10 MiB",
         what: Workload::Requests(requests("/10m", 4, ClientProtocol::Http1)),
     },
     Case {
@@ -68,7 +68,7 @@ pub(crate) const CASES: [Case; 14] = [
     },
     Case {
         name: "64k-tls",
-        says: "answer of 64 KiB, TLS 1.3",
+        says: "response of 64 KiB, TLS 1.3",
         what: Workload::Requests(requests("/64k", 16, ClientProtocol::Tls)),
     },
     Case {

@@ -9,7 +9,7 @@ pub(crate) enum BenchError {
     #[error("cannot start {program}: {source}; is it installed?")]
     Start { program: String, source: io::Error },
     /// A proxy did not become ready.
-    #[error("{proxy} exited or gave no good response within {seconds} s; last log line: {said}")]
+    #[error("{proxy} exited or gave no valid response within {seconds} s; last log line: {said}")]
     NotReady { proxy: String, seconds: u64, said: String },
     /// A load generator failed.
     #[error("{program} failed: {why}")]

@@ -96,7 +96,7 @@ fn run(
     if !output.status.success() {
         return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
-    parse_output(&text).ok_or_else(|| failed(format!("it said something unknown: {text}")))
+    parse_output(&text).ok_or_else(|| failed(format!("unexpected output: {text}")))
 }
 
 /// Parses the output of `h2load`: `finished in 5.00s, 12345.60 req/s, 1.2MB/s` and `requests: 9 total, 9

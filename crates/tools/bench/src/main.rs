@@ -21,7 +21,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 #[derive(Parser)]
-#[command(about = "The proxy of twinsite beside nginx, HAProxy and Caddy, on this machine")]
+#[command(about = "Compare the twinsite proxy with nginx, HAProxy and Caddy on this machine")]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

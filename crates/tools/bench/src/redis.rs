@@ -165,9 +165,9 @@ fn start(mut command: Command, at: SocketAddr) -> Result<Process, BenchError> {
     while TcpStream::connect(at).is_err() {
         let why = match process.0.try_wait() {
             Ok(Some(status)) if name == CHRT => {
-                format!("it ended ({status}); only root can give a process its share of the processors")
+                format!("it exited ({status}); only root can reserve a CPU share for a process")
             }
-            Ok(Some(status)) => format!("it ended ({status})"),
+            Ok(Some(status)) => format!("it exited ({status})"),
             _ if begun.elapsed() > READY_WITHIN => format!("it does not listen at {at}"),
             _ => {
                 sleep(Duration::from_millis(10));
@@ -274,8 +274,7 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
         let (rounds, requests) = (comparison.rounds, comparison.requests);
         let command = format!("cargo xtask bench redis -- --rounds {rounds} --requests {requests}");
         let text = format!(
-            "# A Redis through the endpoint\n\nMedians of {rounds} rounds on {machine}: `{command}`. Values of {SESSION_BYTES} bytes. \
-             What is compared is of the same round.\n\n{tables}"
+            "# Redis through the endpoint\n\nMedians of {rounds} rounds on {machine}: `{command}`. Values of {SESSION_BYTES} bytes. Each comparison uses results of the same round.\n\n{tables}"
         );
         for (name, text) in [("redis.json", &json), ("redis.md", &text)] {
             let path = folder.join(name);
@@ -363,7 +362,7 @@ fn measure(
     match fields[..] {
         [per_second, _, _, _, _, p99_ms, _] => Ok(RedisMeasurement { per_second, p99_ms, processor_us }),
         _ => {
-            let why = format!("it says {text:?}, and {:?}", String::from_utf8_lossy(&output.stderr));
+            let why = format!("unexpected output {text:?}, with error output {:?}", String::from_utf8_lossy(&output.stderr));
             Err(BenchError::Load { program: "redis-benchmark".to_owned(), why })
         }
     }
@@ -386,8 +385,8 @@ fn median(
 fn tables(measured: &Results) -> String {
     let mut text = String::new();
     for (question, title) in [
-        (RedisMetric::Shares, "each process has 0.3 of a processor that no other can take"),
-        (RedisMetric::Free, "as it comes: whatever is between clients and server takes time from both"),
+        (RedisMetric::Shares, "with 0.3 of a processor reserved for each process"),
+        (RedisMetric::Free, "with normal scheduling, where the proxy takes CPU time from the clients and the server"),
     ] {
         text.push_str(&format!(
             "Commands a second of {CLIENTS} clients, {title}:\n\n\
@@ -416,8 +415,7 @@ fn tables(measured: &Results) -> String {
         text.push('\n');
     }
     text.push_str(
-        "How many microseconds of a processor a command takes, as it comes, from clients + what is between + server:\n\n\
-         | | direct | HAProxy | endpoint | by its socket |\n|---|---|---|---|---|\n",
+        "CPU time per command in microseconds, with normal scheduling, as clients + proxy + server:\n\n| | direct | HAProxy | endpoint | by its socket |\n|---|---|---|---|---|\n",
     );
     for case in Case::all().into_iter().filter(|case| case.question == RedisMetric::Free) {
         let [direct, haproxy, endpoint, socket] = AccessPath::ALL.map(|way| {
@@ -434,8 +432,7 @@ fn tables(measured: &Results) -> String {
     }
     text.push('\n');
     text.push_str(
-        "How long the slowest of a hundred commands takes for a client that is alone, in microseconds:\n\n\
-         | | direct | HAProxy | endpoint | added | by its socket | added |\n|---|---|---|---|---|---|---|\n",
+        "p99 latency of a single client, in microseconds:\n\n| | direct | HAProxy | endpoint | added | by its socket | added |\n|---|---|---|---|---|---|---|\n",
     );
     for case in Case::all().into_iter().filter(|case| case.question == RedisMetric::Latency) {
         let slowest = |way| median(measured, case, [way, way], |way, _| way.p99_ms * 1e3);

@@ -86,8 +86,7 @@ impl Report {
         }
         let rounds = self.cases.values().flat_map(BTreeMap::values).map(Vec::len).max().unwrap_or_default();
         text + &format!(
-            "\nMedians of {rounds} rounds on {machine}, each proxy alone on one processor; by `{command}`. Time is that of its \
-             processes on the processor, user and system, for each answer or message.\n"
+            "\nMedians of {rounds} rounds on {machine}, each proxy alone on one processor; by `{command}`. Times are the CPU time (user and system) of the proxy's processes per response or message.\n"
         )
     }
 }

@@ -57,7 +57,7 @@ fn chosen<T: Copy>(
 ) -> Result<Vec<T>, CliError> {
     let known: Vec<_> = all.iter().map(|one| name(*one)).collect();
     if let Some(unknown) = wanted.iter().find(|wanted| !known.contains(&wanted.as_str())) {
-        return Err(CliError::Usage(format!("{option} {unknown}: choose of {}", known.join(", "))));
+        return Err(CliError::Usage(format!("{option} {unknown}: choose one of {}", known.join(", "))));
     }
     let is_wanted = |one: &T| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name(*one));
     Ok(all.iter().copied().filter(is_wanted).collect())
@@ -76,6 +76,6 @@ mod tests {
         assert_eq!(chosen(&[]).unwrap(), Cause::ALL);
         assert_eq!(chosen(&["planned", "host-cut"]).unwrap(), [Cause::HostCut, Cause::Planned]);
         let refused = chosen(&["flood"]).unwrap_err().to_string();
-        assert!(refused.contains("--cause flood: choose of host-cut, killed, frozen, planned"), "{refused}");
+        assert!(refused.contains("--cause flood: choose one of host-cut, killed, frozen, planned"), "{refused}");
     }
 }

@@ -1,6 +1,6 @@
 //! The commands of `twinsite` that only developers run. `twinsite` starts this program with its own arguments.
 
-#![allow(unreachable_pub, reason = "a binary exports nothing; `pub` says what a module offers")]
+#![allow(unreachable_pub, reason = "a binary has no exports; `pub` marks a module's interface")]
 
 mod compare;
 mod comparison;

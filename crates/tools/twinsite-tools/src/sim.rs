@@ -33,7 +33,7 @@ fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
         };
         run = short;
         output::line(&format!(
-            "seed {seed}: what is left breaks the same rule; repeat it with: {}",
+            "seed {seed}: the shortened run breaks the same rule; repeat it with: {}",
             command(&run)
         ))?;
     }

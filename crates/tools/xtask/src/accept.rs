@@ -202,11 +202,11 @@ fn undisturbed(command: &mut Command) -> Result<(Output, u32), TaskError> {
             return Ok((printed, disturbed));
         }
         disturbed += 1;
-        anstream::println!("this machine stood still meanwhile: once more");
+        anstream::println!("this machine stalled during the run; retrying");
     }
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
 fn is_zero(number: &u32) -> bool {
     *number == 0
 }
@@ -292,7 +292,7 @@ fn exercises() -> Result<Vec<Job>, TaskError> {
     let redis = found("redis-server");
     let lab = lab();
     if let Err(why) = &lab {
-        anstream::println!("exercises: without those in a lab: {why}");
+        anstream::println!("exercises: skipping those that need a lab: {why}");
     }
     let wanted = exercises::all()?
         .into_iter()
@@ -315,7 +315,7 @@ fn scenarios(runs: u32, wanted: impl Fn(&str) -> bool) -> Result<Vec<Job>, TaskE
     let redis = found("redis-server");
     let lab = lab();
     if let Err(why) = &lab {
-        anstream::println!("scenarios: on loopback addresses, and without those that need a lab: {why}");
+        anstream::println!("scenarios: using loopback addresses, and skipping those that need a lab: {why}");
     }
     let drills = exercises::drills()?
         .into_iter()

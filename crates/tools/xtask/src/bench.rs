@@ -180,7 +180,7 @@ fn failover(arguments: &Failover) -> Result<(), TaskError> {
         return Ok(());
     }
     let why = comparison.failed.join("; ");
-    Err(TaskError::Failed(format!("bench failover: not everything was measured: {why}")))
+    Err(TaskError::Failed(format!("bench failover: some measurements failed: {why}")))
 }
 
 fn keepalived_version() -> String {
@@ -238,11 +238,7 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
         text += "|\n";
     }
     text += &format!(
-        "\nOf {} runs on {machine}; keepalived {keepalived}. Each cause lasts {} s and is then repaired. Gap: the longest \
-         time without an answer to a new connection, one every 2 ms, while it lasts, and then \
-         from the repair on. Two hosts: the time in which two \
-         answered for the address at once, the repair included, as probes to each host every millisecond (at most {} ms \
-         apart) prove it. keepalived's hosts answer by themselves, also when keepalived is dead or frozen.\n",
+        "\nBased on {} runs on {machine}; keepalived {keepalived}. Each cause lasts {} s and is then repaired. Gap: the longest time without an answer to a new connection (one every 2 ms), during the fault and then from the repair on. Two hosts: the time in which two hosts answered for the address concurrently, including the repair. Probes to each host every millisecond (at most {} ms apart) measure it. keepalived's hosts keep answering even when keepalived is dead or frozen.\n",
         comparison.runs,
         comparison.lasts_ms as f64 / 1_000.0,
         comparison.probes_apart_max_ms,

@@ -1,6 +1,6 @@
 //! `cargo xtask`: checks and packages this project. One command runs a sample of the checks, and one the full counts.
 
-#![allow(unreachable_pub, reason = "a binary exports nothing; `pub` says what a module offers")]
+#![allow(unreachable_pub, reason = "a binary has no exports; `pub` marks a module's interface")]
 
 mod accept;
 mod bench;
@@ -25,7 +25,7 @@ use std::process::ExitCode;
 #[derive(Parser)]
 #[command(
     name = "cargo xtask",
-    about = "Checks this project, and packs it",
+    about = "Test and package this project",
     after_help = "Examples:\n  cargo xtask test\n  cargo xtask accept exercises\n  cargo xtask sim --seeds 20000\n  cargo xtask bench failover\n  cargo xtask package"
 )]
 struct Arguments {

@@ -97,7 +97,7 @@ fn lay_out(source: &Path, program: &Path) -> Result<(), TaskError> {
     for (shell, file) in SHELLS {
         let script = output(Command::new(program).args(["completion", shell]));
         let script = script.ok_or_else(|| {
-            TaskError::Failed(format!("{} completes nothing for {shell}", program.display()))
+            TaskError::Failed(format!("{} printed no completion script for {shell}", program.display()))
         })?;
         let path = built.join("completions").join(file);
         make_folder(path.parent().unwrap_or(&built))?;
@@ -112,8 +112,7 @@ fn changelog() -> String {
     let dated = output(Command::new("git").args(["log", "-1", "--format=%aD"]).current_dir(root()));
     let date = dated.or_else(|| output(Command::new("date").arg("--rfc-email"))).unwrap_or_default();
     format!(
-        "twinsite ({}) unstable; urgency=medium\n\n  * What is new is in the history of the sources.\n\n -- twinsite maintainers \
-         <maintainers@twinsite.example>  {date}\n",
+        "twinsite ({}) unstable; urgency=medium\n\n  * See the source history for the changes.\n\n -- twinsite maintainers <maintainers@twinsite.example>  {date}\n",
         env!("CARGO_PKG_VERSION")
     )
 }

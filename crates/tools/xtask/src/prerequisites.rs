@@ -92,7 +92,7 @@ fn npm_packages() -> Result<(), String> {
 /// afterwards. Returns the reason on failure.
 pub fn debian_root() -> Result<(), String> {
     if output(Command::new("id").arg("-u")).as_deref() != Some("0") {
-        return Err("trying the package needs root".to_owned());
+        return Err("testing the package needs root".to_owned());
     }
     let tools = [
         ("mmdebstrap", "mmdebstrap"),
@@ -109,7 +109,7 @@ pub fn debian_root() -> Result<(), String> {
     if done.is_dir() && fs::read_to_string(&has).is_ok_and(|has| has == packages) {
         return Ok(());
     }
-    anstream::println!("making the root of a small Debian, to try the package in; it is kept");
+    anstream::println!("creating a minimal Debian root for testing the package; it is kept for later runs");
     let make = || -> Result<(), TaskError> {
         // Remove an outdated or incomplete root.
         run(Command::new("rm").args(["--recursive", "--force"]).args([&done, &new]))?;

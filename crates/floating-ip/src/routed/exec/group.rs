@@ -39,19 +39,19 @@ pub(super) async fn run(
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.process_group(0).kill_on_drop(true);
     if until.is_some_and(|until| boot_now() >= until) {
-        return Err(RunError::NotStarted("its time is over: not started".to_owned()));
+        return Err(RunError::NotStarted("the deadline has passed: not started".to_owned()));
     }
     let child =
         command.spawn().map_err(|error| RunError::NotStarted(format!("cannot be started: {error}")))?;
     let mut group =
-        ProcessGroup::of(child).map_err(|error| RunError::Badly(format!("cannot be watched: {error}")))?;
+        ProcessGroup::of(child).map_err(|error| RunError::Badly(format!("cannot be monitored: {error}")))?;
     match tokio::time::timeout(timeout, communicate(&mut group, question)).await {
         Ok(Ok((status, answer, _))) if status.success() => Ok(answer),
         Ok(Ok((status, _, error_output))) => {
             Err(RunError::Badly(format!("{status}{}", last_line(&error_output))))
         }
         Ok(Err(error)) => Err(RunError::Badly(error.to_string())),
-        Err(_) => Err(RunError::Badly(format!("no answer within {} ms: ended", timeout.as_millis()))),
+        Err(_) => Err(RunError::Badly(format!("no answer within {} ms: killed", timeout.as_millis()))),
     }
 }
 
@@ -62,7 +62,7 @@ async fn communicate(
     let (stdin, stdout, stderr) =
         (group.child.stdin.take(), group.child.stdout.take(), group.child.stderr.take());
     let (Some(mut stdin), Some(stdout), Some(stderr)) = (stdin, stdout, stderr) else {
-        return Err(io::Error::other("it has no standard streams"));
+        return Err(io::Error::other("the process has no standard streams"));
     };
     let say = async {
         // A program may respond without reading its input.
@@ -73,7 +73,7 @@ async fn communicate(
     let hear = async {
         let answer = read(stdout, ANSWER_BYTES_MAX).await?;
         if answer.len() as u64 > ANSWER_BYTES_MAX {
-            return Err(io::Error::other(format!("it says more than {ANSWER_BYTES_MAX} bytes: ended")));
+            return Err(io::Error::other(format!("the response has more than {ANSWER_BYTES_MAX} bytes: killed")));
         }
         Ok(answer)
     };
@@ -122,7 +122,7 @@ struct ProcessGroup {
 impl ProcessGroup {
     fn of(child: Child) -> io::Result<Self> {
         let id = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-        let id = id.ok_or_else(|| io::Error::other("it has no number"))?;
+        let id = id.ok_or_else(|| io::Error::other("the process has no id"))?;
         Ok(Self { child, id })
     }
 

@@ -79,9 +79,9 @@ async fn only_an_explicit_refusal_proves_no_change() {
     let cases = [
         (r#"echo '{"version":1,"refused":"not today"}'"#, true, "not today"),
         (r#"echo '{"version":1}'"#, false, "neither"),
-        (r#"echo '{"version":2,"accepted":true}'"#, false, "speaks version 2"),
-        ("echo nonsense", false, "makes no sense"),
-        ("true", false, "makes no sense"),
+        (r#"echo '{"version":2,"accepted":true}'"#, false, "protocol version 2"),
+        ("echo nonsense", false, "invalid response"),
+        ("true", false, "invalid response"),
         ("echo first >&2; echo 'the key is wrong' >&2; exit 3", false, "exit status: 3: the key is wrong"),
         ("kill -9 $$", false, "signal: 9"),
         ("head -c 100000 /dev/zero", false, "more than 65536 bytes"),

@@ -23,7 +23,7 @@ pub struct ProviderEndpoint {
 /// Why a string is not the address of an API.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is not the address of an API: write `https://HOST[:PORT][/PATH]`, as `https://eu.api.ovh.com/1.0`"
+    "`{0}` is not an API URL: write `https://HOST[:PORT][/PATH]`, for example `https://eu.api.ovh.com/1.0`"
 )]
 pub struct ProviderEndpointError(String);
 
@@ -94,7 +94,7 @@ impl<S> DeadlineStream<S> {
     /// Runs before every write, so that a process that stalled past the deadline cannot send the call.
     fn begin(&self) -> io::Result<()> {
         if self.until.is_some_and(|until| boot_now() >= until) {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "its time is over: not sent"));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "the deadline has passed: not sent"));
         }
         // Set before the write, because a failed write may have sent part of the data.
         self.is_sent.store(true, Ordering::Release);

@@ -45,7 +45,7 @@ impl Task {
 
     /// Returns the reason if the task failed.
     pub(super) fn failure(&self) -> Option<String> {
-        let comment = self.comment.as_deref().unwrap_or("without a comment");
+        let comment = self.comment.as_deref().unwrap_or("no comment");
         (self.has_ended() && self.status != "done").then(|| format!("{}, {comment}", self.status))
     }
 }
@@ -107,16 +107,16 @@ impl ErrorBody {
     /// The remedy for the operator, if one is known.
     pub(super) fn remedy(&self) -> Option<String> {
         if let Some(actions) = self.details.as_ref().and_then(|details| details.unauthorized.as_deref()) {
-            return Some(format!("allow it in a policy of the service account: {actions}"));
+            return Some(format!("allow these actions in a policy of the service account: {actions}"));
         }
         let remedy = match self.code() {
-            "NOT_GRANTED_CALL" => "make a consumer key that may GET /ip/* and POST /ip/*/move",
+            "NOT_GRANTED_CALL" => "create a consumer key that may GET /ip/* and POST /ip/*/move",
             "INVALID_CREDENTIAL" | "NOT_CREDENTIAL" => {
-                "the consumer key is not confirmed, or has ended: make one with unlimited validity"
+                "the consumer key is not confirmed, or has expired: create one with unlimited validity"
             }
-            "INVALID_KEY" => "the application key is not known there: see that it is of the same endpoint",
+            "INVALID_KEY" => "the application key is unknown: check that it belongs to this endpoint",
             "INVALID_SIGNATURE" => {
-                "the application secret does not fit the application key, or the consumer key"
+                "the application secret does not match the application key or the consumer key"
             }
             _ => return None,
         };

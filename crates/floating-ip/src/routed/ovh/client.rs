@@ -118,7 +118,7 @@ impl fmt::Display for CallError {
                 error_body.remedy().map_or(Ok(()), |remedy| write!(f, "; {remedy}"))
             }
             Self::NotUnderstood { why, query } => {
-                write!(f, "OVH's answer makes no sense: {why} (query {query})")
+                write!(f, "invalid response from OVH: {why} (query {query})")
             }
         }
     }
@@ -307,7 +307,7 @@ impl Client {
         let answer = self.https.send(request, "/auth/time", "", timeout, None).await.map_err(not_sent)?;
         let query = query(&answer);
         if let Some(error) = refusal(&answer, &query) {
-            return Err(HttpsError::NotSent(format!("what time it is there was not told: {error}")).into());
+            return Err(HttpsError::NotSent(format!("cannot read OVH's server time: {error}")).into());
         }
         let (seconds, _) =
             parse_body(&answer, query).map_err(|error| HttpsError::NotSent(error.to_string()))?;
@@ -341,14 +341,14 @@ impl Client {
             self.https.at(tokens.clone()).send(request, "", form, timeout, None).await.map_err(not_sent)?;
         if !answer.status.is_success() {
             let why = format!(
-                "{} gives no token (it answers {}): see that id and secret are those of the service account",
+                "{} issued no token (it answers {}): check that the id and secret are those of the service account",
                 tokens,
                 answer.status.as_u16()
             );
             return Err(HttpsError::NotSent(why).into());
         }
         let given: AccessToken = serde_json::from_slice(&answer.body)
-            .map_err(|_| HttpsError::NotSent(format!("{tokens} gives something that is no token")))?;
+            .map_err(|_| HttpsError::NotSent(format!("{tokens} returned an invalid token response")))?;
         let life = Duration::from_secs(given.expires_in).saturating_sub(TOKEN_SPARE);
         let bearer = Bearer { token: given.access_token.clone(), until: Instant::now() + life };
         *locked(&self.bearer) = Some(bearer);
@@ -365,7 +365,7 @@ fn not_sent(error: HttpsError) -> HttpsError {
 
 fn query(answer: &HttpResponse) -> String {
     let id = answer.headers.get("x-ovh-queryid").and_then(|id| id.to_str().ok());
-    id.unwrap_or("without a number").chars().take(80).collect()
+    id.unwrap_or("id unknown").chars().take(80).collect()
 }
 
 fn refusal(answer: &HttpResponse, query: &str) -> Option<CallError> {

@@ -28,17 +28,17 @@ struct Rule {
 pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<String> {
     let mut findings = Vec::new();
     if let Some(status) = credential.status.as_deref().filter(|status| *status != "validated") {
-        findings.push(format!("the consumer key of OVH is `{status}`: confirm it, or make another one"));
+        findings.push(format!("the OVH consumer key is `{status}`: confirm it, or create a new one"));
     }
     if let Some(text) = &credential.expiration {
         match seconds(text) {
             Some(end) if end <= now => {
                 findings.push(format!(
-                    "the consumer key of OVH has ended ({text}): make one with unlimited validity"
+                    "the OVH consumer key has expired ({text}): create one with unlimited validity"
                 ));
             }
             Some(end) if end - now < SOON.as_secs() => findings.push(format!(
-                "the consumer key of OVH ends in {} hours ({text}): make one with unlimited validity",
+                "the OVH consumer key expires in {} hours ({text}): create one with unlimited validity",
                 (end - now) / 3_600
             )),
             Some(_) | None => {}
@@ -48,7 +48,7 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
     let may = |rule: &Rule| rule.method == "POST" && (fits(&rule.path, moves) || fits(&rule.path, &plain));
     if !credential.rules.is_empty() && !credential.rules.iter().any(may) {
         findings
-            .push(format!("the consumer key of OVH may not POST {plain}: make one that may POST /ip/*/move"));
+            .push(format!("the OVH consumer key may not POST {plain}: create one that may POST /ip/*/move"));
     }
     findings
 }
@@ -134,11 +134,11 @@ mod tests {
         let soon = said(
             serde_json::json!({ "status": "validated", "expiration": "1970-01-03T00:00:00Z", "rules": rules }),
         );
-        assert!(soon[0].contains("ends in 24 hours") && soon.len() == 1, "{soon:?}");
+        assert!(soon[0].contains("expires in 24 hours") && soon.len() == 1, "{soon:?}");
         let over = said(
             serde_json::json!({ "status": "expired", "expiration": "1970-01-01T12:00:00Z", "rules": rules }),
         );
-        assert!(over[0].contains("`expired`") && over[1].contains("has ended"), "{over:?}");
+        assert!(over[0].contains("`expired`") && over[1].contains("has expired"), "{over:?}");
         let reads = said(serde_json::json!({ "rules": [{ "method": "GET", "path": "/*" }] }));
         assert!(reads[0].contains("may not POST /ip/198.51.100.7/32/move"), "{reads:?}");
     }

@@ -174,13 +174,12 @@ impl Route {
                 });
                 findings.extend(barred.map(|server| {
                     format!(
-                        "OVH does not let {address} move to {} ({}): see that the server is this customer's, in a region \
-                         that the address may move to, and has no virtual MAC for it",
+                        "OVH does not allow {address} to move to {} ({}): check that the server belongs to this customer, is in a region that the address may move to, and has no virtual MAC for it",
                         server.server, server.name
                     )
                 }));
             }
-            Err(error) => findings.push(format!("whether {address} may move cannot be asked: {error}")),
+            Err(error) => findings.push(format!("cannot query where {address} may move: {error}")),
         }
         findings
     }

@@ -43,7 +43,7 @@ pub(super) fn check(
             decided.saturating_sub(routing_age_max(&spec.timing()) + clock_gap),
             is_there,
         ) {
-            let detail = format!("{upstream} is told {} by {by}, and it was not routed to {site}", ip.name);
+            let detail = format!("{upstream} is told {} by {by}, but that address was not routed to {site}", ip.name);
             oracle.report(Rule::AnnouncedFollows, now, detail);
         }
         return;
@@ -51,7 +51,7 @@ pub(super) fn check(
     let agreed = oracle.agreed.at(wanted.token, &ip.name);
     if answered.is_none() || *answered < agreed {
         let detail = format!(
-            "{upstream} is told {} by {by} under {}, when it was owned under {agreed:?}: at {site} it was last answered for under {answered:?}",
+            "{upstream} is told {} by {by} under {}; the address was owned under {agreed:?}, but last served at {site} under {answered:?}",
             ip.name, wanted.token
         );
         oracle.report(Rule::AnnouncedFollows, now, detail);
@@ -66,7 +66,7 @@ pub(super) fn misannounced(files: &Files, state: &State, sites: &BTreeSet<SiteNa
         let expected = expected(state, spec, &site);
         let agreed = state.announced.get(&upstream).map(|record| record.address);
         (address != expected || agreed != expected)
-            .then(|| format!("{upstream} announces {address:?}, is agreed to {agreed:?}, not {expected:?}"))
+            .then(|| format!("{upstream} announces {address:?} and the agreed address is {agreed:?}; expected {expected:?}"))
     })
 }
 

@@ -14,7 +14,7 @@ const DRILL_LATE: Duration = Duration::from_secs(5);
 /// Describes a drill that is still active after its deadline, if there is one.
 fn overdue(state: &State) -> Option<String> {
     let drill = state.drill.as_ref().filter(|drill| state.wall.since(drill.until) > DRILL_LATE)?;
-    Some(format!("drill {} should be over since {}", drill.id, drill.until))
+    Some(format!("drill {} should have ended at {}", drill.id, drill.until))
 }
 
 impl SimulationRun {
@@ -26,10 +26,10 @@ impl SimulationRun {
     /// * All clients of a room share one upstream.
     pub(super) fn convergence_problem(&mut self) -> Option<String> {
         if let Some(replacement) = self.replacement {
-            return Some(format!("{replacement:?} is not over"));
+            return Some(format!("{replacement:?} has not finished"));
         }
         if self.disaster.recovering.is_some() {
-            return Some("a forced recovery is not over".to_owned());
+            return Some("a forced recovery has not finished".to_owned());
         }
         let rafts: Vec<_> = self.kept().filter_map(Node::raft).collect();
         let Some(first) = rafts.first().filter(|_| rafts.len() == self.kept().count()) else {
@@ -58,25 +58,25 @@ impl SimulationRun {
         let expected = self.oracle.reached_by(known_to_all);
         let revisions: Vec<_> = rafts.iter().map(|raft| (raft.generation(), raft.state().revision)).collect();
         let is_behind = revisions.iter().any(|revision| *revision < expected);
-        is_behind.then(|| format!("nodes are at {revisions:?}, and {expected:?} was reached a lease ago"))
+        is_behind.then(|| format!("nodes are at {revisions:?}, but {expected:?} was reached one lease ago"))
     }
 
     fn verdict_problem(&self, state: &State) -> Option<String> {
         let mut upstreams = self.plan.spec.upstreams.iter().map(|upstream| &upstream.name);
         let misjudged = upstreams.find(|upstream| state.verdict(upstream) != Verdict::Healthy)?;
-        Some(format!("{misjudged} is well, and agreed to be {:?}", state.verdict(misjudged)))
+        Some(format!("{misjudged} is healthy, but its verdict is {:?}", state.verdict(misjudged)))
     }
 
     fn address_problem(&self, ip: &FloatingIpName, state: &State) -> Option<String> {
         let owner = state.owner(ip).map(|owner| (owner.node, owner.token));
         let answering = self.addresses.answers(ip);
         if owner.is_none() || answering != owner {
-            return Some(format!("{ip} is owned by {owner:?}, and answered for by {answering:?}"));
+            return Some(format!("{ip} is owned by {owner:?}, but answered for by {answering:?}"));
         }
         let routing = self.provider.routing(ip)?;
         let errand = state.floating_ips[ip].errand.as_ref();
         let is_well = !routing.busy && routing.to == owner.map(|(node, _)| node) && errand.is_none();
-        (!is_well).then(|| format!("{ip} is owned by {owner:?}, and {routing:?} with {errand:?}"))
+        (!is_well).then(|| format!("{ip} is owned by {owner:?}, but the provider has {routing:?} and the provider call is {errand:?}"))
     }
 
     /// Ignores the instances of a permanently lost site, because no node updates them.

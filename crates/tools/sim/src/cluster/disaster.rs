@@ -68,7 +68,7 @@ impl SimulationRun {
     /// Restarts the survivor after its disk was rewritten.
     pub(super) fn recovered(&mut self, (survivor, note, back): (usize, RecoveryNote, Option<usize>)) {
         let id = self.nodes[survivor].id;
-        self.note(|| format!("{id} goes on alone in generation {}", note.generation));
+        self.note(|| format!("{id} continues alone in generation {}", note.generation));
         self.disaster.recovering = None;
         self.disaster.note = Some((survivor, note));
         self.disaster.returns = back;

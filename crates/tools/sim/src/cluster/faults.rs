@@ -202,7 +202,7 @@ impl SimulationRun {
             managed.replace(node, new);
             self.undo_later(node, FaultRepair::StartRedis, RESTART_MAX);
         }
-        self.note(|| format!("{old} has lost its disk and joins again as {new}"));
+        self.note(|| format!("{old} lost its disk and rejoins as {new}"));
         self.replacement = Some(Replacement { old, new });
         self.undo_later(node, FaultRepair::Start, RESTART_MAX);
     }
@@ -272,7 +272,7 @@ impl SimulationRun {
             2 => there.token = None,
             _ => *there = StoredAnnouncement::default(),
         });
-        self.note(|| format!("what {touched:?} is told was touched ({what})"));
+        self.note(|| format!("the announcement file of {touched:?} was modified ({what})"));
     }
 
     fn inject_redis_fault(&mut self, which: ClusterFault) {

@@ -264,8 +264,7 @@ impl LivenessChecker {
             return;
         }
         let detail = format!(
-            "nobody is answered at {ip} for {:.3} s, of {:.3} s, though {:05b} (the nodes by their place, from the right) \
-             were well, and the one at place {} could serve it",
+            "{ip} is unserved for {:.3} s (limit {:.3} s), although the nodes {:05b} (one bit per node, from the right) were healthy and the node at index {} could serve it",
             (now - since) as f64 / 1e9,
             allowed as f64 / 1e9,
             group.quorum,

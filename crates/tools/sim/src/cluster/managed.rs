@@ -241,12 +241,12 @@ impl SimManagedRedis {
         let all = self.hosts.iter().flatten().filter(|host| host.server.is_some()).count();
         if primary.mode != mode && all == servers {
             return Some(format!(
-                "{servers} Redis servers are well, and the primary is {}",
+                "{servers} Redis servers are healthy, but the primary is {}",
                 primary.mode.as_str()
             ));
         }
         let waits = |host: &&Host| self.kept.answered_under(host.node) != Some(primary.token);
         let waiting = hosts().find(waits)?;
-        Some(format!("nothing was written under {} at the endpoint of {}", primary.token, waiting.node))
+        Some(format!("no write was made under {} at the endpoint of {}", primary.token, waiting.node))
     }
 }

@@ -60,14 +60,14 @@ impl DurabilityChecker {
         let EndpointWrite { write, written, by, under, life } = *done;
         if Some(under) <= self.over || Some(under) < self.newest {
             let detail = format!(
-                "a write through the endpoint of {by} is answered under {under}, and {:?} is over, {:?} agreed",
+                "a write through the endpoint of {by} is answered under {under}, but {:?} has ended and {:?} is agreed",
                 self.over, self.newest
             );
             oracle.report(Rule::OnePrimary, now, detail);
         }
         if let Some(agreed) = self.lives.get(&under).filter(|agreed| **agreed != life) {
             let detail = format!(
-                "a write under {under} is answered by {life:?} of a server, and {agreed:?} is agreed"
+                "a write under {under} is answered by server incarnation {life:?}, but {agreed:?} is agreed"
             );
             oracle.report(Rule::OnePrimary, now, detail);
         }
@@ -113,7 +113,7 @@ impl DurabilityChecker {
         let unsaid = missing.values().filter(|written| **written < since).count();
         if unsaid as u64 * WRITE_BYTES > bytes {
             let detail = format!(
-                "{} under {} lacks {} writes, {unsaid} of them unsaid: {change:?}",
+                "{} under {} lacks {} writes, {unsaid} of them unreported: {change:?}",
                 primary.node,
                 primary.token,
                 missing.len()

@@ -374,7 +374,7 @@ impl RedisControl for LocalRedisControl {
             (server.leads, server.follows, server.paired) = match order {
                 RedisRoleChange::Follow(other) => (false, Some(other), false),
                 RedisRoleChange::Lead { paired } => (true, None, paired),
-                RedisRoleChange::HandOver(_) => unreachable!("dealt with above"),
+                RedisRoleChange::HandOver(_) => unreachable!("handled above"),
             };
         };
         self.servers.ask(self.node, at, change).await;

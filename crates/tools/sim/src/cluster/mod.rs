@@ -1,6 +1,6 @@
 //! Simulation of whole clusters with the real consensus (openraft), under seeded faults.
 
-#![allow(clippy::expect_used, reason = "a simulation that contradicts itself ends, and its seed is told")]
+#![allow(clippy::expect_used, reason = "an inconsistent simulation panics, and its seed is reported")]
 
 mod addresses;
 mod announced;

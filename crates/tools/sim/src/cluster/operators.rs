@@ -54,7 +54,7 @@ impl SimulationRun {
             drop(spawn(process, async move { tell(read(&raft, id, floor, mistake).await) }));
         } else {
             self.requests += 1;
-            let request = RequestId::new(format!("r{}", self.requests)).expect("a short one");
+            let request = RequestId::new(format!("r{}", self.requests)).expect("the request id is short");
             let room = RoomKey([self.random.u8(..ROOMS); 16]);
             let upstreams = &self.plan.spec.upstreams;
             let upstream = upstreams[self.random.usize(..upstreams.len())].name.clone();
@@ -217,7 +217,7 @@ impl SimulationRun {
                     "forced recoveries"
                 }
                 RequestOutcome::Recovered(Err(why)) => {
-                    self.oracle.report(Rule::Recovers, now, format!("no forced recovery: {why}"));
+                    self.oracle.report(Rule::Recovers, now, format!("forced recovery failed: {why}"));
                     continue;
                 }
                 RequestOutcome::Replaced(false) => {

@@ -165,13 +165,13 @@ impl Oracle {
             generation_history.history.entry(revision).or_insert_with(|| (print, newest.cloned())).clone();
         let acknowledged = generation_history.acknowledged.get(&revision).cloned();
         if known != print {
-            let detail = format!("{id} has another state at {revision} than was seen there before");
+            let detail = format!("the state of {id} at {revision} differs from the state seen there before");
             self.report(Rule::SameState, now, detail);
         }
         if let Some(acknowledged) = acknowledged
             && request.as_ref() != Some(&acknowledged)
         {
-            let detail = format!("{revision} was acknowledged for {acknowledged:?}, and is {request:?}");
+            let detail = format!("{revision} was acknowledged for {acknowledged:?}, but holds {request:?}");
             self.report(Rule::Acknowledged, now, detail);
         }
     }
@@ -190,7 +190,7 @@ impl Oracle {
         if let Some(known) = known
             && known.as_ref() != Some(&request)
         {
-            let detail = format!("{revision} was acknowledged for {request:?}, and is {known:?}");
+            let detail = format!("{revision} was acknowledged for {request:?}, but holds {known:?}");
             self.report(Rule::Acknowledged, now, detail);
         }
     }
@@ -204,7 +204,7 @@ impl Oracle {
         now: TrueTime,
     ) {
         if revision < floor {
-            let detail = format!("{node} read {revision:?} when {floor:?} had been acknowledged before");
+            let detail = format!("{node} read {revision:?} after {floor:?} was acknowledged");
             self.report(Rule::FreshRead, now, detail);
         }
     }

@@ -107,7 +107,7 @@ pub(super) async fn begin(
         random: Executor::random(),
     };
     let follower = StateReconciler::new(node_context, quorum.clone(), here);
-    let follow = supervisor.transient("what follows the state", follower.run(letting_go.clone()));
+    let follow = supervisor.transient("the state reconciler", follower.run(letting_go.clone()));
     let following = SimRuntime::spawn(follow);
     let (sight, site) = (process_start.sight.clone(), process_start.site.clone());
     let outside = probe(me, sight.clone(), process_start.end.net.clone(), raft.clone(), probe_soon);
@@ -168,7 +168,7 @@ pub(super) async fn begin(
             recovery: process_start.recovery.clone(),
         },
     };
-    drop(SimRuntime::spawn(supervisor.permanent("the keeper of the membership", keeper.run(stop))));
+    drop(SimRuntime::spawn(supervisor.permanent("the membership reconciler", keeper.run(stop))));
     let request_handler = PeerRequestHandler {
         me,
         peers: process_start.end.clone(),
@@ -237,12 +237,12 @@ fn start_provider_call_runners(
             errands: errands.clone(),
             changed: Arc::clone(changed),
         };
-        drop(SimRuntime::spawn(supervisor.permanent("errands at a provider", runner.run(stop.clone()))));
+        drop(SimRuntime::spawn(supervisor.permanent("provider calls", runner.run(stop.clone()))));
     }
 }
 
 fn name(node: NodeId) -> NodeName {
-    NodeName::new(format!("node-{node}")).expect("it is letters and digits")
+    NodeName::new(format!("node-{node}")).expect("the name is valid")
 }
 
 impl NodeHandles {

@@ -276,7 +276,7 @@ impl SimProvider {
         let told = match done {
             TaskEffect::RoutedTo(node) => format!("the provider routes {ip} to {node}"),
             TaskEffect::RoutedElsewhere => format!("the provider routes {ip} to none of the nodes"),
-            TaskEffect::Nothing => format!("a task of the provider for {ip} has done nothing"),
+            TaskEffect::Nothing => format!("a provider task for {ip} is done without effect"),
         };
         inside.told.push(told);
     }
@@ -286,7 +286,7 @@ impl SimProvider {
         let mut inside = self.state();
         inside.counts.calls += 1;
         let ProviderCall { id, by, to, token, .. } = errand;
-        inside.told.push(format!("{by} calls the provider: {ip} to {to} (errand {id})"));
+        inside.told.push(format!("{by} calls the provider: {ip} to {to} (call {id})"));
         let Some(address) = inside.addresses.get_mut(ip) else { return };
         let other = address.under_way.iter().find(|(_, (kernel, until))| {
             !kernel.is_excused() && Executor::boot(kernel.machine()).is_some_and(|now| now < *until)

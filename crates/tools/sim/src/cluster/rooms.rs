@@ -286,7 +286,7 @@ impl Visit {
                 });
                 if placed.by == PlacementSource::Proposal && gone.is_some() && self.quorum.since() == gone {
                     let (me, upstream) = (self.me, &placed.upstream);
-                    told.broken(format!("{me} places {room} at {upstream}, and knows of no quorum"));
+                    told.broken(format!("{me} places {room} at {upstream} without a known quorum"));
                 }
                 placed.upstream
             }

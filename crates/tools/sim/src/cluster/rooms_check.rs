@@ -38,12 +38,12 @@ impl SimulationRun {
                     self.trace.mix(&[at, by.0, token.epoch.0]);
                     if self.fence.newest.is_some_and(|newest| token < newest) {
                         let newest = self.fence.newest;
-                        let detail = format!("the Redis took a write under {token} after {newest:?}");
+                        let detail = format!("Redis accepted a write under {token} after {newest:?}");
                         self.oracle.report(Rule::SessionTokens, at, detail);
                     }
                     if kept < self.fence.kept {
                         let before = self.fence.kept;
-                        let detail = format!("the Redis kept {before:?}, and then {kept:?}");
+                        let detail = format!("the token stored in Redis went back from {before:?} to {kept:?}");
                         self.oracle.report(Rule::SessionTokens, at, detail);
                     }
                     self.fence.newest = self.fence.newest.max(Some(token));
@@ -65,7 +65,7 @@ impl SimulationRun {
         }
         if !asked {
             return Some(format!(
-                "{by} had {room} created in a store emptied {age:?} ms ago, and asked nobody"
+                "{by} created {room} in a store emptied {age:?} ms ago, without querying its peers"
             ));
         }
         // A peer that knew the room for longer than `KNOWN_FOR` was asked and should have reported it.
@@ -77,7 +77,7 @@ impl SimulationRun {
             others.filter_map(|node| node.running()?.rooms.known_since(*room, at.checked_sub(KNOWN_FOR)?));
         let there = known.find(|_| !replaces)?;
         Some(format!(
-            "{by} had {room} created at {upstream}, was told that nobody knows it, and it was known to be at {there}"
+            "{by} created {room} at {upstream} after no peer reported it, but the room was known to be at {there}"
         ))
     }
 
@@ -99,18 +99,18 @@ impl SimulationRun {
             let agrees =
                 |place: &Option<UpstreamName>| *place == stored || (place.is_none() && !long.contains(room));
             if stored.is_none() || !known.iter().all(agrees) {
-                return Some(format!("{room} is at {known:?}, and in the store at {stored:?}"));
+                return Some(format!("the nodes have {room} at {known:?}, but the store has it at {stored:?}"));
             }
             let elsewhere = live().find(|(live, at)| live == room && Some(at) != stored.as_ref());
             if let Some((_, at)) = elsewhere {
-                return Some(format!("{room} is at {known:?}, and somebody of it at {at}"));
+                return Some(format!("{room} is at {known:?}, but one of its clients is at {at}"));
             }
         }
         let redis = self.meetings.redis.as_ref()?;
         let known = nodes.iter().flat_map(|rooms| rooms.sessions.snapshot());
         let mut stored = known.filter(|update| update.pin.version >= FIRST_STORE_VERSION);
         let missing = stored.find(|update| redis.place_of(update.room).is_none())?;
-        Some(format!("{} is remembered at {}, and the store has forgotten it", missing.room, missing.pin))
+        Some(format!("a node has {} at {}, but the store has lost it", missing.room, missing.pin))
     }
 
     fn stored(&self, room: RoomKey) -> Option<UpstreamName> {

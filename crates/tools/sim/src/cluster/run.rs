@@ -153,7 +153,7 @@ impl Run {
     fn inside<T>(&self, work: impl FnOnce() -> T) -> T {
         let lots = RngSeed::from_bytes(&self.seed.to_le_bytes());
         let runtime = tokio::runtime::Builder::new_current_thread().rng_seed(lots).build();
-        let runtime = runtime.expect("without drivers it needs nothing of the system");
+        let runtime = runtime.expect("a runtime without drivers needs no system resources");
         // Disable tokio's cooperative budget, which would make our tasks wait for a turn that tokio never gives.
         runtime.block_on(unconstrained(async { work() }))
     }

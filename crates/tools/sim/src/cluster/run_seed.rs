@@ -179,7 +179,7 @@ impl SimulationRun {
             wrong = self.convergence_problem();
         }
         if let Some(wrong) = wrong.filter(|_| self.oracle.has_no_violation()) {
-            let detail = format!("not well in time: {wrong};{}", self.describe());
+            let detail = format!("did not converge in time: {wrong};{}", self.describe());
             self.oracle.report(Rule::Recovers, Executor::now(), detail);
         }
         // The rules must also hold in the quiet phase.
@@ -302,7 +302,7 @@ impl SimulationRun {
             let WriteRecord { upstream, by, wanted, .. } = written;
             self.trace.mix(&[now, by.0, wanted.token.epoch.0]);
             self.trace
-                .note(now, || format!("{by} tells {upstream} {} under {}", wanted.address, wanted.token));
+                .note(now, || format!("{by} writes to {upstream} the address {} under {}", wanted.address, wanted.token));
             announced::check(
                 written,
                 &self.plan.spec,

@@ -84,7 +84,7 @@ impl Watches {
             let missed =
                 all.filter(|revision| *revision > stretch.from).find(|all| !stretch.seen.contains(all))?;
             Some(format!(
-                "who watched {} from {} to {} did not see {missed}",
+                "a watcher of {} from {} to {} missed {missed}",
                 stretch.node, stretch.from, stretch.last
             ))
         };
@@ -105,12 +105,12 @@ impl WatchRecords {
         let stretch = &mut self.stretches[stretch];
         if other {
             self.wrong = Some(format!(
-                "{} tells of other events at {revision} than were seen there before",
+                "{} reports events at {revision} that differ from those seen there before",
                 stretch.node
             ));
         }
         if revision <= stretch.last {
-            self.wrong = Some(format!("{} tells of {revision} after {}", stretch.node, stretch.last));
+            self.wrong = Some(format!("{} reports {revision} after {}", stretch.node, stretch.last));
         }
         stretch.last = revision;
         stretch.seen.insert(revision);

@@ -5,7 +5,7 @@
 //! its clock runs) or killed (its tasks are dropped). A machine can be paused together with its clock. True
 //! time advances only when all tasks are idle.
 
-#![allow(clippy::expect_used, reason = "a simulation that contradicts itself ends, and its seed is told")]
+#![allow(clippy::expect_used, reason = "an inconsistent simulation panics, and its seed is reported")]
 
 mod executor;
 mod task;

@@ -84,7 +84,7 @@ impl Future for Sleep {
 
 /// The timeout elapsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("time ran out")]
+#[error("timed out")]
 pub(crate) struct Elapsed;
 
 /// A future with a timeout.
