@@ -26,7 +26,7 @@ pub enum SyntaxErrorKind {
     QuotationWithoutEnd(char),
     /// `<<` without a heredoc marker.
     #[error(
-        "`<<` begins a text of several lines and needs a word that ends it, of letters, digits, `-` and `_`, at the end of its line; write \"<<\" in quotation marks if it is meant as it is"
+        "`<<` begins a heredoc and needs a marker of letters, digits, `-` and `_` at the end of its line; write \"<<\" in quotation marks for the literal text"
     )]
     NoMarker,
     /// An unterminated heredoc.
@@ -107,7 +107,7 @@ pub enum SyntaxErrorKind {
     },
     /// `{args[x]}`.
     #[error(
-        "`{0}` is no argument; write `{{args[0]}}`, or `{{args[:]}}`, `{{args[1:]}}`, `{{args[:2]}}` as a word by itself for several"
+        "`{0}` is not a valid argument; write `{{args[0]}}` for one, or `{{args[:]}}`, `{{args[1:]}}`, `{{args[:2]}}` as a separate word for several"
     )]
     BadArgument(String),
     /// Blocks are nested too deeply.

@@ -40,7 +40,7 @@ pub enum HttpVersion {
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The name did not resolve.
-    #[error("{host} is not known: {why}")]
+    #[error("cannot resolve {host}: {why}")]
     Unresolved {
         /// The name.
         host: String,

@@ -7,10 +7,10 @@ pub fn pem_problem(error: &Error) -> String {
     match error {
         // These two errors quote the line, which is the whole key if the line endings are missing.
         Error::MissingSectionEnd { .. } => {
-            "a section begins and does not end; are the ends of its lines missing?".to_owned()
+            "a PEM section has no end; are its line breaks missing?".to_owned()
         }
-        Error::IllegalSectionStart { .. } => "a section begins with a line that makes no sense".to_owned(),
-        Error::Base64Decode(_) => "what is between BEGIN and END is not base64".to_owned(),
+        Error::IllegalSectionStart { .. } => "a PEM section begins with a malformed line".to_owned(),
+        Error::Base64Decode(_) => "the text between BEGIN and END is not base64".to_owned(),
         other => other.to_string(),
     }
 }

@@ -29,7 +29,7 @@ impl TlsConfigCache {
     ) -> Result<(Arc<ClientConfig>, ServerName<'static>), String> {
         let host = target.tls.name.as_deref().unwrap_or(target.host());
         let name =
-            ServerName::try_from(host.to_owned()).map_err(|_| format!("`{host}` is no name of a server"))?;
+            ServerName::try_from(host.to_owned()).map_err(|_| format!("`{host}` is not a valid server name"))?;
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if let Some((since, config)) = known.get(&target.tls)
@@ -57,7 +57,7 @@ pub enum TlsSetupError {
     },
     /// This host has no CA certificates.
     #[error(
-        "this host knows no certificate authorities; install the package `ca-certificates`, or name a file"
+        "this host has no certificate authorities; install the package `ca-certificates`, or name a file"
     )]
     NoAuthorities,
     /// TLS cannot be set up.

@@ -90,7 +90,7 @@ pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, Deco
     let (format, message): (_, wire::LogProposal) = without_header(Kind::Proposal, bytes, newest)?;
     let command = read_command(message.command)?;
     if command.required_format() > format {
-        return Err(DecodeError::invalid("command", "the header names a format that does not have it"));
+        return Err(DecodeError::invalid("command", "it needs a newer format than the header names"));
     }
     Ok(Proposal {
         at: WallTime(message.at_ms),
@@ -118,7 +118,7 @@ pub fn decode_state_as(bytes: &[u8], newest: Format) -> Result<State, DecodeErro
     if state.format == format {
         Ok(state)
     } else {
-        Err(DecodeError::invalid("format", "the header and the state name different ones"))
+        Err(DecodeError::invalid("format", "the header and the state name different formats"))
     }
 }
 

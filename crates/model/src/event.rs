@@ -267,18 +267,18 @@ pub enum Event {
 pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
     Some(match event {
         Event::RedisGivenUp { to: Some(to), why } => {
-            format!("the primary Redis is to be the one beside {}: {why}", name(*to))
+            format!("the primary Redis is moving to {}: {why}", name(*to))
         }
-        Event::RedisGivenUp { to: None, why } => format!("the primary Redis is given up: {why}"),
-        Event::RedisFenced { token } => format!("nobody uses the primary Redis of {token} any more"),
+        Event::RedisGivenUp { to: None, why } => format!("the primary Redis is being replaced: {why}"),
+        Event::RedisFenced { token } => format!("the primary Redis of {token} is not in use any more"),
         Event::RedisAppointed { node, token, mode, loss } => {
             let loss = loss.map_or_else(String::new, |loss| format!("; it may lack {loss}"));
             format!("the Redis beside {} is primary ({token}, {}){loss}", name(*node), mode.as_str())
         }
         Event::RedisModeSet { mode: RedisMode::Paired } => {
-            "Redis takes writes with a replica only".to_owned()
+            "Redis accepts writes with a replica only".to_owned()
         }
-        Event::RedisModeSet { mode: RedisMode::Solo } => "Redis takes writes without a replica".to_owned(),
+        Event::RedisModeSet { mode: RedisMode::Solo } => "Redis accepts writes without a replica".to_owned(),
         _ => return None,
     })
 }

@@ -38,7 +38,7 @@ impl fmt::Display for Role {
 
 /// There is no such role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no role of this name; there are viewer, operator and admin")]
+#[error("unknown role; the roles are viewer, operator and admin")]
 pub struct UnknownRole;
 
 impl FromStr for Role {

@@ -147,13 +147,13 @@ impl Timing {
             times(self.election_max, 2).saturating_add(self.renew).saturating_add(self.slack),
             self.lease,
             "2*election_max + renew + slack < lease",
-            "losing the leader must not darken a healthy owner",
+            "losing the leader must not interrupt a healthy owner",
         );
         less(
             times(self.heartbeat, 9) / 4,
             self.election_max,
             "9/4*heartbeat < election_max",
-            "a heartbeat, the tick by which it may be late, and the longest answer must not cost a leader its followers",
+            "a leader must keep its followers through one heartbeat, a tick by which it is late, and the slowest response",
         );
         less(
             self.heartbeat,
@@ -165,13 +165,13 @@ impl Timing {
             self.election_min,
             self.election_max,
             "election_min < election_max",
-            "candidates are spread over the difference",
+            "election timeouts are spread over the difference",
         );
         less(
             times(self.renew, 4),
             self.lease,
             "4*renew < lease",
-            "several lost renewals must not cost the lease",
+            "the lease must survive several lost renewals",
         );
         less(
             times(self.slack, 4),
@@ -183,7 +183,7 @@ impl Timing {
             Duration::from_millis(5),
             self.slack,
             "5ms < slack",
-            "a kernel tick, a wake-up and a kill must fit",
+            "the slack must cover a kernel tick, a wake-up and a kill",
         );
         less(
             Duration::from_millis(4),
@@ -195,7 +195,7 @@ impl Timing {
             Duration::ZERO,
             Duration::from_mins(10).saturating_sub(self.lease),
             "lease < 10min",
-            "an outage as long as the lease must stay an outage that people accept",
+            "an outage as long as the lease must be acceptable to users",
         );
         less(
             Duration::from_micros(u64::from(self.drift_ppm)),

@@ -166,7 +166,7 @@ impl ClientIo {
         if self.group.holds() {
             return Ok(());
         }
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, "the right to answer here has ended"))
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, "the lease for this address has ended"))
     }
 }
 

@@ -59,7 +59,7 @@ impl Core {
     /// Records a failed request to this upstream, which may eject it.
     pub(crate) fn failed(&self, upstream: &Upstream, health: &HealthSpec) {
         if upstream.load.outlier_detector.record_failure(health) {
-            tracing::warn!(upstream = %upstream.name, "upstream left out temporarily (ejected): its requests fail on this node");
+            tracing::warn!(upstream = %upstream.name, "upstream ejected temporarily: its requests fail on this node");
             metrics::counter!("twinsite_upstream_ejections_total", "upstream" => upstream.name.to_string())
                 .increment(1);
         }

@@ -30,7 +30,7 @@ pub(crate) enum RequestError {
     Unfinished,
     #[error("no upstream is available")]
     NoUpstream,
-    #[error("this room's server does not answer; try again in a moment")]
+    #[error("this room's server does not respond; try again in a moment")]
     RoomUnavailable,
     #[error("no new rooms at the moment; try again soon")]
     RoomRefused,
@@ -40,7 +40,7 @@ pub(crate) enum RequestError {
     Unreachable,
     #[error("the upstream did not answer in time")]
     Late,
-    #[error("the upstream's answer makes no sense")]
+    #[error("the upstream's response is malformed")]
     BadAnswer,
 }
 

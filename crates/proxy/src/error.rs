@@ -33,7 +33,7 @@ fn remedy(address: SocketAddr, source: &io::Error) -> String {
     match source.kind() {
         io::ErrorKind::AddrInUse => {
             format!(
-                "`ss -ltnp 'sport = :{}'` shows who does: stop it, or choose another port",
+                "`ss -ltnp 'sport = :{}'` shows the process on that port: stop it, or choose another port",
                 address.port()
             )
         }
@@ -41,7 +41,7 @@ fn remedy(address: SocketAddr, source: &io::Error) -> String {
             format!("this host has no address {}: choose one that `ip address` shows", address.ip())
         }
         io::ErrorKind::PermissionDenied => {
-            "ports below 1024 take root or CAP_NET_BIND_SERVICE: grant it, or choose another port".to_owned()
+            "ports below 1024 need root or CAP_NET_BIND_SERVICE: grant it, or choose another port".to_owned()
         }
         _ => "choose another address or port in the node's `http`".to_owned(),
     }

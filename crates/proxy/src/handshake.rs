@@ -23,7 +23,7 @@ pub(crate) struct NegotiatedConnection {
 pub(crate) enum HandshakeError {
     #[error(transparent)]
     ProxyProtocol(#[from] ProxyProtocolError),
-    #[error("no TLS: {0}")]
+    #[error("TLS handshake failed: {0}")]
     Tls(io::Error),
 }
 

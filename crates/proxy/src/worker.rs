@@ -152,7 +152,7 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
                 tokio::task::spawn_local(async move {
                     match stream.set_nonblocking(true).and_then(|()| tokio::net::TcpStream::from_std(stream)) {
                         Ok(stream) => serve(core, stream, scheme, group, place).await,
-                        Err(error) => tracing::warn!(%error, "connection lost on its way to a worker"),
+                        Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
                     }
                 });
             }
@@ -199,7 +199,7 @@ impl CoreListener {
         }
         match stream.into_std() {
             Ok(stream) => core.give(AcceptedConnection { stream, scheme, group, counted, seat, open: None }),
-            Err(error) => tracing::warn!(%error, "connection lost on its way to a worker"),
+            Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
         }
     }
 

@@ -172,7 +172,7 @@ impl Client {
         };
         let text = self.input.split_to(end + 1);
         if text.contains(&b'"') || text.contains(&b'\'') {
-            return Err(RespError("quotes on a line are not understood here; send an array"));
+            return Err(RespError("quotes in inline commands are not supported; send an array"));
         }
         let words: Vec<_> = text[..].split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
         // Reject cross-protocol requests from a browser, as Redis does.

@@ -79,19 +79,19 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"RESET" => CommandClass::Here(LocalCommand::Reset),
         b"SELECT" => CommandClass::Here(LocalCommand::Select),
         b"MULTI" | b"EXEC" | b"DISCARD" | b"WATCH" | b"UNWATCH" => {
-            CommandClass::Refused("transactions need a connection of their own; a script does the same")
+            CommandClass::Refused("transactions need a dedicated connection; use a script instead")
         }
         b"SUBSCRIBE" | b"PSUBSCRIBE" | b"SSUBSCRIBE" | b"UNSUBSCRIBE" | b"PUNSUBSCRIBE" | b"SUNSUBSCRIBE"
-        | b"MONITOR" => CommandClass::Refused("it needs a connection of its own"),
+        | b"MONITOR" => CommandClass::Refused("it needs a dedicated connection"),
         b"BLPOP" | b"BRPOP" | b"BLMOVE" | b"BRPOPLPUSH" | b"BLMPOP" | b"BZPOPMIN" | b"BZPOPMAX"
         | b"BZMPOP" | b"XREAD" | b"XREADGROUP" | b"WAIT" | b"WAITAOF" => {
-            CommandClass::Refused("it would make all others wait")
+            CommandClass::Refused("it would block all other clients")
         }
         b"ACL" | b"BGREWRITEAOF" | b"BGSAVE" | b"CLUSTER" | b"CONFIG" | b"DEBUG" | b"FAILOVER"
         | b"FLUSHALL" | b"FLUSHDB" | b"FUNCTION" | b"LATENCY" | b"MIGRATE" | b"MODULE" | b"PSYNC"
         | b"READONLY" | b"READWRITE" | b"REPLCONF" | b"REPLICAOF" | b"ROLE" | b"SAVE" | b"SCRIPT"
         | b"SHUTDOWN" | b"SLAVEOF" | b"SLOWLOG" | b"SWAPDB" | b"SYNC" => {
-            CommandClass::Refused("say it to the server itself")
+            CommandClass::Refused("send it directly to the Redis server")
         }
         _ => CommandClass::Unknown,
     }

@@ -122,7 +122,7 @@ pub(crate) fn line(bytes: &[u8]) -> Result<Option<&[u8]>, RespError> {
             Some(line) if !line.contains(&b'\r') => Ok(Some(line)),
             _ => Err(RespError("a line does not end in CR LF")),
         },
-        None if look.len() == LINE_BYTES_MAX => Err(RespError("too big a line")),
+        None if look.len() == LINE_BYTES_MAX => Err(RespError("a line is too long")),
         None => Ok(None),
     }
 }

@@ -49,7 +49,7 @@ impl Route {
     pub(crate) fn unavailable_reason(&self) -> String {
         match self {
             Self::Nowhere { why } => why.clone(),
-            Self::To { .. } => "no quorum has confirmed which Redis is primary for a while".to_owned(),
+            Self::To { .. } => "no quorum has recently confirmed which Redis is primary".to_owned(),
         }
     }
 

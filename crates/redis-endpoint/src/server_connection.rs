@@ -61,9 +61,9 @@ impl ServerDisconnect {
     fn text(&self) -> String {
         match self {
             Self::Why(why) => why.to_string(),
-            Self::NotNow(said) => format!("it says {said}"),
+            Self::NotNow(said) => format!("it responds with {said}"),
             Self::Nowhere(why) => why.clone(),
-            Self::Permit => "which server is primary is being decided".to_owned(),
+            Self::Permit => "the primary server is being chosen".to_owned(),
         }
     }
 }
@@ -191,7 +191,7 @@ impl ServerConnection {
             Ok(()) => {}
             Err(request) => {
                 drop(queue);
-                self.no_answer(request, "too many commands wait");
+                self.no_answer(request, "too many commands are waiting");
             }
         }
     }

@@ -31,7 +31,7 @@ const PINS_WRITTEN_MAX: usize = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PinProposalError {
     /// No leader is known, or it did not answer in time.
-    #[error("no leader took the proposal in time")]
+    #[error("no leader accepted the proposal in time")]
     NoLeader,
 }
 

@@ -126,10 +126,10 @@ pub enum StoreDownReason {
     #[error("it refuses writes (memory, disk or permission)")]
     Refusing,
     /// The response does not match the request.
-    #[error("it answers in a way that is not understood")]
+    #[error("its response is not understood")]
     Protocol,
     /// Embedded store: no leader took the proposal in time.
-    #[error("no leader took the proposal in time")]
+    #[error("no leader accepted the proposal in time")]
     NoLeader,
     /// Embedded store: the room limit is reached.
     #[error("the embedded store is full")]

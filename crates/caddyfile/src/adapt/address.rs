@@ -26,8 +26,8 @@ pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Address> {
     };
     if rest.contains('/') {
         return wrong(
-            "a site has no path",
-            "write the host alone, and `handle /path/* {` in the site",
+            "a site address must have no path",
+            "write only the host, and `handle /path/* {` in the site",
             notes,
         );
     }
@@ -40,11 +40,11 @@ pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Address> {
         (None | Some(Scheme::Http), Some("80")) => Scheme::Http,
         (None | Some(Scheme::Https), Some("443")) | (None, None) => Scheme::Https,
         (Some(_), Some("80" | "443")) => {
-            return wrong("scheme and port do not fit together", "write one of them", notes);
+            return wrong("scheme and port conflict", "write one of them", notes);
         }
         (_, Some(_)) => {
-            let remedy = "write the host alone: ports are those of the [[floating_ip]] in cluster.toml";
-            return wrong("a site is at port 80 or 443 only", remedy, notes);
+            let remedy = "write only the host: the [[floating_ip]] in cluster.toml sets the ports";
+            return wrong("a site must use port 80 or 443", remedy, notes);
         }
     };
     if host.is_empty() || host == "*" {
@@ -53,7 +53,7 @@ pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Address> {
     match host::read(host) {
         Some(host) => Some(Address { scheme, host: Some(host) }),
         None => {
-            let remedy = "write `example.com`, `*.example.com` for all names below, or `[2001:db8::1]`";
+            let remedy = "write `example.com`, `*.example.com` for all subdomains, or `[2001:db8::1]`";
             wrong("this is not a host", remedy, notes)
         }
     }

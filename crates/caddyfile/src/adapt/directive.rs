@@ -123,7 +123,7 @@ fn item<'d>(
         )?))),
         _ => {
             let (Some(lines), []) = (lines, arguments) else {
-                let what = format!("`{name}` needs a block, and nothing but a matcher before it");
+                let what = format!("`{name}` needs a block, and takes no argument except a matcher");
                 return notes.error(place, what, format!("write `{name} /path/* {{`, or `{name} {{`"));
             };
             if name == "handle" {
@@ -145,22 +145,22 @@ fn unsupported<T>(directive: &Directive, notes: &mut Diagnostics) -> Option<T> {
     let name = directive.name.text.as_str();
     let remedy = match name {
         "file_server" | "root" | "try_files" | "php_fastcgi" | "templates" | "fs" | "acme_server" => {
-            "let an upstream serve it, and `reverse_proxy` to that".to_owned()
+            "serve it from an upstream, and point `reverse_proxy` at that upstream".to_owned()
         }
         "rewrite" | "uri" | "handle_path" | "method" | "map" | "vars" | "copy_response" => {
-            "twinsite passes requests on as they come: let the upstream take them so, and use `handle`".to_owned()
+            "twinsite passes requests on unchanged: make the upstream accept them, and use `handle`".to_owned()
         }
-        "basic_auth" | "basicauth" | "forward_auth" => "let the upstream ask who somebody is".to_owned(),
+        "basic_auth" | "basicauth" | "forward_auth" => "authenticate users in the upstream".to_owned(),
         "abort" | "error" | "handle_errors" | "intercept" => {
-            "answer with `respond` and a status, as in `respond 404`".to_owned()
+            "use `respond` with a status, as in `respond 404`".to_owned()
         }
-        "bind" => "addresses are those of the [[floating_ip]] and of `http` and `https` of each [[node]]".to_owned(),
+        "bind" => "the [[floating_ip]], and `http` and `https` of each [[node]], set the addresses".to_owned(),
         "request_body" => response::request_body(directive),
         "tls" | "log" => "write it in the site's own block, outside of `handle` and `route`".to_owned(),
         "tracing" | "metrics" | "log_skip" | "skip_log" | "log_name" | "log_append" => {
-            "remove it: a node has metrics and a log of its own".to_owned()
+            "remove it: each node has its own metrics and log".to_owned()
         }
-        _ => "remove it; known are handle, route, header, request_header, encode, redir, respond, reverse_proxy, tls and log"
+        _ => "remove it; the supported directives are handle, route, header, request_header, encode, redir, respond, reverse_proxy, tls and log"
             .to_owned(),
     };
     notes.error(&directive.name.place, format!("the directive `{}` is not supported", shown(name)), remedy)

@@ -61,10 +61,10 @@ impl HeaderChanges {
             }
             _ => {
                 let remedy = match of {
-                    HeaderSide::Request => "write `request_header FIELD VALUE`, one line for each",
+                    HeaderSide::Request => "write `request_header FIELD VALUE`, one line for each header",
                     HeaderSide::Answer => "write `header FIELD VALUE`, or a block of such lines",
                 };
-                return notes.error(place, "no headers are said here, or twice", remedy);
+                return notes.error(place, "the headers are missing, or are in an unsupported form", remedy);
             }
         }
         changes.put_in_order();
@@ -76,11 +76,11 @@ impl HeaderChanges {
         match line.name.text.as_str() {
             "defer" if line.arguments.is_empty() && line.block.is_none() => self.is_deferred = true,
             "match" => {
-                let remedy = "change the headers of all answers of the route";
-                notes.error::<()>(place, "`match` looks at the answer, which a route cannot", remedy);
+                let remedy = "change the headers of all responses of the route";
+                notes.error::<()>(place, "`match` tests the response, which a route cannot do", remedy);
             }
             _ if line.block.is_some() => {
-                notes.error::<()>(place, "a header has no block", "write `FIELD VALUE`");
+                notes.error::<()>(place, "a header takes no block", "write `FIELD VALUE`");
             }
             _ => self.line(&line.name, &line.arguments, HeaderSide::Answer, notes),
         }
@@ -94,7 +94,7 @@ impl HeaderChanges {
         };
         if !matches!(what, HeaderOp::Remove) && self.list.iter().any(is_same) {
             let problem = format!("`{}` is written twice", shown(&field.text));
-            notes.error::<()>(&field.place, problem, "write it once: Caddy takes the last one only");
+            notes.error::<()>(&field.place, problem, "write it once: Caddy uses only the last one");
             return;
         }
         self.list.push((name, what));
@@ -121,10 +121,10 @@ impl HeaderChanges {
             _ => ("", field.text.as_str()),
         };
         if sign == "?" {
-            let remedy = "write it without `?`, so that it is set always, or let the upstream set it";
+            let remedy = "remove `?` to always set the header, or set it in the upstream";
             return notes.error(
                 &field.place,
-                "a value only for answers without one cannot be said here",
+                "a default value for a response header is not supported",
                 remedy,
             );
         }
@@ -134,7 +134,7 @@ impl HeaderChanges {
             return match values {
                 [] => Some((name, HeaderOp::Remove)),
                 [value, ..] => {
-                    let what = "a header that is removed has a value here";
+                    let what = "a removed header takes no value";
                     notes.error(&value.place, what, "remove the value, or the `-`")
                 }
             };
@@ -162,10 +162,11 @@ impl HeaderChanges {
         let value = template::read(value, notes)?;
         if of == HeaderSide::Answer && is_forwarding_header(name.as_str()) {
             let what = format!(
-                "`{name}` is set on answers here, where it tells clients about themselves; it was left out"
+                "`{name}` is set on answers here, which only shows clients their own data; it was omitted"
             );
-            let remedy = "remove it, or write `header_up` in `reverse_proxy` if it was meant for the upstream; twinsite sends \
-                          upstreams X-Forwarded-For, -Proto, -Host, -Port and X-Real-IP by itself";
+            let remedy = "remove it, or write `header_up` in `reverse_proxy` if it was meant for the \
+                          upstream; twinsite sends X-Forwarded-For, -Proto, -Host, -Port and X-Real-IP to \
+                          upstreams automatically";
             notes.warn(&field.place, what, remedy);
             return None;
         }
@@ -178,8 +179,8 @@ impl HeaderChanges {
 
 fn header_name(name: &str, field: &Word, notes: &mut Diagnostics) -> Option<HeaderName> {
     if name.contains('*') && name != "*" {
-        let what = format!("`{}` stands for several headers", shown(&field.text));
-        return notes.error(&field.place, what, "write each by its name");
+        let what = format!("`{}` matches several headers", shown(&field.text));
+        return notes.error(&field.place, what, "name each header");
     }
     HeaderName::try_from(name.to_owned())
         .map_err(|error| notes.error::<()>(&field.place, error.to_string(), "write a name as in `X-Real-IP`"))

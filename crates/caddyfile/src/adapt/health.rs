@@ -78,7 +78,7 @@ impl Health {
     /// Merges the settings of one `reverse_proxy`. Earlier values win.
     pub(super) fn add(&mut self, said: ParsedHealth, notes: &mut Diagnostics) {
         if let (Some((_, place)), None) = (&said.eject_after, &said.eject_for) {
-            let what = "without `fail_duration` Caddy counts no failures; twinsite does, and leaves an upstream out for 5s";
+            let what = "without `fail_duration` Caddy counts no failures; twinsite counts them, and ejects an upstream for 5s";
             notes.warn(place, what, "write `fail_duration`, or remove `max_fails`");
         }
         let Some(first) = &mut self.first else {
@@ -101,12 +101,12 @@ impl Health {
         let found = spec.interval.0 * spec.fall;
         if found > SLOW {
             let what = format!(
-                "an upstream that dies is found only after {} (`fall` = {} probes, one each {})",
+                "a dead upstream is found only after {} (`fall` = {} probes, one every {})",
                 HumanDuration(found),
                 spec.fall,
                 spec.interval
             );
-            notes.warn(place, what, "write a shorter `health_interval`; twinsite's own is 1s");
+            notes.warn(place, what, "write a shorter `health_interval`; twinsite's default is 1s");
         }
     }
 
@@ -138,10 +138,10 @@ fn keep<T: PartialEq>(
     match (&first, said) {
         (Some((is, place)), Some((other, at))) if *is != other => {
             let what = format!(
-                "twinsite looks after each upstream once for all routes, and line {} says it otherwise; that one counts",
+                "twinsite checks each upstream once for all routes, and line {} sets a different value, which applies",
                 place.line
             );
-            notes.warn(&at, what, "write the same for all, or below [health] what you want");
+            notes.warn(&at, what, "use the same value for all routes, or set it under [health]");
         }
         (None, said) => *first = said,
         _ => {}

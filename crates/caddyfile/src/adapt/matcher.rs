@@ -85,7 +85,7 @@ pub(super) fn token<'d>(
     if first.text.starts_with('@') {
         let Some(matcher) = named.get(&first.text) else {
             let what = format!("there is no matcher `{}`", shown(&first.text));
-            return notes.error(&first.place, what, "define it in this block or in one around it");
+            return notes.error(&first.place, what, "define it in this block or in an enclosing one");
         };
         return Some((MatcherScope::Some(Rc::clone(matcher.as_ref()?)), rest));
     }
@@ -119,7 +119,7 @@ fn read(definition: &Directive, notes: &mut Diagnostics) -> Option<Matcher> {
         // `not { ... }` and similar matchers.
         ([name, ..], Some(_)) if !is_known(&name.text) => said.add(name, &[], notes),
         _ => {
-            let what = format!("the matcher `{}` says nothing, or too much", shown(&definition.name.text));
+            let what = format!("the matcher `{}` is empty, or has both arguments and a block", shown(&definition.name.text));
             let remedy = "write `@name path /a /b`, or a block of such lines";
             return notes.error(&definition.name.place, what, remedy);
         }
@@ -134,7 +134,7 @@ fn read(definition: &Directive, notes: &mut Diagnostics) -> Option<Matcher> {
     let name = definition.name.text.trim_start_matches('@').to_owned();
     let Some(alternatives) = said.alternatives() else {
         let what =
-            format!("`{}` stands for more than {ALTERNATIVES_MAX} routes", shown(&definition.name.text));
+            format!("`{}` expands to more than {ALTERNATIVES_MAX} routes", shown(&definition.name.text));
         return notes.error(&definition.name.place, what, "name fewer paths and values in one matcher");
     };
     Some(Matcher { alternatives, only_path, name })
@@ -153,8 +153,8 @@ impl ParsedMatcher {
         }
         if let Some(value) = values.iter().find(|value| is_known(&kind.text) && value.text.contains('{')) {
             let what =
-                format!("`{}` has a placeholder, and a route looks for a fixed text", shown(&value.text));
-            notes.error::<()>(&value.place, what, "write the text");
+                format!("`{}` has a placeholder, but a route matches only fixed text", shown(&value.text));
+            notes.error::<()>(&value.place, what, "write the literal text");
             return;
         }
         match kind.text.as_str() {
@@ -170,8 +170,8 @@ impl ParsedMatcher {
             "protocol" => self.protocol(values, notes),
             other => {
                 let what = format!("the matcher `{}` is not supported", shown(other));
-                let remedy = "use `path`, `host`, `method`, `header`, `query` and `protocol`; what must not match goes into a \
-                              `handle` with a narrower matcher before";
+                let remedy = "use `path`, `host`, `method`, `header`, `query` and `protocol`; to exclude \
+                              requests, match them in an earlier, narrower `handle`";
                 notes.error::<()>(&kind.place, what, remedy);
             }
         }
@@ -185,7 +185,7 @@ impl ParsedMatcher {
                 notes.error::<()>(
                     &value.place,
                     what,
-                    "write `example.com`, or `*.example.com` for all names below",
+                    "write `example.com`, or `*.example.com` for all subdomains",
                 );
             }
         }
@@ -193,14 +193,14 @@ impl ParsedMatcher {
 
     fn header(&mut self, kind: &Word, values: &[Word], notes: &mut Diagnostics) {
         let [name, value] = values else {
-            let remedy = "write `header FIELD VALUE`, with `*` at the ends of the value for anything";
+            let remedy = "write `header FIELD VALUE`; `*` at either end of the value is a wildcard";
             notes.error::<()>(&kind.place, "`header` needs a name and a value", remedy);
             return;
         };
         if name.text.starts_with('!') {
             let what =
-                format!("`{}` asks for a header that is not there, which a route cannot", shown(&name.text));
-            notes.error::<()>(&name.place, what, "match those that have it in a `handle` before this one");
+                format!("`{}` tests for an absent header, which a route cannot do", shown(&name.text));
+            notes.error::<()>(&name.place, what, "match the requests that have the header in an earlier `handle`");
             return;
         }
         match Pattern::try_from(value.text.clone()) {
@@ -242,7 +242,7 @@ impl ParsedMatcher {
                 notes.error::<()>(place, "`http` and `https` exclude each other", "write one of them");
             }
             Err(value) => {
-                let what = format!("the protocol `{}` cannot be asked for", shown(&value.text));
+                let what = format!("the protocol `{}` cannot be matched", shown(&value.text));
                 notes.error::<()>(&value.place, what, "write `http` or `https`");
             }
         }
@@ -290,18 +290,18 @@ fn product(
 
 fn path(value: &Word, notes: &mut Diagnostics) -> Option<Paths> {
     if value.text.contains('{') {
-        let what = format!("`{}` has a placeholder, and a route looks for a fixed path", shown(&value.text));
-        return notes.error(&value.place, what, "write the path");
+        let what = format!("`{}` has a placeholder, but a route matches only a fixed path", shown(&value.text));
+        return notes.error(&value.place, what, "write the literal path");
     }
     let paths = Paths::new(&value.text);
     if let Ok(paths) = &paths
         && paths.to_string().bytes().any(|byte| byte.is_ascii_uppercase())
     {
         let what = format!(
-            "`{}`: to Caddy upper and lower case are the same in paths, to twinsite they are not",
+            "`{}`: Caddy ignores upper and lower case in paths, but twinsite does not",
             value.text
         );
-        notes.warn(&value.place, what, "write the path as clients ask for it");
+        notes.warn(&value.place, what, "write the path exactly as clients request it");
     }
     paths
         .map_err(|problem| {
@@ -309,7 +309,7 @@ fn path(value: &Word, notes: &mut Diagnostics) -> Option<Paths> {
             notes.error::<()>(
                 &value.place,
                 what,
-                "write a path as in `/health`, or a beginning as in `/static/*`",
+                "write a path as in `/health`, or a prefix as in `/static/*`",
             )
         })
         .ok()

@@ -35,8 +35,8 @@ impl Options {
             | "local_certs" | "skip_install_trust" | "key_type" | "ocsp_stapling" | "ocsp_interval"
             | "renew_interval" | "on_demand_tls" | "cert_lifetime" => {
                 let what =
-                    format!("`{name}` has no meaning here: twinsite gets no certificates by itself yet");
-                notes.warn(place, what, "write files in [[certificate]]");
+                    format!("`{name}` has no meaning here: twinsite does not obtain certificates automatically yet");
+                notes.warn(place, what, "name the certificate files in a [[certificate]]");
             }
             "debug"
             | "admin"
@@ -65,27 +65,27 @@ impl Options {
                 }
             }
             "servers" => {
-                let what = "options of one listener only are not supported";
-                return notes.error(place, what, "write `servers {`, for all of them");
+                let what = "options for only one listener are not supported";
+                return notes.error(place, what, "write `servers {`, which applies to all listeners");
             }
             "http_port" | "https_port" | "default_bind" => {
                 let what = format!("the option `{name}` is not supported");
                 return notes.error(
                     place,
                     what,
-                    "remove it: ports are those of the [[floating_ip]] in cluster.toml",
+                    "remove it: the [[floating_ip]] in cluster.toml sets the ports",
                 );
             }
             "order" => {
-                let what = "another order of directives is not supported";
+                let what = "changing the order of directives is not supported";
                 return notes.error(
                     place,
                     what,
-                    "remove it, and write directives in `route { ... }` in their order",
+                    "remove it, and write the directives in `route { ... }` in the required order",
                 );
             }
             _ => {
-                let remedy = "remove it; known are auto_https, servers, and those that have no meaning here (email, log, ...)";
+                let remedy = "remove it; auto_https and servers are supported, and some options (email, log, ...) are ignored";
                 return line::unknown("option", &option.name, remedy, notes);
             }
         }
@@ -101,7 +101,7 @@ impl Options {
             "protocols" => {
                 let versions = line::some(one, "protocols h1 h2", notes)?;
                 if let Some(h3) = versions.iter().find(|version| version.text == "h3") {
-                    notes.warn(&h3.place, "twinsite speaks no HTTP/3; clients use HTTP/2", "remove `h3`");
+                    notes.warn(&h3.place, "twinsite supports no HTTP/3; clients use HTTP/2", "remove `h3`");
                 }
                 let known = |version: &&Word| !matches!(version.text.as_str(), "h1" | "h2" | "h3");
                 if let Some(other) = versions.iter().find(known) {
@@ -112,7 +112,7 @@ impl Options {
                 for header in line::some(one, "client_ip_headers X-Forwarded-For", notes)? {
                     if !header.text.eq_ignore_ascii_case("x-forwarded-for") {
                         let what =
-                            format!("a client's address is not looked for in `{}`", shown(&header.text));
+                            format!("the client's address cannot be read from `{}`", shown(&header.text));
                         return notes.error(
                             &header.place,
                             what,
@@ -126,19 +126,19 @@ impl Options {
                 notes.warn(place, what, "remove it");
             }
             "timeouts" => {
-                let remedy = "remove it; `head_timeout` and `keep_alive_timeout` below [proxy] bound how long clients may take";
+                let remedy = "remove it; `head_timeout` and `keep_alive_timeout` under [proxy] set the timeouts for clients";
                 return line::unknown("option", &one.name, remedy, notes);
             }
             "max_header_size" => {
                 return line::unknown(
                     "option",
                     &one.name,
-                    "remove it; see `head_bytes_max` below [proxy]",
+                    "remove it; see `head_bytes_max` under [proxy]",
                     notes,
                 );
             }
             _ => {
-                let remedy = "remove it; known are trusted_proxies, trusted_proxies_strict, client_ip_headers and protocols";
+                let remedy = "remove it; the supported options are trusted_proxies, trusted_proxies_strict, client_ip_headers and protocols";
                 return line::unknown("option", &one.name, remedy, notes);
             }
         }

@@ -43,10 +43,10 @@ impl Probe {
             (None, _) => self.clone_from(other),
             (Some(first), Some(place)) if self.overrides != other.overrides => {
                 let what = format!(
-                    "an upstream has one probe for all routes, and line {} says it otherwise; that one counts",
+                    "an upstream has one probe for all routes, and line {} sets a different one, which applies",
                     first.line
                 );
-                notes.warn(place, what, "write the same for all, or `health` at the [[upstream]]");
+                notes.warn(place, what, "use the same probe for all routes, or set `health` in the [[upstream]]");
             }
             _ => {}
         }
@@ -60,10 +60,10 @@ impl Probe {
         }
         if let Some(place) = &self.place {
             let what = format!(
-                "the meeting service answers `{SESSION_PATH}` through its session store, so all instances fail together with \
-                 Redis; these upstreams got `probe = \"socket.io\"`"
+                "the meeting service needs its session store for `{SESSION_PATH}`, so all instances fail \
+                 together with Redis; these upstreams now use `probe = \"socket.io\"`"
             );
-            notes.warn(place, what, "leave it so, or write `probe = \"http\"` if your page needs no session");
+            notes.warn(place, what, "keep this, or write `probe = \"http\"` if your page needs no session");
         }
         ProbeOverrides { probe: Some(ProbeKind::SocketIo), host: host.clone(), ..ProbeOverrides::default() }
     }

@@ -78,9 +78,9 @@ pub(super) fn read(
         match &backends.idle {
             Some((first, _)) if first != idle => {
                 let what = format!(
-                    "twinsite keeps so many idle connections to every upstream, and {first} was said before; that counts"
+                    "twinsite has one limit of idle connections for all upstreams, and the earlier value {first} applies"
                 );
-                notes.warn(at, what, "write the same for all");
+                notes.warn(at, what, "use the same value for all routes");
             }
             _ => backends.idle.clone_from(&transport.idle),
         }
@@ -114,7 +114,7 @@ fn upstreams(
             let (speaks, at) = match (&transport.speaks, address.speaks) {
                 (Some((said, at)), own) if own.is_none_or(|own| own == *said) => (*said, at),
                 (Some((said, _)), _) => {
-                    let what = format!("`{}` is not what `transport` says: {said:?}", shown(&word.text));
+                    let what = format!("`{}` conflicts with the protocol of `transport`: {said:?}", shown(&word.text));
                     return notes.error(
                         &word.place,
                         what,
@@ -129,7 +129,7 @@ fn upstreams(
                 return notes.error(
                     &word.place,
                     what,
-                    "write each once; `weighted_round_robin` gives one more than another",
+                    "write each upstream once; use `weighted_round_robin` for unequal shares",
                 );
             }
             indices.push(index);
@@ -169,43 +169,43 @@ impl<'d> ProxyParser<'d> {
             "lb_retries" | "lb_try_duration" | "lb_try_interval" => {
                 line::one(one, &format!("{} VALUE", one.name.text), notes)?;
                 let what = format!(
-                    "`{}`: twinsite tries up to two other upstreams, each at once, and then no more",
+                    "`{}`: twinsite retries on at most two other upstreams, without delay",
                     one.name.text
                 );
                 let remedy =
-                    "remove it; `retry_percent` below [proxy] bounds how many requests are tried again";
+                    "remove it; `retry_percent` under [proxy] limits how many requests are retried";
                 notes.warn(place, what, remedy);
             }
             "header_up" | "header_down" => self.header(one, notes)?,
             "flush_interval" => {
                 line::one(one, "flush_interval -1", notes)?;
                 let what =
-                    "`flush_interval` has no meaning here: what comes from an upstream goes on at once";
+                    "`flush_interval` has no meaning here: data from an upstream is forwarded immediately";
                 notes.warn(place, what, "remove it");
             }
             "stream_timeout" => {
                 line::one(one, "stream_timeout DURATION", notes)?;
-                let what = "`stream_timeout`: twinsite ends no WebSocket that is used, however old it is";
-                notes.warn(place, what, "remove it; silent ones end after `tunnel_idle_timeout`");
+                let what = "`stream_timeout`: twinsite never closes an active WebSocket, however old it is";
+                notes.warn(place, what, "remove it; idle WebSockets are closed after `tunnel_idle_timeout`");
             }
             "stream_close_delay" => {
                 line::one(one, "stream_close_delay DURATION", notes)?;
-                let what = "`stream_close_delay` has no meaning here: a new specification ends only WebSockets to upstreams that are gone";
+                let what = "`stream_close_delay` has no meaning here: a new specification closes only WebSockets to removed upstreams";
                 notes.warn(place, what, "remove it");
             }
             "transport" if self.transport.is_none() => self.transport = Some(Transport::read(one, notes)),
-            "transport" => return notes.error(place, "`transport` is there twice", "write one of them"),
+            "transport" => return notes.error(place, "`transport` appears twice", "write one of them"),
             "trusted_proxies" => {
-                let remedy = "write `servers { trusted_proxies static ... }` in the global options, which counts for all routes";
+                let remedy = "write `servers { trusted_proxies static ... }` in the global options, which applies to all routes";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             "dynamic" => {
                 let remedy =
-                    "write the upstreams; a host that is a name is looked up again every few seconds";
+                    "list the upstreams; a host name is resolved again every few seconds";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             "handle_response" | "replace_status" | "method" | "rewrite" => {
-                let remedy = "remove it: twinsite passes requests and answers on as they come";
+                let remedy = "remove it: twinsite passes requests and responses on unchanged";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             name if name.starts_with("health_") || name.starts_with("unhealthy_") => {
@@ -214,7 +214,7 @@ impl<'d> ProxyParser<'d> {
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             _ => {
-                let remedy = "remove it; known are to, lb_policy, health_uri and its like, header_up, header_down, transport";
+                let remedy = "remove it; the supported subdirectives are to, lb_policy, health_uri and related ones, header_up, header_down and transport";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
         }
@@ -242,7 +242,7 @@ impl<'d> ProxyParser<'d> {
             "least_conn" => Balance::LeastConn,
             "first" => Balance::First,
             "random" => {
-                let what = "`random`: twinsite takes one upstream after the other";
+                let what = "`random`: twinsite uses one upstream after the other";
                 notes.warn(&name.place, what, "write `round_robin`");
                 Balance::RoundRobin
             }
@@ -251,7 +251,7 @@ impl<'d> ProxyParser<'d> {
                 return Some(Balance::RoundRobin);
             }
             "query" | "cookie" | "header" | "uri_hash" => {
-                let remedy = "use `ip_hash`; for Socket.IO twinsite then keeps everybody of a room together by `room_query`";
+                let remedy = "use `ip_hash`; for Socket.IO twinsite then keeps a room's participants together with `room_query`";
                 return line::unknown("policy", name, remedy, notes);
             }
             _ => {

@@ -16,7 +16,7 @@ pub(super) fn redirect(
         [to] => (to, None),
         [to, code] => (to, Some(code)),
         [] if directive.arguments.len() == 1 => {
-            let what = "the only word is taken for a matcher, and nothing says where to";
+            let what = "the only argument is read as a matcher, so the redirect has no target";
             return notes.error(&directive.name.place, what, "write `redir * /path`, or `redir /from /to`");
         }
         _ => return line::usage_error(directive, "redir https://{host}{uri} permanent", notes),
@@ -31,7 +31,7 @@ pub(super) fn redirect(
         Some("307") => 307,
         Some("308") => 308,
         Some(other) => {
-            let what = format!("`{}` sends nobody elsewhere here", shown(other));
+            let what = format!("`{}` is not a supported redirect status", shown(other));
             let place = code.map_or(&directive.name.place, |code| &code.place);
             return notes.error(place, what, "write `temporary`, `permanent`, 301, 302, 303, 307 or 308");
         }
@@ -40,7 +40,7 @@ pub(super) fn redirect(
     if target.parts().is_empty() {
         return notes.error(
             &to.place,
-            "nothing says where to",
+            "the redirect has no target",
             "write an address, as in `https://{host}{uri}`",
         );
     }
@@ -60,13 +60,13 @@ pub(super) fn respond(
         [body] => (Some(body), None),
         [body, status] => (Some(body), Some(status)),
         [_, _, more, ..] => {
-            return notes.error(&more.place, "`respond` has too many words", "write `respond BODY STATUS`");
+            return notes.error(&more.place, "`respond` has too many arguments", "write `respond BODY STATUS`");
         }
     };
     for one in directive.block.iter().flatten() {
         match one.name.text.as_str() {
             "body" => body = Some(line::one(one, "body TEXT", notes)?),
-            _ => return line::unknown("option", &one.name, "remove it; known is `body`", notes),
+            _ => return line::unknown("option", &one.name, "remove it; only `body` is supported", notes),
         }
     }
     let status = match status {
@@ -99,17 +99,17 @@ pub(super) fn encode(
         match one.name.text.as_str() {
             "gzip" | "zstd" => {
                 if let Some(level) = one.arguments.first() {
-                    return notes.error(&level.place, "the level is twinsite's choice", "remove it");
+                    return notes.error(&level.place, "twinsite chooses the compression level", "remove it");
                 }
                 names.push(&one.name);
             }
             // twinsite uses the same threshold.
             "minimum_length" if line::number(one, "minimum_length 512", notes)? == 512 => {}
             "minimum_length" => {
-                let what = "answers are compressed from 512 bytes on, whatever is written here";
+                let what = "the minimum length for compression is fixed at 512 bytes";
                 return notes.error(&one.name.place, what, "remove it");
             }
-            _ => return line::unknown("option", &one.name, "remove it; known are `gzip` and `zstd`", notes),
+            _ => return line::unknown("option", &one.name, "remove it; only `gzip` and `zstd` are supported", notes),
         }
     }
     for name in names {
@@ -135,7 +135,7 @@ pub(super) fn request_body(directive: &Directive) -> String {
     let bytes = sizes.next().and_then(|word| bytes(&word.text));
     let bytes = bytes.map_or_else(|| "BYTES".to_owned(), |bytes| bytes.to_string());
     format!(
-        "remove it, and write `body_bytes_max = {bytes}` below [proxy] in cluster.toml, which counts for all requests"
+        "remove it, and write `body_bytes_max = {bytes}` under [proxy] in cluster.toml, which applies to all requests"
     )
 }
 

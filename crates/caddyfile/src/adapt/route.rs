@@ -79,20 +79,21 @@ pub(super) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Diagn
         let Some(polls) = polls.filter(|polls| {
             websockets.spec.room_query.is_some() && polls.upstreams == websockets.spec.upstreams
         }) else {
-            let what = "Socket.IO begins with polls, which do not look like this: they go to another route, and perhaps to \
-                        another instance, where their session is not known";
-            let remedy = "match by the path alone, unless all clients have `transports: [\"websocket\"]`";
+            let what = "Socket.IO begins with polls, which do not match here: they go to another route, and \
+                        perhaps to an instance where their session is not known";
+            let remedy = "match only by path, unless all clients have `transports: [\"websocket\"]`";
             notes.warn(&websockets.place, what, remedy);
             continue;
         };
         if polls.room_query.is_none() {
             polls.room_query.clone_from(&websockets.spec.room_query);
             let what = format!(
-                "Socket.IO begins with polls, which do not look like this and go to route `{}`; it got `room_query = \"{ROOM}\"` \
-                 too, or they would get to other instances than the WebSockets of their room",
+                "Socket.IO begins with polls, which do not match here and go to route `{}`; it got \
+                 `room_query = \"{ROOM}\"` too, so that they reach the same instance as their room's \
+                 WebSockets",
                 polls.name
             );
-            notes.warn(&websockets.place, what, "leave it so, or match by the path alone");
+            notes.warn(&websockets.place, what, "keep this, or match only by path");
         }
     }
 }
@@ -208,14 +209,14 @@ impl RouteBuilder<'_> {
         }
         if !rule.is_probed {
             let what = if is_socket_io {
-                "without `health_uri` Caddy goes on sending WebSockets to dead upstreams; twinsite probes all upstreams anyway"
+                "without `health_uri` Caddy keeps sending WebSockets to dead upstreams; twinsite always probes all upstreams"
             } else {
-                "without `health_uri` Caddy goes on sending requests to dead upstreams; twinsite probes all upstreams anyway"
+                "without `health_uri` Caddy keeps sending requests to dead upstreams; twinsite always probes all upstreams"
             };
             notes.warn(
                 self.place,
                 what,
-                "write `health_uri`, or see that [health] of cluster.toml fits these upstreams too",
+                "write `health_uri`, or check that [health] in cluster.toml suits these upstreams too",
             );
         }
         Some(())
@@ -233,7 +234,7 @@ impl RouteBuilder<'_> {
         } else if self.adapt_options.keep_ip_hash {
             let what =
                 "`ip_hash` puts two people of one room, with different addresses, on different instances";
-            let remedy = format!("leave out `--keep-ip-hash`: the route then gets `room_query = \"{ROOM}\"`");
+            let remedy = format!("omit `--keep-ip-hash`: the route then gets `room_query = \"{ROOM}\"`");
             notes.warn(&rule.balance_place, what, remedy);
         } else {
             spec.room_query = Some(ROOM.to_owned());
@@ -242,7 +243,7 @@ impl RouteBuilder<'_> {
                  `room_query = \"{ROOM}\"`, which keeps them together, and `sticky = \"websocket\"` for their logins",
                 spec.name
             );
-            notes.warn(&rule.balance_place, what, "leave it so; `--keep-ip-hash` does what Caddy does");
+            notes.warn(&rule.balance_place, what, "keep this, or use `--keep-ip-hash` for Caddy's behaviour");
         }
     }
 }

@@ -94,17 +94,17 @@ fn read_site<'d>(
         let is_same =
             |(scheme, host, _): &&KnownAddress<'d>| *scheme == address.scheme && *host == address.host;
         if let Some((_, _, other)) = known.iter().find(is_same) {
-            let what = format!("`{}` is a site at line {} already", shown(&word.text), other.line);
+            let what = format!("`{}` is already a site at line {}", shown(&word.text), other.line);
             notes.error::<()>(&word.place, what, "put both into one site");
             continue;
         }
         known.push((address.scheme, address.host.clone(), &word.place));
         if address.host.as_ref().is_some_and(|host| host.starts_with('*')) {
             let what = format!(
-                "`{}` stands for one more label to Caddy, and for any number of them to twinsite",
+                "`{}`: the wildcard matches one label in Caddy, but any number of them in twinsite",
                 word.text
             );
-            notes.warn(&word.place, what, "write the hosts one by one if that is not meant");
+            notes.warn(&word.place, what, "list the hosts individually if that is not intended");
         }
         first_host = first_host.or_else(|| address.host.clone());
         let rank = rank(address.host.as_deref());
@@ -136,7 +136,7 @@ fn read_site<'d>(
     }
     if !has_files && targets.iter().any(|target| target.scheme == Scheme::Https) {
         let what =
-            "this site is for HTTPS and names no certificate, and twinsite gets none by itself yet (no ACME)";
+            "this HTTPS site names no certificate, and twinsite does not obtain one automatically yet (no ACME)";
         let remedy = "write `tls /CERTIFICATE.pem /KEY.pem` here, or a [[certificate]] in cluster.toml, and `tls_ports` at the \
                       [[floating_ip]]";
         notes.warn(place, what, remedy);

@@ -20,8 +20,9 @@ pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Template> {
         } else if let Some((name, after)) = placeholder(rest) {
             let Some(variable) = variable(name) else {
                 let what = format!("there is no placeholder `{{{}}}` here", shown(name));
-                let remedy = "use {host}, {hostport}, {uri}, {path}, {query}, {method}, {scheme}, {port}, {remote_host}, \
-                              {client_ip}, {header.NAME} or {query.NAME}; `\\{` is a brace that is meant as it is";
+                let remedy = "use {host}, {hostport}, {uri}, {path}, {query}, {method}, {scheme}, {port}, \
+                              {remote_host}, {client_ip}, {header.NAME} or {query.NAME}; write `\\{` for a \
+                              literal brace";
                 return notes.error(&word.place, what, remedy);
             };
             written += &format!("{{{variable}}}");

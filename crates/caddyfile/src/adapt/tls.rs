@@ -21,7 +21,7 @@ impl Certificates {
     pub(super) fn read(&mut self, directive: &Directive, host: &str, notes: &mut Diagnostics) -> bool {
         for one in directive.block.iter().flatten() {
             let remedy =
-                "remove it: twinsite speaks TLS 1.2 and 1.3 to everybody, with the files of [[certificate]]";
+                "remove it: twinsite offers TLS 1.2 and 1.3 to all clients, with the files of [[certificate]]";
             line::unknown::<()>("option", &one.name, remedy, notes);
         }
         let [chain, key] = directive.arguments.as_slice() else {
@@ -32,11 +32,11 @@ impl Certificates {
         };
         for file in [chain, key] {
             if !file.text.starts_with('/') {
-                let what = format!("`{}` depends on where a node was started", shown(&file.text));
+                let what = format!("`{}` is relative to each node process's working directory", shown(&file.text));
                 notes.error::<()>(
                     &file.place,
                     what,
-                    "write the whole path, from `/`, as it is on every node",
+                    "write the absolute path, valid on every node",
                 );
             }
         }

@@ -71,11 +71,11 @@ impl Transport {
                 let file = line::one(one, "tls_trusted_ca_certs /FILE.pem", notes)?;
                 self.speaks_tls(place, notes);
                 if !file.text.starts_with('/') {
-                    let what = format!("`{}` depends on where a node was started", shown(&file.text));
+                    let what = format!("`{}` is relative to each node process's working directory", shown(&file.text));
                     return notes.error(
                         &file.place,
                         what,
-                        "write the whole path, from `/`, as it is on every node",
+                        "write the absolute path, valid on every node",
                     );
                 }
                 self.tls.authorities = Some(PathBuf::from(&file.text));
@@ -105,7 +105,7 @@ impl Transport {
             "keepalive" | "keepalive_interval" => {
                 duration::of_line(one, Duration::ZERO..=WEEK, notes)?;
                 let what = format!(
-                    "`{}` has no meaning here: twinsite closes idle connections by itself",
+                    "`{}` has no meaning here: twinsite closes idle connections automatically",
                     one.name.text
                 );
                 notes.warn(place, what, "remove it");
@@ -114,14 +114,15 @@ impl Transport {
             "compression" => {
                 let word = line::one(one, "compression off", notes)?;
                 if word.text != "off" {
-                    let what = "twinsite asks upstreams for nothing that the client did not ask for";
+                    let what = "twinsite requests compression from upstreams only if the client does";
                     return notes.error(&word.place, what, "write `compression off`, or remove it");
                 }
             }
             _ => {
-                let remedy = "remove it; known are versions, tls, tls_insecure_skip_verify, tls_trusted_ca_certs, \
-                              tls_server_name, dial_timeout, response_header_timeout, read_timeout, write_timeout, \
-                              keepalive, keepalive_idle_conns and compression off";
+                let remedy = "remove it; the supported options are versions, tls, tls_insecure_skip_verify, \
+                              tls_trusted_ca_certs, tls_server_name, dial_timeout, response_header_timeout, \
+                              read_timeout, write_timeout, keepalive, keepalive_idle_conns and compression \
+                              off";
                 return line::unknown("option", &one.name, remedy, notes);
             }
         }
@@ -135,7 +136,7 @@ impl Transport {
                 "h2c"
                     if self.speaks.as_ref().is_some_and(|(speaks, _)| *speaks == BackendProtocol::Https) =>
                 {
-                    let what = "`h2c` is HTTP/2 without TLS, and the upstream is to be spoken to by TLS";
+                    let what = "`h2c` is HTTP/2 without TLS, but the upstream is configured for TLS";
                     return notes.error(&version.place, what, "write `versions 1.1`, or remove `tls`");
                 }
                 "h2c" => self.speaks = Some((BackendProtocol::H2c, version.place.clone())),
@@ -154,7 +155,7 @@ impl Transport {
 
     fn speaks_tls(&mut self, place: &SourceLocation, notes: &mut Diagnostics) {
         if let Some((BackendProtocol::H2c, at)) = &self.speaks {
-            let what = "`h2c` is HTTP/2 without TLS, and the upstream is to be spoken to by TLS";
+            let what = "`h2c` is HTTP/2 without TLS, but the upstream is configured for TLS";
             notes.error::<()>(at, what, "write `versions 1.1`, or remove `tls`");
         }
         self.speaks = Some((BackendProtocol::Https, place.clone()));
@@ -164,10 +165,10 @@ impl Transport {
     fn set_idle_timeout(&mut self, silence: Duration, one: &Directive, notes: &mut Diagnostics) {
         if silence > HOUR {
             let what = format!(
-                "`{}`: only a WebSocket may be silent for that long, a body at most an hour",
+                "`{}`: only a WebSocket may be idle for that long; a body may be idle for at most an hour",
                 one.name.text
             );
-            notes.warn(&one.name.place, what, "write at most `1h` if WebSockets need no more");
+            notes.warn(&one.name.place, what, "write at most `1h` if that is enough for WebSockets");
         }
         let longer = |before: Option<HumanDuration>, now| before.max(Some(HumanDuration(now)));
         self.body_idle_timeout = longer(self.body_idle_timeout, silence.min(HOUR));

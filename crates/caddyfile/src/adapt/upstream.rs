@@ -48,7 +48,7 @@ pub(super) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Addr
         Some(_) => return wrong("the scheme is not supported", notes),
     };
     if rest.contains('{') {
-        return wrong("an upstream has a fixed address, and this is a placeholder", notes);
+        return wrong("an upstream needs a fixed address, not a placeholder", notes);
     }
     if rest.contains('/') {
         return wrong("only TCP is supported, and no path", notes);
@@ -144,17 +144,17 @@ impl Pool {
         };
         if let Some((_, other)) = backend.speaks.iter().find(is_other) {
             let what = format!(
-                "`{}` is spoken to by TLS here and in clear at line {}, or the other way round",
+                "`{}` has conflicting TLS and cleartext settings here and at line {}",
                 backend.address(),
                 other.line
             );
-            notes.error::<()>(said_at, what, "write one of them for all routes");
+            notes.error::<()>(said_at, what, "use one of them for all routes");
         }
         backend.speaks.push((speaks, said_at.clone()));
         if speaks == BackendProtocol::Https {
             if backend.tls.as_ref().is_some_and(|other| other != tls) {
-                let what = format!("the certificate of `{}` is looked at in two ways", backend.address());
-                notes.error::<()>(said_at, what, "write the same `tls_...` lines wherever it is an upstream");
+                let what = format!("the certificate of `{}` has conflicting verification settings", backend.address());
+                notes.error::<()>(said_at, what, "write the same `tls_...` lines in every route to this upstream");
             }
             backend.tls = Some(tls.clone());
         }
@@ -173,7 +173,7 @@ impl Pool {
         let Some(backend) = self.0.get_mut(index) else { return };
         if backend.weight.is_some_and(|other| other != weight) {
             let what =
-                format!("`{}` has another weight elsewhere, and an upstream has one", backend.address());
+                format!("`{}` has a different weight elsewhere, but an upstream has only one", backend.address());
             notes.error::<()>(at, what, "write the same weight for all routes");
         }
         backend.weight = Some(weight);
@@ -221,10 +221,10 @@ fn site(backend: &Backend, adapt_options: &AdaptOptions, notes: &mut Diagnostics
     let site = adapt_options.upstream_sites.get(&address).or(like).or(adapt_options.site.as_ref());
     if site.is_none() {
         let remedy = format!(
-            "say it with `--upstream-site {address}=SITE`, or `--site SITE` for all upstreams, or give it a name that begins \
-             with the name of a site of the `--cluster` file, as in `gra-1`"
+            "use `--upstream-site {address}=SITE`, or `--site SITE` for all upstreams, or begin its host \
+             name with a site name from the `--cluster` file, as in `gra-1`"
         );
-        return notes.error(&backend.place, format!("it is not known at which site `{address}` is"), remedy);
+        return notes.error(&backend.place, format!("the site of `{address}` is unknown"), remedy);
     }
     site.cloned()
 }
@@ -232,18 +232,18 @@ fn site(backend: &Backend, adapt_options: &AdaptOptions, notes: &mut Diagnostics
 fn warn(backend: &Backend, ports_told: &mut BTreeSet<u16>, notes: &mut Diagnostics) {
     let protocol = backend.protocol();
     for (_, place) in backend.speaks.iter().filter(|(speaks, _)| *speaks == BackendProtocol::H2c) {
-        let what = "`h2c` makes Caddy speak HTTP/2 only, and no HTTP/1.1, which WebSockets and Node's servers need; twinsite \
-                    speaks HTTP/1.1 for WebSockets always";
+        let what = "with `h2c` Caddy uses only HTTP/2 and no HTTP/1.1, which WebSockets and Node's servers \
+                    need; twinsite always uses HTTP/1.1 for WebSockets";
         let remedy = if protocol == UpstreamProtocol::H2c {
-            "every route to this upstream says so, so it gets `protocol = \"h2c\"`; remove `h2c` if it is a Node server"
+            "every route to this upstream uses `h2c`, so it gets `protocol = \"h2c\"`; remove `h2c` if it is a Node server"
         } else {
-            "another route to this upstream does not say so, so it is spoken to in HTTP/1.1; remove `h2c`"
+            "another route to this upstream does not use `h2c`, so twinsite uses HTTP/1.1 for it; remove `h2c`"
         };
         notes.warn(place, what, remedy);
     }
     let is_clear = protocol != UpstreamProtocol::Https;
     if is_clear && PORTS_OF_TLS.contains(&backend.port) && ports_told.insert(backend.port) {
-        let what = format!("port {} is spoken to in clear, and usually speaks TLS", backend.port);
+        let what = format!("port {} is configured as cleartext, but usually serves TLS", backend.port);
         let remedy = if backend.port == 3_443 {
             "write `https://` before it, unless multiparty-meeting has `httpOnly: true` in its configuration"
         } else {
@@ -253,7 +253,7 @@ fn warn(backend: &Backend, ports_told: &mut BTreeSet<u16>, notes: &mut Diagnosti
     }
     let inner = backend.host.trim_start_matches('[').trim_end_matches(']');
     if backend.host == "localhost" || inner.parse().is_ok_and(|address: IpAddr| address.is_loopback()) {
-        let what = format!("`{}` is another machine for each node", backend.address());
+        let what = format!("`{}` refers to a different machine on each node", backend.address());
         notes.warn(&backend.place, what, "write the address at which all nodes reach the upstream");
     }
 }

@@ -127,8 +127,8 @@ impl<'a> Walker<'a, '_> {
         loop {
             self.steps += 1;
             if self.steps > STEPS_MAX || self.routes.len() > ROUTES_MAX {
-                let what = "these directives make more routes, or ways to one, than there may be";
-                return self.error(site.place, what, "use fewer matchers, or `handle` blocks that answer");
+                let what = "these directives expand to more routes or branches than are allowed";
+                return self.error(site.place, what, "use fewer matchers, or `handle` blocks that respond");
             }
             if done.iter().any(|earlier| earlier.covers(&way.condition)) {
                 return;
@@ -176,7 +176,7 @@ impl<'a> Walker<'a, '_> {
                                 if other.entered > ENTERED_MAX {
                                     let what =
                                         "too many blocks with matchers follow each other without an answer";
-                                    return self.error(item.place, what, "answer in each, or use fewer");
+                                    return self.error(item.place, what, "respond in each block, or use fewer blocks");
                                 }
                                 if let Some(around) = blocks.last_mut() {
                                     around.is_handled |= matches!(item.what, DirectiveAction::Handle(_));
@@ -212,8 +212,8 @@ impl<'a> Walker<'a, '_> {
                 }
                 Intersection::Unsayable(name) => {
                     let what =
-                        format!("two matchers ask for different values of `{name}`, which one route cannot");
-                    return self.notes.error(item.place, what, "ask for it in one of them only");
+                        format!("two matchers require different values of `{name}`, which one route cannot express");
+                    return self.notes.error(item.place, what, "match it in only one of them");
                 }
             }
         }
@@ -253,9 +253,9 @@ impl<'a> Walker<'a, '_> {
                     if !self.reached.iter().any(|reached| std::ptr::eq(*reached, item)) =>
                 {
                     let what =
-                        format!("no request gets to this `{}`, for something before it answers", item.name);
-                    let remedy = "mind that Caddy has an order of its own (`respond` before `reverse_proxy`, say); write \
-                                  `route {` around directives to keep theirs";
+                        format!("no request reaches this `{}`, because an earlier directive answers first", item.name);
+                    let remedy = "Caddy reorders directives (for example `respond` before `reverse_proxy`); \
+                                  wrap them in `route {` to keep the written order";
                     self.notes.warn(item.place, what, remedy);
                 }
                 DirectiveAction::Answer(_) | DirectiveAction::Change(_) => {}
@@ -265,8 +265,8 @@ impl<'a> Walker<'a, '_> {
 
     /// Ends a branch on which no directive responds.
     fn unhandled(&mut self, site: &'a Site<'a>, way: Branch<'a>, done: &mut Vec<Condition>) {
-        let what = "what no directive of this site answers, Caddy answers with 200 and nothing, and so does twinsite now";
-        self.notes.warn(site.place, what, "write `respond 404` at the end of the site, or what is meant");
+        let what = "requests that no directive of this site handles get an empty 200 response from Caddy, and from twinsite too";
+        self.notes.warn(site.place, what, "write `respond 404`, or the intended response, at the end of the site");
         self.routes.extend(route::empty_response(&way, site.place, &mut self.names, self.notes));
         done.push(way.condition);
     }

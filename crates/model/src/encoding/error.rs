@@ -16,7 +16,7 @@ pub enum DecodeError {
         expected: &'static str,
     },
     /// The data exceeds the size limit.
-    #[error("{bytes} bytes are too many: at most {max} are read")]
+    #[error("{bytes} bytes are too many: the limit is {max}")]
     TooLarge {
         /// Actual size in bytes.
         bytes: usize,

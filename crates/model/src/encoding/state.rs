@@ -70,12 +70,12 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         return Err(DecodeError::invalid("drills", "this format has none"));
     }
     if format < Format::PLACES && state.pins.iter().any(|pin| pin.placed.is_some()) {
-        return Err(DecodeError::invalid("pins", "this format does not say when they were placed"));
+        return Err(DecodeError::invalid("pins", "this format has no placement times"));
     }
     if format < Format::EDGE && !(state.ticket_keys.is_empty() && state.earlier_specs.is_empty()) {
         return Err(DecodeError::invalid(
             "ticket_keys",
-            "this format has neither these nor earlier specifications",
+            "this format has neither ticket keys nor earlier specifications",
         ));
     }
     if format < Format::REDIS && state.redis.is_some() {
@@ -84,7 +84,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
     if format < Format::AVAILABILITY && has_format_9(&state) {
         return Err(DecodeError::invalid(
             "pending_spec",
-            "this format has neither that nor failed owners and lost lives",
+            "this format has neither pending specifications, failed owners nor lost incarnations",
         ));
     }
     if format < Format::AVAILABILITY && !state.withdrawn_certificates.is_empty() {

@@ -120,7 +120,7 @@ impl MediaSpec {
 
 /// There are not enough ports for an instance.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no room in `media.ports` ({ports}) for {each} ports of `{upstream}`")]
+#[error("`media.ports` ({ports}) has no room for {each} ports of `{upstream}`")]
 pub struct PortAllocationError {
     /// The first instance that gets no ports.
     pub upstream: UpstreamName,

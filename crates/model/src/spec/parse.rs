@@ -84,7 +84,7 @@ fn one_line(message: &str) -> String {
 #[inline] // compiles the large TOML code in the callers, which need no optimisation
 pub fn from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
     if text.len() > SPEC_TEXT_BYTES_MAX {
-        let problem = format!("{} bytes are too many: at most {SPEC_TEXT_BYTES_MAX} are read", text.len());
+        let problem = format!("{} bytes are too many: the limit is {SPEC_TEXT_BYTES_MAX}", text.len());
         return Err(SpecError::Syntax { place: None, problem });
     }
     let version: VersionOnly = toml::from_str(text).map_err(|error| SpecError::in_toml(&error, text))?;
@@ -135,7 +135,7 @@ fn with_remedy(problem: String) -> String {
             "invalid socket address syntax",
             "write an IP address and a port, such as \"10.1.0.1:7100\", not a host name",
         ),
-        ("invalid IP address syntax", "write an IP address alone, such as \"203.0.113.10\", not a host name"),
+        ("invalid IP address syntax", "write only an IP address, such as \"203.0.113.10\", not a host name"),
         ("map, expected a sequence", "write this table with double brackets, such as [[site]]"),
         ("expected a sequence", "write a list in brackets, such as [80]"),
         ("duplicate key", "write each key once, and repeated tables with double brackets, such as [[site]]"),

@@ -16,7 +16,7 @@ pub struct Pattern {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
     /// A `*` in the middle, as in `a*b`.
-    #[error("`*` may stand at the beginning and at the end only")]
+    #[error("`*` is allowed at the beginning and at the end only")]
     StarWithin,
     /// The pattern exceeds the size limit.
     #[error("it is longer than 1024 bytes")]

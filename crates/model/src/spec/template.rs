@@ -65,8 +65,8 @@ pub enum TemplateError {
     WithoutBegin,
     /// An unknown variable name.
     #[error(
-        "there is no variable `{{{0}}}`; known are host, hostport, uri, path, query, method, scheme, port, client_ip, \
-         remote_ip, request_id, header.NAME and query.NAME"
+        "there is no variable `{{{0}}}`; the variables are host, hostport, uri, path, query, method, \
+         scheme, port, client_ip, remote_ip, request_id, header.NAME and query.NAME"
     )]
     Unknown(String),
     /// A control character, which could terminate a header.

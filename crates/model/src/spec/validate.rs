@@ -121,7 +121,7 @@ impl Findings {
             self.add(
                 key,
                 format!("there are {count}"),
-                format!("write at least {min} and at most {max} [[{key}]] sections"),
+                format!("write at least {min} and at most {max} `{key}` entries"),
             );
         }
     }

@@ -40,7 +40,7 @@ pub(super) enum BodyItem {
 /// A protocol violation that makes the end of the response unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProtocolViolation {
-    #[error("the head of the answer is no HTTP/1.1")]
+    #[error("the response head is not valid HTTP/1.1")]
     Head,
     #[error("the response head is too large")]
     HeadTooLarge,

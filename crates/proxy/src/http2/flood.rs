@@ -32,7 +32,7 @@ const BYTES_PER_CREDIT: usize = 1_024;
 
 /// The client sends frames that cause work without making requests.
 #[derive(Debug, thiserror::Error)]
-#[error("more control frames than any client needs")]
+#[error("the client sent too many control frames")]
 pub(crate) struct TooManyFrames;
 
 /// Follows a client's frame headers and charges them to its budget.

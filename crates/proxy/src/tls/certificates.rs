@@ -24,7 +24,7 @@ pub(super) enum CertificateError {
     Read { path: PathBuf, source: io::Error },
     #[error("{}: {problem}", path.display())]
     Content { path: PathBuf, problem: String },
-    #[error("{} is not the key of {}: write the files of one certificate", key.display(), chain.display())]
+    #[error("{} is not the key of {}: name the chain and key of the same certificate", key.display(), chain.display())]
     Mismatch { chain: PathBuf, key: PathBuf },
 }
 
@@ -83,7 +83,7 @@ fn names_and_times(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, [i6
     let (_, parsed) =
         X509Certificate::from_der(certificate).map_err(|error| format!("no certificate: {error}"))?;
     let names =
-        parsed.subject_alternative_name().map_err(|error| format!("its names make no sense: {error}"))?;
+        parsed.subject_alternative_name().map_err(|error| format!("its subject alternative names are malformed: {error}"))?;
     // Browsers have ignored the subject's common name for years (RFC 9525 section 2).
     let hosts = names.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),

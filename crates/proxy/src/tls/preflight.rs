@@ -38,7 +38,7 @@ pub(super) fn validity_problem(name: &str, begins: i64, expires: i64, now: i64) 
     } else if now < begins {
         let begins = date(begins);
         Some(format!(
-            "certificate `{name}` begins only at {begins}: check the clock of this host (`timedatectl`)"
+            "certificate `{name}` is not valid until {begins}: check the clock of this host (`timedatectl`)"
         ))
     } else {
         None
@@ -54,7 +54,7 @@ fn of_times(name: &str, begins: i64, expires: i64, now: i64) -> Option<Certifica
     let is_soon = left < i64::try_from(ENDS_SOON.as_secs()).unwrap_or(i64::MAX);
     is_soon.then(|| {
         CertificateFinding::EndsSoon(format!(
-            "certificate `{name}` ends in {days} days: see why it is not renewed"
+            "certificate `{name}` expires in {days} days: check why it was not renewed"
         ))
     })
 }

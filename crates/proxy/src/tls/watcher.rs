@@ -193,7 +193,7 @@ impl CertificateLoader {
                     return false; // already logged
                 }
                 let former = self.loaded.contains_key(&name);
-                tracing::warn!(certificate = %name, %error, "certificate cannot be used{}", if former { "; the former one stays" } else { "" });
+                tracing::warn!(certificate = %name, %error, "certificate cannot be used{}", if former { "; the previous one stays in use" } else { "" });
                 loads(FAILED).increment(1);
                 self.problems.insert(name, problem);
                 true

@@ -20,7 +20,7 @@ fn in_transport(line: &str, place: &str, words: &str) {
 #[test]
 fn addresses_of_sites() {
     assert_error("a.org:8080 {\n}", "1:1", "port 80 or 443");
-    assert_error("http://a.org:443 {\n}", "1:1", "do not fit together");
+    assert_error("http://a.org:443 {\n}", "1:1", "scheme and port conflict");
     assert_error("ftp://a.org {\n}", "1:1", "scheme is not supported");
     assert_error("a.org/x {\n}", "1:1", "no path");
     assert_error("http://a.org b..org {\n}", "1:14", "not a host");
@@ -31,7 +31,7 @@ fn addresses_of_sites() {
 #[test]
 fn options() {
     assert_error("{\nhttp_port 8080\n}", "2:1", "`http_port` is not supported");
-    assert_error("{\norder encode first\n}", "2:1", "another order");
+    assert_error("{\norder encode first\n}", "2:1", "order of directives");
     assert_error("{\nnonsense\n}", "2:1", "option `nonsense`");
     assert_error("{\nauto_https maybe\n}", "2:12", "value `maybe`");
     assert_error("{\nservers :443 {\n}\n}", "2:1", "one listener");
@@ -77,12 +77,12 @@ fn matchers() {
     in_site("@x path_regexp ^/a", "2:4", "matcher `path_regexp`");
     in_site("@x {\nremote_ip 10.0.0.0/8\n}", "3:1", "matcher `remote_ip`");
     in_site("@x `path('/a')`", "2:4", "matcher `path(");
-    in_site("@x", "2:1", "says nothing");
+    in_site("@x", "2:1", "is empty");
     in_site("@x path", "2:4", "`path` has no value");
     in_site("@x path *.png", "2:9", "begins with `/`");
     in_site("respond /a/*/b x", "2:9", "at the end only");
     in_site("@x header X-A", "2:4", "a name and a value");
-    in_site("@x header !X-A x", "2:11", "not there");
+    in_site("@x header !X-A x", "2:11", "absent header");
     in_site("@x header X-A a*b", "2:15", "beginning and at the end");
     in_site("@x header X-A {host}", "2:15", "placeholder");
     in_site("@x query a", "2:10", "not a parameter");
@@ -98,36 +98,36 @@ fn matchers() {
 
 #[test]
 fn headers() {
-    in_site("header ?X-A b", "2:8", "only for answers without one");
+    in_site("header ?X-A b", "2:8", "a default value");
     in_site("header X-A b c", "2:14", "replacing");
     in_site("header X-A", "2:8", "has no value");
-    in_site("header -X-A b", "2:13", "has a value here");
+    in_site("header -X-A b", "2:13", "takes no value");
     in_site("header -X-*", "2:8", "several headers");
     in_site("header Connection close", "2:8", "single connection");
     in_site("header \"X A\" b", "2:8", "not the name of a header");
-    in_site("header", "2:1", "no headers are said");
-    in_site("header X-A b {\nX-B c\n}", "2:1", "or twice");
-    in_site("header {\nmatch status 200\nX-A b\n}", "3:1", "looks at the answer");
+    in_site("header", "2:1", "headers are missing");
+    in_site("header X-A b {\nX-B c\n}", "2:1", "unsupported form");
+    in_site("header {\nmatch status 200\nX-A b\n}", "3:1", "tests the response");
     in_site("header {\n+X-A b\n+X-A c\n}", "4:1", "written twice");
     in_site("header +X-A a\nheader +X-A b\nrespond x", "3:1", "more values");
-    in_site("request_header ?X-A b", "2:16", "without one");
+    in_site("request_header ?X-A b", "2:16", "a default value");
     in_site("header X-A {nonsense}", "2:12", "no placeholder `{nonsense}`");
     in_site("header X-A {http.request.cookie.a}", "2:12", "no placeholder");
 }
 
 #[test]
 fn answers() {
-    in_site("redir /a", "2:1", "taken for a matcher");
-    in_site("redir https://a.org html", "2:21", "`html` sends nobody");
+    in_site("redir /a", "2:1", "read as a matcher");
+    in_site("redir https://a.org html", "2:21", "`html` is not a supported redirect");
     in_site("redir https://{nonsense}", "2:7", "no placeholder");
-    in_site("redir a b c d", "2:1", "too many");
+    in_site("redir a b c d", "2:1", "wrong number");
     in_site("respond a 999", "2:11", "not the status");
-    in_site("respond a b c", "2:13", "too many words");
+    in_site("respond a b c", "2:13", "too many arguments");
     in_site("respond x 204", "2:9", "has no body");
     in_site("respond x {\nclose\n}", "3:1", "option `close`");
     in_site("respond \"a\nb\"", "2:9", "control character");
     in_site("encode br", "2:8", "encoding `br`");
-    in_site("encode {\ngzip 9\n}", "3:6", "twinsite's choice");
+    in_site("encode {\ngzip 9\n}", "3:6", "twinsite chooses");
     in_site("encode {\nminimum_length 1\n}", "3:1", "512 bytes");
     in_site("handle", "2:1", "needs a block");
     in_site("handle x {\n}", "2:1", "needs a block");
@@ -143,7 +143,7 @@ fn upstreams() {
     in_site("reverse_proxy a:2-1", "2:15", "range of ports");
     in_site("reverse_proxy a_/b:1", "2:15", "only TCP");
     in_site("reverse_proxy a:1 a:1", "2:19", "second time");
-    in_site("reverse_proxy /x a:1\nreverse_proxy https://a:1", "3:15", "by TLS here and in clear");
+    in_site("reverse_proxy /x a:1\nreverse_proxy https://a:1", "3:15", "TLS and cleartext");
 }
 
 #[test]
@@ -166,9 +166,9 @@ fn proxies() {
     in_proxy("health_status 99", "3:15", "not a status");
     in_proxy("health_fails 0", "3:1", "out of bounds");
     in_proxy("max_fails many", "3:11", "not a whole number");
-    in_proxy("header_up", "3:1", "too few words");
+    in_proxy("header_up", "3:1", "wrong number of arguments");
     in_proxy("header_up Upgrade x", "3:11", "single connection");
-    in_proxy("header_down ?X-A x", "3:13", "without one");
+    in_proxy("header_down ?X-A x", "3:13", "a default value");
     in_proxy("header_up Host {upstream_hostport}", "3:16", "no placeholder `{upstream_hostport}`");
     in_proxy("trusted_proxies private_ranges", "3:1", "subdirective `trusted_proxies`");
 }
@@ -176,24 +176,24 @@ fn proxies() {
 #[test]
 fn transports() {
     in_proxy("transport fastcgi", "3:11", "transport `fastcgi`");
-    in_proxy("transport http\ntransport http", "4:1", "there twice");
+    in_proxy("transport http\ntransport http", "4:1", "appears twice");
     in_transport("versions 3", "4:10", "version `3`");
     in_transport("tls\nversions h2c", "5:10", "HTTP/2 without TLS");
-    in_transport("tls_trusted_ca_certs ca.pem", "4:22", "depends on where");
+    in_transport("tls_trusted_ca_certs ca.pem", "4:22", "is relative to");
     in_transport("tls_server_name {host}", "4:17", "not the name of a host");
     in_transport("dial_timeout 2m", "4:14", "out of bounds");
-    in_transport("compression on", "4:13", "asks upstreams for nothing");
+    in_transport("compression on", "4:13", "only if the client does");
     in_transport("keepalive_idle_conns 20000", "4:1", "out of bounds");
     in_transport("resolvers 1.1.1.1", "4:1", "option `resolvers`");
     in_transport("max_conns_per_host 5", "4:1", "option `max_conns_per_host`");
-    in_site("reverse_proxy http://a:1 {\ntransport http {\ntls\n}\n}", "2:15", "not what `transport` says");
+    in_site("reverse_proxy http://a:1 {\ntransport http {\ntls\n}\n}", "2:15", "protocol of `transport`");
 }
 
 #[test]
 fn certificates() {
-    assert_error("a.org {\ntls c.pem /k.pem\nrespond x\n}", "2:5", "depends on where");
+    assert_error("a.org {\ntls c.pem /k.pem\nrespond x\n}", "2:5", "is relative to");
     assert_error("a.org {\ntls {\ndns x\n}\nrespond x\n}", "3:1", "option `dns`");
-    assert_error("a.org {\ntls a b c\nrespond x\n}", "2:1", "too many");
+    assert_error("a.org {\ntls a b c\nrespond x\n}", "2:1", "wrong number");
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn h2c() {
     assert_warning(&text, "4:10", "it gets `protocol = \"h2c\"`");
     assert_eq!(adapted(&text).upstreams[0].protocol, UpstreamProtocol::H2c);
     let text = site(&format!("{h2c}\nreverse_proxy a:1"));
-    assert_warning(&text, "4:10", "another route to this upstream does not say so");
+    assert_warning(&text, "4:10", "another route to this upstream does not use `h2c`");
     assert_eq!(adapted(&text).upstreams[0].protocol, UpstreamProtocol::Http);
     assert_warning(&site("reverse_proxy h2c://a:1"), "2:15", "no HTTP/1.1");
 }
@@ -57,7 +57,7 @@ fn ip_hash_on_socket_io() {
     assert_warning(
         &site(websockets),
         "6:1",
-        "begins with polls, which do not look like this: they go to another route",
+        "begins with polls, which do not match here: they go to another route",
     );
     assert_no_warning(&site("reverse_proxy a:1 b:1 {\nlb_policy ip_hash\n}"), "room");
 }
@@ -89,10 +89,10 @@ fn no_health_check() {
 #[test]
 fn plain_http_to_a_tls_port() {
     assert_warning(&site("reverse_proxy a:3443 b:3443"), "2:15", "`httpOnly: true`");
-    assert_warning(&site("reverse_proxy a:443"), "2:15", "port 443 is spoken to in clear");
-    assert_warning(&site("reverse_proxy a:8443"), "2:15", "port 8443 is spoken to in clear");
-    assert_no_warning(&site("reverse_proxy https://a:3443"), "in clear");
-    assert_no_warning(&site("reverse_proxy a:3443 {\ntransport http {\ntls\n}\n}"), "in clear");
+    assert_warning(&site("reverse_proxy a:443"), "2:15", "port 443 is configured as cleartext");
+    assert_warning(&site("reverse_proxy a:8443"), "2:15", "port 8443 is configured as cleartext");
+    assert_no_warning(&site("reverse_proxy https://a:3443"), "cleartext");
+    assert_no_warning(&site("reverse_proxy a:3443 {\ntransport http {\ntls\n}\n}"), "cleartext");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn each_service_keeps_its_own_probe() {
         "reverse_proxy /a a:1 {\nhealth_uri /x?y=1\nhealth_status 401\n}\n\
          reverse_proxy b:1 {\nhealth_uri /up\nhealth_port 81\nhealth_headers {\nHost b.org\n}\n}",
     );
-    assert_no_warning(&text, "otherwise");
+    assert_no_warning(&text, "sets a different");
     let probes: Vec<_> =
         adapted(&text).upstreams.iter().map(|upstream| toml::to_string(&upstream.health).unwrap()).collect();
     assert_eq!(
@@ -132,7 +132,7 @@ fn health_checks_that_differ() {
     let text = site(
         "handle /a {\nreverse_proxy a:1 {\nhealth_uri /x\n}\n}\nreverse_proxy a:1 {\nhealth_uri /y\nhealth_timeout 2s\n}",
     );
-    assert_warning(&text, "8:1", "line 4 says it otherwise");
+    assert_warning(&text, "8:1", "line 4 sets a different");
     let health = adapted(&text).health.unwrap();
     assert_eq!((health.path.as_str(), health.timeout.to_string().as_str()), ("/x", "2s"));
     assert_warning(
@@ -151,9 +151,9 @@ fn ignored_settings() {
     for (line, words) in [
         ("lb_retries 3", "two other upstreams"),
         ("lb_try_duration 2s", "`retry_percent`"),
-        ("flush_interval -1", "goes on at once"),
+        ("flush_interval -1", "forwarded immediately"),
         ("stream_timeout 24h", "however old"),
-        ("stream_close_delay 5m", "upstreams that are gone"),
+        ("stream_close_delay 5m", "removed upstreams"),
         ("lb_policy random", "one upstream after the other"),
         ("transport http {\nkeepalive 30s\n}", "closes idle connections"),
         ("transport http {\nread_timeout 24h\n}", "at most an hour"),
@@ -172,11 +172,11 @@ fn ignored_settings() {
 fn differences_from_caddy() {
     assert_warning("http://*.a.org {\nrespond x\n}", "1:1", "any number of them");
     assert_warning(&site("respond /Static/* x"), "2:9", "upper and lower case");
-    assert_warning(&site("reverse_proxy localhost:80"), "2:15", "another machine for each node");
-    assert_warning(&site("reverse_proxy :3000"), "2:15", "another machine for each node");
-    assert_warning(&site("respond /a x"), "1:1", "200 and nothing");
-    assert_no_warning(&site("respond x"), "200 and nothing");
-    assert_warning(&site("reverse_proxy a:1\nrespond x"), "2:1", "no request gets to this `reverse_proxy`");
+    assert_warning(&site("reverse_proxy localhost:80"), "2:15", "different machine on each node");
+    assert_warning(&site("reverse_proxy :3000"), "2:15", "different machine on each node");
+    assert_warning(&site("respond /a x"), "1:1", "empty 200");
+    assert_no_warning(&site("respond x"), "empty 200");
+    assert_warning(&site("reverse_proxy a:1\nrespond x"), "2:1", "no request reaches this `reverse_proxy`");
     assert_no_warning(&site("route {\nreverse_proxy /a a:1\nrespond x\n}"), "no request");
     assert_warning("{\nservers {\nprotocols h1 h2 h3\n}\n}\n:80 {\nrespond x\n}", "3:17", "no HTTP/3");
 }
@@ -185,5 +185,5 @@ fn differences_from_caddy() {
 fn a_warning_in_a_snippet_is_reported_once() {
     let text = "(s) {\nreverse_proxy a:443\n}\nhttp://a.org {\nimport s\n}\nhttp://b.org {\nimport s\n}";
     let traps = adapted(text).traps;
-    assert_eq!(traps.iter().filter(|trap| trap.what.contains("in clear")).count(), 1, "{traps:#?}");
+    assert_eq!(traps.iter().filter(|trap| trap.what.contains("cleartext")).count(), 1, "{traps:#?}");
 }

@@ -19,8 +19,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             if !path.is_absolute() {
                 findings.add(
                     key("certificate", index, &certificate.name, field),
-                    format!("`{}` depends on where a node was started", path.display()),
-                    "write the whole path, from `/`",
+                    format!("`{}` is relative to each node process's working directory", path.display()),
+                    "write an absolute path",
                 );
             }
         }
@@ -28,7 +28,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     if spec.certificates.is_empty() && spec.speaks_tls() {
         findings.add(
             "certificate",
-            "clients are to be served by TLS, and there is no certificate",
+            "a port uses TLS, but there is no certificate",
             "write a [[certificate]] with `chain` and `key`, or remove `https` and `tls_ports`",
         );
     }
@@ -38,7 +38,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if !spec.certificates.is_empty() && !spec.speaks_tls() {
         findings.add(
             "certificate",
-            "no port speaks TLS, so no client is given it",
+            "no port uses TLS, so it is unused",
             "write `tls_ports = [443]` at the [[floating_ip]], or `https` at the nodes",
         );
     }
@@ -46,7 +46,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         if ip.ports.contains(&443) && !ip.tls_ports.contains(&443) {
             findings.add(
                 key("floating_ip", index, &ip.name, "ports"),
-                "443 is the port of HTTPS, and without TLS browsers find nothing there",
+                "443 is the HTTPS port, and browsers cannot use it without TLS",
                 "write `tls_ports = [443]` and a [[certificate]]",
             );
         }

@@ -26,7 +26,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mut Findings) {
     let key = |field| key("floating_ip", index, &ip.name, field);
     if let Some(why) = unusable(ip.address) {
-        findings.add(key("address"), format!("{} {why}", ip.address), "write one address");
+        findings.add(key("address"), format!("{} {why}", ip.address), "write a unicast address");
     }
     match ip.provider {
         ProviderKind::Loopback if !ip.address.is_loopback() => findings.add(
@@ -37,7 +37,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
         ProviderKind::Netlink if ip.address.is_loopback() => findings.add(
             key("provider"),
             format!(
-                "{} is an address of the loopback range: no other host would look for it here",
+                "{} is in the loopback range: other hosts cannot reach it",
                 ip.address
             ),
             "write an address of the network that the hosts share, or `provider = \"loopback\"`",
@@ -52,12 +52,12 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
     match (ip.provider, &ip.interface) {
         (ProviderKind::Netlink, None) => findings.add(
             key("interface"),
-            "`netlink` puts the address on an interface, and none is named",
-            "write `interface = \"eth0\"`, as `ip link` calls it",
+            "`netlink` needs an interface for the address, and none is named",
+            "write `interface = \"eth0\"`, with the name that `ip link` shows",
         ),
         (ProviderKind::Loopback, Some(interface)) => findings.add(
             key("interface"),
-            format!("`{interface}` is named, and an address of `loopback` is on every host already"),
+            format!("`{interface}` is set, but a `loopback` address exists on every host already"),
             "remove it, or write `provider = \"netlink\"`",
         ),
         _ => {}
@@ -77,20 +77,20 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
         findings.add(key("ports"), "more than 64 ports", "write at most 64");
     }
     if ip.ports.contains(&0) {
-        findings.add(key("ports"), "port 0 stands for any port", "write ports from 1 to 65535");
+        findings.add(key("ports"), "port 0 means any port", "write ports from 1 to 65535");
     }
     if let Some(other) = ip.tls_ports.iter().find(|port| !ip.ports.contains(port)) {
         findings.add(
             key("tls_ports"),
             format!("{other} is not among `ports`"),
-            "name in `tls_ports` those of the `ports` that speak TLS",
+            "list in `tls_ports` only entries of `ports` that use TLS",
         );
     }
     if !ip.ports.is_empty() && ip.probe_port().is_none() {
         findings.add(
             key("tls_ports"),
-            "every port speaks TLS: the cluster could not tell a bad certificate from a lost address",
-            "add a port without TLS to `ports`, as 80, with a route that redirects to HTTPS",
+            "every port uses TLS: the cluster cannot distinguish a bad certificate from a lost address",
+            "add a port without TLS to `ports`, such as 80, with a route that redirects to HTTPS",
         );
     }
     check_sites(spec, ip, &key("sites"), findings);
@@ -103,7 +103,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
 fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(block) = ip.block else { return };
     if !ip.provider.is_routed() {
-        let problem = format!("`{block}` is moved by a provider, and `{}` has none", ip.provider.as_str());
+        let problem = format!("only a routing provider can move `{block}`, and `{}` is not one", ip.provider.as_str());
         findings.add(key, problem, "remove it");
     }
     if !block.contains(ip.address) {
@@ -133,7 +133,7 @@ fn check_sites(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
                 "remove it",
             ),
             Some(_) if !seen.insert(name) => {
-                findings.add(key, format!("`{name}` is there twice"), "write each site once");
+                findings.add(key, format!("`{name}` is listed twice"), "write each site once");
             }
             Some(_) => {}
         }
@@ -167,22 +167,22 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         if ip.provider == ProviderKind::Loopback && !on_one_machine(&owners) {
             findings.add(
                 key("floating_ip", index, &ip.name, "provider"),
-                "`loopback` keeps two holders apart on one machine only, and the nodes that may own this address have \
-                 addresses of several",
+                "`loopback` prevents two owners on one machine only, but the possible owners of this \
+                 address have addresses of several machines",
                 "use it for the demo, drills and tests, with all nodes on one machine",
             );
         }
         if ip.provider.is_routed() && spec.nodes.iter().all(|node| owners.contains(&node)) {
             findings.add(
                 key("floating_ip", index, &ip.name, "provider"),
-                "every node has this address itself, so none can see whether it answers from outside",
-                "add a node of kind `witness` at a third place",
+                "every node carries this address itself, so none can probe it from outside",
+                "add a node of kind `witness` at a third site",
             );
         }
         if owners.len() == 1 {
             findings.add(
                 key("floating_ip", index, &ip.name, "sites"),
-                "only one node may own this address: its loss cannot be repaired",
+                "only one node may own this address: no failover is possible",
                 "name a second site, or add a node of kind `proxy`",
             );
         }

@@ -29,7 +29,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             findings.add(
                 key("floating_ip", index, &ip.name, "ports"),
                 format!("{port} is among the ports for media"),
-                "choose another port, or other ports for media (`media.ports`)",
+                "choose another port, or change `media.ports`",
             );
         }
     }
@@ -43,7 +43,7 @@ fn check_range(key: impl Into<String>, range: PortRange, findings: &mut Findings
         findings.add(
             key,
             format!("{range} is out of bounds"),
-            format!("use at least {MEDIA_PORTS_MIN} ports from {PORT_MIN} on, as in `40000-40999`"),
+            format!("use at least {MEDIA_PORTS_MIN} ports, from {PORT_MIN} upwards, as in `40000-40999`"),
         );
     }
 }
@@ -76,7 +76,7 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
     if let Some(ip) = spec.floating_ips.iter().find(|ip| ip.provider == ProviderKind::Loopback) {
         findings.add(
             "media.forward",
-            format!("no packet comes from a network to `{}`, whose provider is `loopback`", ip.name),
+            format!("`{}` has the provider `loopback`, so it receives no packets from a network", ip.name),
             "remove it, or let another provider move the address",
         );
     }
@@ -85,8 +85,8 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
         let Ok(address) = upstream.address.parse::<SocketAddr>() else {
             findings.add(
                 place(),
-                "with `media.forward` media is sent there, and packets go to no name",
-                "write the address in numbers, or remove `media.forward`",
+                "`media.forward` sends media to this upstream, which needs an IP address, not a host name",
+                "write an IP address, or remove `media.forward`",
             );
             continue;
         };
@@ -94,7 +94,7 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
         if let Some(ip) = other {
             findings.add(
                 place(),
-                format!("media for `{}` cannot be sent on to it: one is IPv4 and one is IPv6", ip.name),
+                format!("media for `{}` cannot be forwarded to it: one is IPv4 and one is IPv6", ip.name),
                 "write an address of the same family, or remove `media.forward`",
             );
         }
@@ -107,14 +107,14 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         if site.announce == AnnounceMode::Floating && on_network && !spec.media.forward {
             findings.add(
                 key("site", index, &site.name, "announce"),
-                "media reaches only instances on the very host that holds the floating IP",
-                "write `forward = true` under [media], unless something else sends it on",
+                "media reaches only instances on the host that holds the floating IP",
+                "write `forward = true` under [media], unless something else forwards it",
             );
         }
         if site.announced_name.is_some() {
             findings.add(
                 key("site", index, &site.name, "announced_name"),
-                "Firefox leaves out candidates with a name: its users get no media",
+                "Firefox ignores candidates with a host name: its users get no media",
                 "remove it, so that `announced_ip` is announced",
             );
         }

@@ -21,7 +21,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         nodes().filter_map(|(index, node)| {
             Some((node.server.as_ref()?, key("node", index, &node.name, "server")))
         }),
-        "run one node on each server: a provider routes to the server, and cannot tell its nodes apart",
+        "run one node on each server: a provider routes to a server, and cannot distinguish its nodes",
         findings,
     );
     for (index, node) in nodes() {
@@ -37,10 +37,10 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             findings.add(
                 "proxy.proxy_protocol_from",
                 format!(
-                    "`{prefix}` covers node {}, whose probes of the floating IPs say no PROXY header",
+                    "`{prefix}` covers node {}, whose probes of the floating IPs send no PROXY header",
                     node.name
                 ),
-                "write the addresses of the load balancers alone",
+                "write only the addresses of the load balancers",
             );
         }
     }
@@ -58,7 +58,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut Findings) {
     let key = |field| key("node", index, &node.name, field);
     if node.id.0 == 0 {
-        findings.add(key("id"), "0 is not an id", "count from 1");
+        findings.add(key("id"), "0 is not an id", "use an id of 1 or more");
     }
     match spec.site(&node.site) {
         None => findings.add(
@@ -68,13 +68,13 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
         ),
         Some(site) if site.witness && node.kind != NodeKind::Witness => findings.add(
             key("kind"),
-            format!("site `{}` is a witness site, and this node is no witness", site.name),
-            "write `kind = \"witness\"`, or move the node to a site that serves",
+            format!("site `{}` is a witness site, but this node is not a witness", site.name),
+            "write `kind = \"witness\"`, or move the node to a site that serves traffic",
         ),
         Some(site) if !site.witness && node.kind == NodeKind::Witness => findings.add(
             key("kind"),
-            format!("the node is a witness, and site `{}` serves", site.name),
-            "move the node to a site with `witness = true`: beside a site that serves it would fall with it",
+            format!("the node is a witness, but site `{}` serves traffic", site.name),
+            "move the node to a site with `witness = true`, so that it does not fail together with a serving site",
         ),
         Some(_) => {}
     }
@@ -89,7 +89,7 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
                 ip.name,
                 ip.provider.as_str()
             ),
-            "write what the provider calls the server that this node runs on, as \"ns3000001.ip-203-0-113.eu\"",
+            "write the provider's name for the server that this node runs on, such as \"ns3000001.ip-203-0-113.eu\"",
         );
     }
     for (field, address) in [("peer", node.peer), ("api", node.api)] {
@@ -100,7 +100,7 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
             check_address(&key(field), *address, findings);
         }
         if !addresses.is_empty() && !node.kind.serves() {
-            findings.add(key(field), "a witness serves nothing", "remove it");
+            findings.add(key(field), "a witness serves no traffic", "remove it");
         }
         if addresses.len() > 16 {
             findings.add(key(field), "more than 16 addresses", "write at most 16");
@@ -110,7 +110,7 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
 
 fn check_address(key: &str, address: SocketAddr, findings: &mut Findings) {
     if address.port() == 0 {
-        findings.add(key, "port 0 stands for any port", "write the port, 1 to 65535");
+        findings.add(key, "port 0 means any port", "write the port, 1 to 65535");
     }
     // A listener on every address would also answer for floating IPs that another node owns.
     if let Some(why) = unusable(address.ip()) {
@@ -125,7 +125,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         findings.add(
             "node",
             format!(
-                "{voters} nodes vote: that tolerates {tolerated} failures, no more than one voter fewer does"
+                "{voters} nodes vote: that tolerates {tolerated} failures, the same as with one voter fewer"
             ),
             "make the number of voters odd, with a witness at a third site",
         );
@@ -137,8 +137,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if voting_sites.count() < 3 {
         findings.add(
             "node",
-            "fewer than three sites vote: the loss of one of them can take the quorum with it, and failover is then \
-             manual",
+            "fewer than three sites vote: losing one site can lose the quorum, and failover is then manual",
             "add a site with `witness = true` and a node of kind `witness` elsewhere",
         );
     }

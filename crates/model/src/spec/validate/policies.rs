@@ -147,21 +147,21 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if spec.policy.observe_only {
         findings.add(
             "policy.observe_only",
-            "nothing fails over by itself",
-            "write `false` when you trust it",
+            "automatic failover is disabled",
+            "write `false` when you trust the cluster's decisions",
         );
     }
     if let Some(everybody) = spec.proxy.trusted_proxies.iter().find(|prefix| prefix.is_everything()) {
         findings.add(
             "proxy.trusted_proxies",
-            format!("`{everybody}` trusts everybody: each client chooses the address that it is seen at"),
+            format!("`{everybody}` trusts all clients: each client can forge its address"),
             "write the addresses of the proxies in front of these nodes only",
         );
     }
     if let Some(everybody) = spec.proxy.proxy_protocol_from.iter().find(|prefix| prefix.is_everything()) {
         findings.add(
             "proxy.proxy_protocol_from",
-            format!("`{everybody}` takes everybody for a load balancer: each client chooses the address that it is seen at"),
+            format!("`{everybody}` treats all clients as load balancers: each client can forge its address"),
             "write the addresses of the load balancers in front of these nodes only",
         );
     }

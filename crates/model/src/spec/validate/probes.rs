@@ -13,7 +13,7 @@ pub fn probe_path(target: &str) -> Result<(), &'static str> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     path_pattern(path)?;
     if path.ends_with('*') {
-        Err("a probe asks for one path")
+        Err("a probe requests exactly one path")
     } else if query.len() > 1_024 {
         Err("the query is longer than 1024 bytes")
     } else if !query.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"#<>".contains(&byte)) {

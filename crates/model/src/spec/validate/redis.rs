@@ -16,19 +16,19 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         if !redis.servers.is_empty() {
             findings.add(
                 "redis.url",
-                "there are servers of this cluster, too",
-                "remove it to have them managed, or remove every [[redis.server]] to use somebody else's",
+                "[[redis.server]] is configured too",
+                "remove it to use managed servers, or remove every [[redis.server]] to use an external one",
             );
         }
     }
     if let Some(sentinel) = &redis.sentinel {
         if redis.url.is_some() || !redis.servers.is_empty() {
-            let problem = "there is another way to a Redis, too";
+            let problem = "another source of Redis is configured too";
             findings.add("redis.sentinel", problem, "keep one of url, [redis.sentinel] and [[redis.server]]");
         }
         if sentinel.name.is_empty() || sentinel.name.contains(char::is_whitespace) {
-            let problem = format!("`{}` is no name", sentinel.name);
-            findings.add("redis.sentinel.name", problem, "write that of `sentinel monitor NAME ...`");
+            let problem = format!("`{}` is not a valid name", sentinel.name);
+            findings.add("redis.sentinel.name", problem, "write the NAME from `sentinel monitor NAME ...`");
         }
         if !(1..=SENTINELS_MAX).contains(&sentinel.addresses.len()) {
             let problem = format!("there are {}", sentinel.addresses.len());
@@ -46,7 +46,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let servers = || redis.servers.iter().enumerate();
     unique(
         servers().map(|(index, server)| (&server.node, key(index, server, "node"))),
-        "one server beside a node is enough",
+        "give each node at most one server",
         findings,
     );
     for (index, server) in servers() {
@@ -54,14 +54,14 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         if node.is_none_or(|node| !node.kind.serves()) {
             findings.add(
                 key(index, server, "node"),
-                format!("there is no node `{}` that serves", server.node),
+                format!("there is no node `{}` that serves traffic", server.node),
                 "write the name of the [[node]] on the server's host",
             );
         }
         if server.address.ip().is_unspecified() || server.address.port() == 0 {
             findings.add(
                 key(index, server, "address"),
-                format!("nobody reaches `{}`", server.address),
+                format!("other hosts cannot connect to `{}`", server.address),
                 "write the address and port at which the other hosts reach it",
             );
         }
@@ -79,8 +79,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if !servers.is_empty() && sites.len() < 2 {
         findings.add(
             "redis.server",
-            "all are at one site, and fall with it",
-            "run one beside a node of the other site, too",
+            "all servers are at one site, and fail with it",
+            "also run one on the host of a node at the other site",
         );
     }
 }

@@ -33,7 +33,7 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
             findings.add(
                 key("hosts"),
                 format!("`{}` is not a host name", host.escape_debug()),
-                "write a name or an address without port, `*.example.org` for every name below, or `*` for any",
+                "write a name or an address without a port, `*.example.org` for all subdomains, or `*` for any host",
             );
         }
     }
@@ -44,7 +44,7 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
         findings.add(
             key("path"),
             format!("`{}`: {problem}", route.path.escape_debug()),
-            "write a path as in `/health`, or a beginning as in `/socket.io/*`",
+            "write a path as in `/health`, or a prefix as in `/socket.io/*`",
         );
     }
     let mut seen = BTreeSet::new();
@@ -58,7 +58,7 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
         } else if !seen.insert(upstream) {
             findings.add(
                 key("upstreams"),
-                format!("`{upstream}` is there twice"),
+                format!("`{upstream}` is listed twice"),
                 "write each upstream once",
             );
         }
@@ -73,7 +73,7 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
             findings.add(
                 key(field),
                 format!("{count} headers are changed, at most {EDITS_MAX} are allowed"),
-                "change fewer",
+                "change fewer headers",
             );
         }
     }
@@ -82,7 +82,7 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
     {
         findings.add(
             key("compress"),
-            "one of them is there twice",
+            "an encoding is listed twice",
             "write `zstd`, `gzip`, or both, once each",
         );
     }
@@ -130,7 +130,7 @@ fn check_match(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
         findings.add(
             format!("{key}.methods"),
             format!("`{}` is not a method", method.escape_debug()),
-            "write `GET`, `POST` and their like, in upper case",
+            "write the method in upper case, as in `GET` or `POST`",
         );
     }
     for name in wanted.headers.keys().filter(|name| !is_token(name)) {
@@ -151,7 +151,7 @@ fn check_match(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
     if count > EDITS_MAX {
         findings.add(
             key,
-            format!("it asks for {count} things, at most {EDITS_MAX} are allowed"),
+            format!("it has {count} conditions, at most {EDITS_MAX} are allowed"),
             "split the route",
         );
     }
@@ -164,12 +164,12 @@ fn check_direct_response(key: &impl Fn(&str) -> String, route: &RouteSpec, findi
         if !matches!(redirect.status, 301 | 302 | 303 | 307 | 308) {
             findings.add(
                 key("redirect.status"),
-                format!("{} sends nobody elsewhere", redirect.status),
+                format!("{} is not a supported redirect status", redirect.status),
                 "write 301, 302, 303, 307 or 308",
             );
         }
         if redirect.to.parts().is_empty() {
-            findings.add(key("redirect.to"), "it is empty", "write where to, as in `https://{host}{uri}`");
+            findings.add(key("redirect.to"), "it is empty", "write the target, as in `https://{host}{uri}`");
         }
     }
     if let Some(respond) = respond {
@@ -186,7 +186,7 @@ fn check_direct_response(key: &impl Fn(&str) -> String, route: &RouteSpec, findi
     if redirect.is_some() && respond.is_some() {
         findings.add(
             key("respond"),
-            "there is a redirect too",
+            "the route has a redirect too",
             "write one of them, and another route for the other",
         );
     }
@@ -194,8 +194,8 @@ fn check_direct_response(key: &impl Fn(&str) -> String, route: &RouteSpec, findi
     if is_own && (!route.upstreams.is_empty() || route.has_rooms() || route.sticky.is_some()) {
         findings.add(
             key("upstreams"),
-            "the route answers by itself and asks no upstream",
-            "remove `upstreams`, `room_query`, `room_path` and `sticky`, or the redirect or answer",
+            "the route responds directly and uses no upstream",
+            "remove `upstreams`, `room_query`, `room_path` and `sticky`, or remove `redirect` or `respond`",
         );
     }
 }
@@ -217,7 +217,7 @@ pub fn path_pattern(path: &str) -> Result<(), &'static str> {
     } else if path.len() > 1_024 {
         Err("it is longer than 1024 bytes")
     } else if fixed.contains('*') {
-        Err("`*` may stand at the end only")
+        Err("`*` is allowed at the end only")
     } else if fixed.contains(['?', '#']) {
         Err("a path has no query and no fragment")
     } else if !fixed.bytes().all(|b| b.is_ascii_graphic()) {
@@ -229,7 +229,7 @@ pub fn path_pattern(path: &str) -> Result<(), &'static str> {
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if spec.routes.is_empty() {
-        findings.add("route", "there are none: every request is answered 404", "add a [[route]]");
+        findings.add("route", "there are none: every request gets a 404", "add a [[route]]");
     }
     for (index, route) in spec.routes.iter().enumerate() {
         let follows = |other: &&RouteSpec| {
@@ -253,7 +253,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         };
         findings.add(
             key("route", index, &route.name, "path"),
-            format!("route `{}` comes first and takes every request", earlier.name),
+            format!("route `{}` comes first and matches all its requests", earlier.name),
             "put the narrower route first",
         );
     }

@@ -20,14 +20,14 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings,
     );
     if !spec.sites.is_empty() && spec.sites.iter().all(|site| site.witness) {
-        findings.add("site", "every site is a witness", "take `witness` away from the sites that serve");
+        findings.add("site", "every site is a witness", "remove `witness` from the sites that serve traffic");
     }
     for (index, site) in sites() {
         let announced = key("site", index, &site.name, "announced_ip");
         let has_upstreams = spec.upstreams.iter().any(|upstream| upstream.site == site.name);
         match site.announced_ip {
             Some(_) if site.witness => {
-                findings.add(announced, "a witness site serves nothing", "remove it, or remove `witness`");
+                findings.add(announced, "a witness site serves no traffic", "remove it, or remove `witness`");
             }
             None if has_upstreams && !site.witness => findings.add(
                 announced,
@@ -71,7 +71,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     if serving().count() == 1 {
         findings.add(
             "site",
-            "only one site serves: its loss cannot be repaired",
+            "only one site serves traffic: no other site can take over",
             "add a second site with proxies and upstreams",
         );
     }

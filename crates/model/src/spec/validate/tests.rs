@@ -62,7 +62,7 @@ fn sites() {
     found("site[1] (gra).announced_ip", "floating IP `public`", |s| {
         s.sites[0].announced_ip = Some("127.0.0.10".parse().unwrap());
     });
-    found("site[3] (wit).announced_ip", "serves nothing", |s| {
+    found("site[3] (wit).announced_ip", "serves no traffic", |s| {
         s.sites[2].announced_ip = Some("192.0.2.99".parse().unwrap());
     });
     found("site[2] (sbg).announce", "may not own any floating IP", |s| {
@@ -76,7 +76,7 @@ fn sites() {
         s.routes.clear();
         s.floating_ips.clear();
     });
-    assert_eq!(alone[0].to_string(), "site: there are 1; write at least 2 and at most 20 [[site]] sections");
+    assert_eq!(alone[0].to_string(), "site: there are 1; write at least 2 and at most 20 `site` entries");
     let all_witnesses = findings(|s| s.sites.iter_mut().for_each(|site| site.witness = true));
     assert!(all_witnesses.iter().any(|f| f.key == "site" && f.problem == "every site is a witness"));
 }
@@ -87,7 +87,7 @@ fn nodes() {
     found("node[2] (gra-2).id", "0 is not an id", |s| s.nodes[1].id = NodeId(0));
     found("node[2] (gra-1).name", "already used", |s| s.nodes[1].name = s.nodes[0].name.clone());
     found("node[2] (gra-2).site", "no site `par`", |s| s.nodes[1].site = site("par"));
-    found("node[5] (wit-1).kind", "this node is no witness", |s| s.nodes[4].kind = NodeKind::Edge);
+    found("node[5] (wit-1).kind", "this node is not a witness", |s| s.nodes[4].kind = NodeKind::Edge);
     found("node[2] (gra-2).kind", "site `gra` serves", |s| s.nodes[1].kind = NodeKind::Witness);
     found("node[2] (gra-2).peer", "already used by node[1] (gra-1).peer", |s| {
         s.nodes[1].peer = s.nodes[0].peer;
@@ -101,7 +101,7 @@ fn nodes() {
     });
     found("node[2] (gra-2).peer", "port 0", |s| s.nodes[1].peer.set_port(0));
     found("node[2] (gra-2).http", "every address", |s| s.nodes[1].http = vec!["0.0.0.0:80".parse().unwrap()]);
-    found("node[5] (wit-1).http", "serves nothing", |s| {
+    found("node[5] (wit-1).http", "serves no traffic", |s| {
         s.nodes[4].http = vec!["10.3.0.1:80".parse().unwrap()];
     });
     found("node[1] (gra-1).http", "more than 16", |s| {
@@ -201,7 +201,7 @@ fn media() {
         s.floating_ips[0].ports = vec![40_080];
     });
     found("media.forward", "`loopback`", &|s| s.media.forward = true);
-    found("upstream[1] (gra-meet-1).address", "packets go to no name", &|s| {
+    found("upstream[1] (gra-meet-1).address", "needs an IP address", &|s| {
         s.media.forward = true;
         s.upstreams[0].address = "meet-1.example.org:3443".to_owned();
     });
@@ -236,7 +236,7 @@ fn floating_ips() {
     found(&format!("{first}.provider"), "loopback range", |s| {
         s.floating_ips[0].address = "203.0.113.5".parse().unwrap();
     });
-    found(&format!("{first}.provider"), "no other host would look for it", |s| {
+    found(&format!("{first}.provider"), "other hosts cannot reach it", |s| {
         s.floating_ips[0].provider = ProviderKind::Netlink;
         s.floating_ips[0].interface = Some(InterfaceName::new("eth0").unwrap());
     });
@@ -329,7 +329,7 @@ fn routed_addresses() {
         s.floating_ips[1].address = "203.0.113.10".parse().unwrap();
         s.floating_ips[1].block = None;
     });
-    found(&format!("{first}.block"), "has none", |s| {
+    found(&format!("{first}.block"), "is not one", |s| {
         s.floating_ips[0].block = Some("127.0.0.10/32".parse().unwrap());
     });
     assert_eq!(
@@ -533,7 +533,7 @@ fn weak_configurations_get_warnings() {
         s.nodes[2].peer = "10.2.0.1:7100".parse().unwrap();
         s.nodes[3].http = vec!["10.2.0.2:8080".parse().unwrap()];
     });
-    warned("floating_ip[1] (public).provider", "whether it answers from outside", &|s| {
+    warned("floating_ip[1] (public).provider", "probe it from outside", &|s| {
         no_witness(s);
         route_first(s, ProviderKind::Ovh);
     });
@@ -547,8 +547,8 @@ fn weak_configurations_get_warnings() {
         s.sites[1].announce = AnnounceMode::Site;
     });
     warned("route", "404", &|s| s.routes.clear());
-    warned("policy.observe_only", "by itself", &|s| s.policy.observe_only = true);
-    warned("proxy.trusted_proxies", "trusts everybody", &|s| {
+    warned("policy.observe_only", "automatic failover", &|s| s.policy.observe_only = true);
+    warned("proxy.trusted_proxies", "trusts all clients", &|s| {
         s.proxy.trusted_proxies = vec!["10.0.0.0/8".parse().unwrap(), "::/0".parse().unwrap()];
     });
     warned("policy.failovers_max", "never opens", &|s| s.policy.failovers_max = 65);

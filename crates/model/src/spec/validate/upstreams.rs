@@ -34,7 +34,7 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
         ),
         Some(site) if site.witness => findings.add(
             key("site"),
-            format!("`{}` is a witness site: it serves nothing", site.name),
+            format!("`{}` is a witness site: it serves no traffic", site.name),
             "write the site at which the upstream runs",
         ),
         Some(_) => {}
@@ -56,15 +56,15 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
     if !upstream.tls.is_default() && upstream.protocol != UpstreamProtocol::Https {
         findings.add(
             key("tls"),
-            "it says how a certificate is looked at, and the upstream does not speak TLS",
+            "it configures certificate verification, but the upstream does not use TLS",
             "write `protocol = \"https\"`, or remove `tls`",
         );
     }
     if let Some(path) = upstream.tls.authorities.as_ref().filter(|path| !path.is_absolute()) {
         findings.add(
             key("tls.authorities"),
-            format!("`{}` depends on where a node was started", path.display()),
-            "write the whole path, from `/`",
+            format!("`{}` is relative to each node process's working directory", path.display()),
+            "write an absolute path",
         );
     }
     if let Some(name) =
@@ -83,7 +83,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         if upstream.protocol == UpstreamProtocol::Https && !upstream.tls.verify {
             findings.add(
                 key("upstream", index, &upstream.name, "tls.verify"),
-                "anybody on the way can say that he is this upstream",
+                "an attacker on the network path can impersonate this upstream",
                 "write `authorities` with the certificate that signed the upstream's, and remove `verify = false`",
             );
         }
@@ -91,7 +91,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         if port_of_tls {
             findings.add(
                 key("upstream", index, &upstream.name, "protocol"),
-                "443 is the port of HTTPS, and this upstream is spoken to in clear",
+                "443 is the HTTPS port, but connections to this upstream are in cleartext",
                 "write `protocol = \"https\"`",
             );
         }

@@ -15,20 +15,20 @@ fn sentinel() -> RedisSentinelSpec {
 #[test]
 fn only_one_redis_source_is_allowed() {
     let url = || Some("redis://10.3.0.9:6379".to_owned());
-    found("redis.url", "servers of this cluster, too", |s| {
+    found("redis.url", "[[redis.server]] is configured too", |s| {
         (s.redis.url, s.redis.servers) = (url(), vec![server(s, 0)]);
     });
-    found("redis.sentinel", "another way", |s| {
+    found("redis.sentinel", "another source", |s| {
         (s.redis.url, s.redis.sentinel) = (url(), Some(sentinel()));
     });
-    found("redis.sentinel", "another way", |s| {
+    found("redis.sentinel", "another source", |s| {
         (s.redis.servers, s.redis.sentinel) = (vec![server(s, 0)], Some(sentinel()));
     });
 }
 
 #[test]
 fn sentinels_have_a_name_and_addresses() {
-    found("redis.sentinel.name", "is no name", |s| {
+    found("redis.sentinel.name", "not a valid name", |s| {
         s.redis.sentinel = Some(RedisSentinelSpec { name: "my master".to_owned(), ..sentinel() });
     });
     for count in [0, 10] {
@@ -46,7 +46,7 @@ fn servers_need_a_serving_node_and_a_reachable_address() {
         s.redis.servers = vec![RedisServerSpec { node: name, ..server(s, 0) }];
     });
     let key = format!("redis.server[1] ({}).address", super::spec().nodes[0].name);
-    found(&key, "nobody reaches", |s| {
+    found(&key, "cannot connect to", |s| {
         let address = ([0, 0, 0, 0], 6_380).into();
         s.redis.servers = vec![RedisServerSpec { address, ..server(s, 0) }];
     });

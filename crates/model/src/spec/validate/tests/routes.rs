@@ -68,7 +68,7 @@ fn direct_responses_and_match_conditions() {
         }),
         []
     );
-    found(&key("redirect.status"), "304 sends nobody", |s| {
+    found(&key("redirect.status"), "304 is not a supported redirect", |s| {
         alone(s);
         s.routes[0].redirect = redirect("/x", 304);
     });
@@ -89,7 +89,7 @@ fn direct_responses_and_match_conditions() {
         s.routes[0].redirect = redirect("/x", 301);
         s.routes[0].respond = respond(200);
     });
-    found(&key("upstreams"), "answers by itself", |s| s.routes[0].respond = respond(200));
+    found(&key("upstreams"), "responds directly", |s| s.routes[0].respond = respond(200));
     for bad in ["get", "", "A B"] {
         found(&key("match.methods"), "not a method", |s| s.routes[0].matches.methods = vec![bad.to_owned()]);
     }
