@@ -49,7 +49,7 @@ impl ClientFile {
             None => {
                 let looked: Vec<_> = places.map(|path| path.display().to_string()).collect();
                 Err(CliError::Usage(format!(
-                    "no cluster to ask: none of {} exists; start `twinsite demo`, or name a file with --client",
+                    "no client file found (tried {}); start `twinsite demo`, or name a file with --client",
                     looked.join(", ")
                 )))
             }

@@ -36,7 +36,7 @@ pub(crate) fn trigger(wire: v1::MoveWay) -> &'static str {
 
 /// Describes the basis of a prediction: the configured timings, or past moves.
 pub(crate) fn prediction_basis(moves: u32) -> String {
-    if moves == 0 { "by the timings".to_owned() } else { format!("as in {moves} moves") }
+    if moves == 0 { "by the timings".to_owned() } else { format!("based on {moves} moves") }
 }
 
 /// Returns the name of a step's result; empty while the step runs.

@@ -30,7 +30,7 @@ pub fn default_store(launcher: &Launcher) -> StoreChoice {
 }
 
 /// Notice printed when falling back to the embedded store.
-pub const NO_REDIS: &str = "no redis-server found: session placement goes into the embedded store";
+pub const NO_REDIS: &str = "no redis-server found: using the embedded store for session placement";
 /// Error text for a required Redis that is not installed.
 pub const INSTALL_REDIS: &str =
     "there is no redis-server on this machine; install it (Debian: apt-get install redis-server)";
@@ -152,7 +152,7 @@ pub async fn watch(api: &DrillApi) -> Result<mpsc::Receiver<DrillEvent>, CliErro
         }
     };
     let watching = tokio::time::timeout(API_PATIENCE, ready).await;
-    watching.map_err(|_| CliError::Unreachable("the cluster's API did not answer".to_owned()))
+    watching.map_err(|_| CliError::Unreachable("the cluster's API did not respond".to_owned()))
 }
 
 /// Describes the cluster's parts in one sentence.

@@ -31,7 +31,7 @@ pub(crate) fn load(name: &str) -> Result<LoadedScenario, CliError> {
         Err(known) => {
             let known = known.join(", ");
             Err(CliError::Usage(format!(
-                "there is no exercise `{name}`; there are: {known}; or name a .toml file"
+                "there is no exercise `{name}`; choose one of {known}, or name a .toml file"
             )))
         }
     }

@@ -22,7 +22,7 @@ impl<T: FromStr<Err: Display>> FromStr for SiteValues<T> {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         let (site, members) =
-            text.split_once('=').ok_or("write SITE=ADDRESS, and more addresses behind commas")?;
+            text.split_once('=').ok_or("write SITE=ADDRESS; separate several addresses with commas")?;
         let site = site.parse().map_err(|error| format!("{error}"))?;
         let member = |member: &str| member.parse().map_err(|error| format!("`{member}`: {error}"));
         Ok(Self { site, members: members.split(',').map(member).collect::<Result<_, _>>()? })
@@ -106,10 +106,12 @@ impl SpecDraft {
     pub(crate) fn to_toml(&self) -> Result<String, DraftError> {
         self.check()?;
         let mut text = format!(
-            "# What the cluster `{0}` agrees on. The same file is on every host.\n\
-             # Before the first start: change it, and `twinsite init --spec {0}/cluster.toml` brings the hosts' files in line.\n\
-             # Later: `twinsite apply {0}/cluster.toml`.\n\
-             version = 1\ncluster = \"{0}\"\nprofile = \"{1}\"          # \"lan\" if the sites are about a millisecond apart\n",
+            "# Specification of the cluster `{0}`. Every host has the same file.\n\
+             # To apply an edit before the first start, run `twinsite init --spec {0}/cluster.toml`, which updates the hosts' files.\n\
+             # After the first start, run `twinsite apply {0}/cluster.toml`.\n\
+             version = 1\n\
+             cluster = \"{0}\"\n\
+             profile = \"{1}\"          # \"lan\" if the sites are about a millisecond apart\n",
             self.cluster, self.profile,
         );
         // Writing to memory cannot fail.
@@ -165,7 +167,7 @@ impl SpecDraft {
             if let Some(address) = announced.and_then(|group| group.members.first()) {
                 writeln!(
                     text,
-                    "announced_ip = \"{address}\"      # what its meeting instances announce for media"
+                    "announced_ip = \"{address}\"      # the media address that its meeting instances announce"
                 )?;
             }
         }
@@ -221,9 +223,14 @@ impl SpecDraft {
         let sites: Vec<_> = self.sites.iter().map(|group| format!("\"{}\"", group.site)).collect();
         write!(
             text,
-            "\n# The address that clients use. It belongs in no host's own network configuration.\n\
-             [[floating_ip]]\nname = \"public\"\naddress = \"{address}\"\nports = [80]\nprovider = \"{}\"\n\
-             interface = \"{interface}\"\nsites = [{}]\n",
+            "\n# The address that clients use. Do not add it to any host's network configuration.\n\
+             [[floating_ip]]\n\
+             name = \"public\"\n\
+             address = \"{address}\"\n\
+             ports = [80]\n\
+             provider = \"{}\"\n\
+             interface = \"{interface}\"\n\
+             sites = [{}]\n",
             provider.as_str(),
             sites.join(", ")
         )
@@ -235,7 +242,7 @@ const LOOPBACK: &str = "lo";
 
 /// Routes and health probe for a meeting service.
 const ROUTES: &str = r#"
-# Everybody of a room has to meet on one instance: the room is named in the query.
+# All participants of a room must reach the same instance. The query names the room.
 [[route]]
 name = "signalling"
 path = "/socket.io/*"

@@ -96,7 +96,7 @@ pub enum ClusterFolderError {
         ends: String,
     },
     /// No node or user of this name has a certificate.
-    #[error("{} has no certificate of `{name}`; there are: {known}", root.display())]
+    #[error("{} has no certificate for `{name}`; known names: {known}", root.display())]
     UnknownHolder {
         /// The folder.
         root: PathBuf,
@@ -109,7 +109,7 @@ pub enum ClusterFolderError {
     #[error("cannot write client.toml: {0}")]
     Client(#[from] toml::ser::Error),
     /// The folder has no files for this host.
-    #[error("{} has no host `{name}`; there are: {known}", root.display())]
+    #[error("{} has no host `{name}`; known hosts: {known}", root.display())]
     UnknownHost {
         /// The folder.
         root: PathBuf,
@@ -226,7 +226,7 @@ impl ClusterFolder {
                 |line: &str| ["bootstrap", "first_generation"].iter().any(|key| line.starts_with(key));
             let mut kept: Vec<_> = text.lines().filter(|line| !is_old(line)).map(str::to_owned).collect();
             let at = kept.iter().position(|line| line.starts_with("node ")).map_or(0, |at| at + 1);
-            kept.insert(at, format!("first_generation = {next}             # the cluster was founded anew"));
+            kept.insert(at, format!("first_generation = {next}             # the cluster was restored"));
             if Some(node.id) == first {
                 kept.insert(at, "bootstrap = true".to_owned());
             }
@@ -381,8 +381,9 @@ fn client_toml(spec: &ClusterSpec, folder: &str, name: &str) -> Result<String, t
 /// Returns the initial `node.toml` of a host.
 fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool) -> String {
     let mut text = format!(
-        "# {0}: what this host knows by itself. Paths are relative to this file.\n\
-         node = \"{0}\"\ncluster_file = \"cluster.toml\"\n",
+        "# {0}: local configuration of this host. Paths are relative to this file.\n\
+         node = \"{0}\"\n\
+         cluster_file = \"cluster.toml\"\n",
         node.name
     );
     if bootstrap {
@@ -407,8 +408,8 @@ fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool) -> String {
 }
 
 const ABOUT_PROVIDERS: &str = "\
-# Who moves the floating IP at its provider. Take the # away and fill in, on hosts at both sites and on the witness: whichever
-# reaches the provider calls it for the others.
+# Access to the provider that moves the floating IP. Uncomment and complete this section on hosts at both sites and on the
+# witness. Any host that reaches the provider calls it for the others.
 ";
 const PROVIDERS: [(ProviderKind, &str); 3] = [
     (

@@ -118,7 +118,7 @@ pub enum InvitationError {
     #[error("refused: {0}")]
     Refused(String),
     /// The reply is malformed.
-    #[error("not understood: {0}; run the same version of twinsite on both sides")]
+    #[error("invalid message: {0}; run the same version of twinsite on both sides")]
     Unclear(String),
     /// A certificate cannot be issued.
     #[error(transparent)]
@@ -227,7 +227,7 @@ impl Invitation {
                 Err(error) => Reply::Refused(error.to_string()),
             }
         } else {
-            Reply::Refused("the token is another invitation's, or was used already".to_owned())
+            Reply::Refused("the token belongs to another invitation, or was already used".to_owned())
         };
         let mut line = serde_json::to_vec(&reply)?;
         line.push(b'\n');

@@ -117,7 +117,7 @@ fn all_certificates_are_renewed_and_the_former_ones_stay_known() {
     let (_, one) = folder.renew(&spec, &["sbg-1".to_owned()]).unwrap();
     assert_eq!(one.iter().map(|one| one.name.as_str()).collect::<Vec<_>>(), ["sbg-1"]);
     let Err(unknown) = folder.renew(&spec, &["sgb-1".to_owned()]) else { panic!("there is no sgb-1") };
-    assert!(unknown.to_string().contains("`sgb-1`; there are: gra-1"), "{unknown}");
+    assert!(unknown.to_string().contains("`sgb-1`; known names: gra-1"), "{unknown}");
 
     // Without the list, the certificates are found from their files.
     fs::remove_file(home.path().join("authority/issued")).unwrap();

@@ -103,7 +103,7 @@ fn check_named(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<()
     let is_known = |address: &String| adapted.upstreams.iter().any(|upstream| upstream.address == *address);
     match arguments.upstream_sites.iter().find(|(address, _)| !is_known(address)) {
         Some((address, _)) => Err(CliError::Usage(format!(
-            "--upstream-site {address}: the Caddyfile has no such upstream; write host and port as `address` below [[upstream]]"
+            "--upstream-site {address}: the Caddyfile has no such upstream; use the host and port shown as `address` under [[upstream]]"
         ))),
         None => Ok(()),
     }
@@ -144,7 +144,7 @@ fn print_part(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<Exi
         proxy: says_of_proxy.then_some(proxy),
     };
     let text =
-        toml::to_string(&part).map_err(|error| CliError::Usage(format!("TOML cannot hold it: {error}")))?;
+        toml::to_string(&part).map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
     print(arguments, &part, &text, &adapted.traps, &[])
 }
 
@@ -155,7 +155,7 @@ fn print_whole(
 ) -> Result<Exit, CliError> {
     adapted.put_into(&mut cluster);
     let text =
-        spec::to_toml(&cluster).map_err(|error| CliError::Usage(format!("TOML cannot hold it: {error}")))?;
+        spec::to_toml(&cluster).map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
     // The merged specification may be invalid, for example with an upstream at an unknown site.
     let cluster = match spec::from_toml(&text) {
         Ok(cluster) => cluster,
@@ -164,7 +164,7 @@ fn print_whole(
     let mut warnings: Vec<_> = validate::warnings(&cluster).iter().map(ToString::to_string).collect();
     let is_of_https = |route: &RouteSpec| route.matches.scheme == Some(Scheme::Https);
     if cluster.routes.iter().any(is_of_https) && !cluster.speaks_tls() {
-        let what = "route: no port speaks TLS, and there are routes for HTTPS only; write `tls_ports` at the [[floating_ip]]";
+        let what = "route: some routes match only HTTPS, but no port uses TLS; set `tls_ports` in [[floating_ip]]";
         warnings.push(what.to_owned());
     }
     print(arguments, &cluster, &text, &adapted.traps, &warnings)
@@ -224,7 +224,7 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
         path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
     let pattern = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     if folder.to_string_lossy().contains('*') {
-        return Err("`*` may stand in the name of the file only, not in that of a folder".to_owned());
+        return Err("`*` is allowed only in the file name, not in a folder name".to_owned());
     }
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).map_err(|error| error.to_string())? {

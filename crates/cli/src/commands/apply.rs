@@ -73,8 +73,8 @@ pub(super) async fn propose_spec(
     if !arguments.json {
         list(&found, &reverted, &warnings)?;
         let asks = proposed.undoes == RevertPolicy::ByAccident { ask: true } && confirm::is_interactive();
-        if asks && !reverted.is_empty() && !confirm::ask("Apply it all the same?")? {
-            return Err(CliError::Refused("nothing was applied".to_owned()));
+        if asks && !reverted.is_empty() && !confirm::ask("Apply anyway?")? {
+            return Err(CliError::Refused("cancelled; the specification is unchanged".to_owned()));
         }
     }
     let applied = apply(client, &former, wanted, revision).await?;
@@ -85,7 +85,7 @@ pub(super) async fn propose_spec(
 async fn committed_spec(client: &Client) -> Result<(ClusterSpec, Revision), CliError> {
     let state = client.state().await?.state.unwrap_or_default();
     let spec = spec::from_json(state.spec_json.as_bytes()).map_err(|error| {
-        CliError::Usage(format!("the cluster's specification cannot be read here: {error}"))
+        CliError::Usage(format!("cannot parse the cluster's specification: {error}"))
     })?;
     Ok((spec, Revision(state.revision)))
 }
@@ -149,7 +149,7 @@ fn list(found: &[Change], reverted: &[RevertedChange], warnings: &[String]) -> R
     }
     if !reverted.is_empty() {
         anstream::eprintln!(
-            "If the file is older than that, begin with `twinsite spec show > cluster.toml`."
+            "If your file predates that change, start from `twinsite spec show > cluster.toml`."
         );
     }
     Ok(())
@@ -178,13 +178,13 @@ async fn apply(
         }
         let (now, at) = committed_spec(client).await?;
         if now != *former {
-            let problem = "somebody else has changed the specification meanwhile, and nothing of yours was applied; \
-                           look at it with --dry-run and apply again";
+            let problem = "someone else changed the specification meanwhile, so your changes were not \
+                           applied; review them with --dry-run and apply again";
             return Err(CliError::Usage(problem.to_owned()));
         }
         revision = at;
     }
-    let problem = "the cluster changes so fast that nothing could be applied; try again in a moment";
+    let problem = "not applied, because the cluster state keeps changing; try again in a moment";
     Err(CliError::Usage(problem.to_owned()))
 }
 

@@ -9,7 +9,7 @@ use crate::error::{CliError, Exit};
 pub(super) async fn pause(arguments: &PauseArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
     let revision = client.pause(arguments.duration.map(|duration| duration.0), &arguments.reason).await?;
-    done(&arguments.client, revision, "automatic moves are paused; the pause ends by itself")
+    done(&arguments.client, revision, "automatic moves are paused until the pause expires")
 }
 
 /// `twinsite resume`.

@@ -260,8 +260,8 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
 /// Prints a summary and the commands to run next.
 fn print_next_steps(file: &Path, spec: &ClusterSpec, founded: &GeneratedFiles) -> Result<(), CliError> {
     output::line(&format!(
-        "cluster {}: {} hosts. Read {} once: everything that the cluster agrees on is there.\n\n\
-         Bring each host its files; they hold its private key:\n",
+        "cluster {}: {} hosts. Review {}, which holds the whole specification.\n\n\
+         Copy each host's files to it; they include its private key:\n",
         spec.cluster,
         founded.hosts.len(),
         file.display()
@@ -270,11 +270,12 @@ fn print_next_steps(file: &Path, spec: &ClusterSpec, founded: &GeneratedFiles) -
         output::line(&format!("  scp -r {}/. root@{}:/etc/twinsite/", files.display(), node.peer.ip()))?;
     }
     output::line(
-        "\nor have each host make its key itself: `twinsite invite NODE --listen IP`, and there what that prints.\n\n\
-         Then, on every host:\n\n  twinsite check --config /etc/twinsite/node.toml\n  \
-         systemctl enable --now twinsite-guardian twinsite-node\n",
+        "\nor let each host generate its own key: run `twinsite invite NODE --listen IP`, then run the printed command on that host.\n\n\
+         Then, on every host:\n\n\
+         \x20 twinsite check --config /etc/twinsite/node.toml\n\
+         \x20 systemctl enable --now twinsite-guardian twinsite-node\n",
     )?;
-    output::line(&format!("and here:\n\n  twinsite status --client {}", founded.client.display()))
+    output::line(&format!("and on this machine:\n\n  twinsite status --client {}", founded.client.display()))
 }
 
 /// `twinsite backup`.
@@ -283,7 +284,7 @@ pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     let (spec, revision) = sync_folder(&folder, &client).await?;
     output::line(&format!(
-        "{} is what cluster {} agrees on, as of revision {revision}; keep a copy of {} where the hosts are not",
+        "{} now holds the specification of cluster {} at revision {revision}; keep a copy of {} outside the cluster's sites",
         folder.spec_file().display(),
         spec.cluster,
         arguments.folder.display()
@@ -302,7 +303,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
         &PersonName::new("admin").map_err(|error| CliError::Usage(error.to_string()))?,
     )?;
     let generation = folder.start_next_generation(&spec)?;
-    output::line(&format!("cluster {} begins anew, in generation {generation}.\n", spec.cluster))?;
+    output::line(&format!("cluster {} starts again in generation {generation}.\n", spec.cluster))?;
     output::line("Every host must have an empty /var/lib/twinsite. Then:\n")?;
     print_next_steps(&folder.spec_file(), &spec, &founded)?;
     Ok(Exit::Done)
@@ -327,7 +328,7 @@ pub async fn sync_folder(folder: &ClusterFolder, client: &Client) -> Result<(Clu
     let spec =
         spec::from_json(state.spec_json.as_bytes()).map_err(|error| CliError::Usage(error.to_string()))?;
     let text =
-        spec::to_toml(&spec).map_err(|error| CliError::Usage(format!("TOML cannot hold it: {error}")))?;
+        spec::to_toml(&spec).map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
     let text = read(&folder.spec_file()).ok().and_then(|known| update_text(&known, &spec)).unwrap_or(text);
     folder.save_backup(&text, Generation(state.generation))?;
     Ok((spec, state.revision))
@@ -358,7 +359,7 @@ pub async fn hand_over_files(
     ))?;
     let (from, certificate) = invitation.wait(&authority, node, files, patience.0).await?;
     folder.record_issued(&Principal::Node(node.id), &certificate)?;
-    output::line(&format!("{} has its files (asked from {})", node.name, from.ip()))?;
+    output::line(&format!("{} has its files (requested from {})", node.name, from.ip()))?;
     Ok(Exit::Done)
 }
 
@@ -404,7 +405,7 @@ pub fn certify(arguments: &CertifyArguments) -> Result<Exit, CliError> {
     let spec = read_folder_spec(&folder)?;
     let home = folder.certify(&spec, arguments.role, &arguments.name)?;
     output::line(&format!(
-        "{} {} is known to cluster {} by the files in {}",
+        "created credentials for {} {} of cluster {} in {}",
         arguments.role,
         arguments.name,
         spec.cluster,

@@ -138,7 +138,7 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
         bundle.add(&format!("reports/{name}"), &text).map_err(failed)?;
     }
     bundle.finish().map_err(failed)?;
-    output::line(&format!("{}: read it before you send it; it names hosts and addresses", path.display()))?;
+    output::line(&format!("{}: review it before you share it, because it contains host names and addresses", path.display()))?;
     Ok(Exit::Done)
 }
 
@@ -177,7 +177,7 @@ async fn command_output(words: &[&str]) -> String {
             let mut said = String::from_utf8_lossy(&output.stdout).into_owned();
             said += &String::from_utf8_lossy(&output.stderr);
             if !output.status.success() {
-                said += &format!("\n(ended with {})\n", output.status);
+                said += &format!("\n(failed with {})\n", output.status);
             }
             said
         }
@@ -255,6 +255,6 @@ mod tests {
     #[tokio::test]
     async fn a_failed_command_is_recorded() {
         assert!(command_output(&["/no/such/program"]).await.contains("/no/such/program"));
-        assert!(command_output(&["false"]).await.contains("ended with"));
+        assert!(command_output(&["false"]).await.contains("failed with"));
     }
 }

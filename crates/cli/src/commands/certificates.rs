@@ -43,7 +43,7 @@ pub(super) fn client_file(folder: &ClusterFolder, named: Option<&Path>) -> Resul
 pub(super) async fn agreed_spec(client: &Client) -> Result<ClusterSpec, CliError> {
     let state = client.state().await?.state.unwrap_or_default();
     spec::from_json(state.spec_json.as_bytes())
-        .map_err(|error| CliError::Usage(format!("the cluster's specification cannot be read here: {error}")))
+        .map_err(|error| CliError::Usage(format!("cannot parse the cluster's specification: {error}")))
 }
 
 async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
@@ -53,7 +53,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
     let spec = match agreed_spec(&client(&file)?).await {
         Ok(spec) => spec,
         Err(error) => {
-            anstream::eprintln!("warning: {error}; the nodes are those of {}", folder.spec_file().display());
+            anstream::eprintln!("warning: {error}; using the nodes listed in {}", folder.spec_file().display());
             read_cluster(&folder.spec_file())?
         }
     };
@@ -115,7 +115,7 @@ fn report(
             output::line(&match taken {
                 Some(Ok(())) => format!("{}: in use, until {ends}", one.name),
                 Some(Err(problem)) => format!("{}: NOT IN USE YET: {problem}", one.name),
-                None => format!("{}: until {ends}; new files in {}", one.name, one.home.display()),
+                None => format!("{}: valid until {ends}; new files in {}", one.name, one.home.display()),
             })?;
         }
     }
@@ -128,7 +128,7 @@ async fn withdraw(arguments: &WithdrawArguments) -> Result<Exit, CliError> {
     let user = known.nodes.iter().find(|node| node.serial == arguments.serial.as_str());
     if let Some(node) = user.filter(|_| !arguments.force) {
         return Err(CliError::Refused(format!(
-            "{0} uses this certificate now, and would be cut off: `twinsite certificates renew {0}` first, or --force",
+            "{0} uses this certificate now and would be cut off: run `twinsite certificates renew {0}` first, or use --force",
             node.node_name
         )));
     }
@@ -151,7 +151,7 @@ fn install(arguments: &InstallArguments) -> Result<Exit, CliError> {
     let status =
         installed.map_err(|error| CliError::Refused(format!("{}: {error}", node.tls.cert.display())))?;
     output::line(&format!(
-        "{} (until {}) is handed to the node and its guardian; they use it within seconds",
+        "{} (valid until {}) is installed; the node and its guardian load it within seconds",
         status.serial,
         day(status.ends)
     ))?;
@@ -237,7 +237,7 @@ pub(super) async fn expiry_warnings(client: &Client, file: Option<&Path>) -> Vec
     let Some((first, _)) = ending.first() else { return Vec::new() };
     let names: Vec<_> = ending.iter().map(|(_, name)| name.as_str()).collect();
     vec![format!(
-        "CERTIFICATES end from {} on ({}): `twinsite certificates renew`, where the cluster's folder is",
+        "CERTIFICATES expire, the first on {} ({}): run `twinsite certificates renew` on the machine with the cluster's folder",
         day(*first),
         names.join(", ")
     )]

@@ -62,7 +62,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
         found.warnings.extend(held.filter_map(|ip| {
             let setting = packets_are_not_forwarded(ip.address)?;
             Some(format!(
-                "floating IP `{}`: media is not let through to other hosts; set {setting} = 1",
+                "floating IP `{}`: media is not forwarded to other hosts; set {setting} = 1",
                 ip.name
             ))
         }));
@@ -111,7 +111,7 @@ fn show(
             let (name, id, cluster, site) =
                 (&loaded.me.name, loaded.me.id, &loaded.spec.cluster, &loaded.me.site);
             let result = if fits {
-                "configuration and certificate fit together"
+                "configuration and certificate match"
             } else {
                 "its certificate cannot be used"
             };
@@ -120,7 +120,7 @@ fn show(
             ))?;
         }
         if let Some(reached) = reached {
-            crate::output::line(&format!("{reached} ports of other hosts answer as they should"))?;
+            crate::output::line(&format!("{reached} ports of other hosts respond as expected"))?;
         }
         for warning in warnings {
             crate::output::line(&format!("warning: {warning}"))?;
@@ -143,7 +143,7 @@ fn check_certificate(loaded: &HostConfig, credentials: &TlsCredentials) -> Resul
         let (key, cert) = (loaded.node.tls.key.display(), loaded.node.tls.cert.display());
         found
             .problems
-            .push(format!("{key} is not the key of {cert} ({error}): bring both files from the same folder"));
+            .push(format!("{key} is not the key of {cert} ({error}): copy both files from the same folder"));
     }
     Ok(found)
 }
@@ -187,7 +187,7 @@ fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
                     found.warnings.extend(findings.iter().map(|what| format!("floating IP `{ip}`: {what}")));
                 }
                 Ok(Err(error)) => found.problems.push(format!("floating IP `{ip}`: {error}")),
-                Err(_) => found.problems.push(format!("floating IP `{ip}`: its provider does not answer")),
+                Err(_) => found.problems.push(format!("floating IP `{ip}`: its provider does not respond")),
             }
         }
     });
@@ -210,13 +210,13 @@ fn print_timing(timing: &Timing, rules: &[Inequality]) -> Result<(), CliError> {
     }
     crate::output::line(&table.to_string())?;
     crate::output::line(&format!(
-        "\nA silent owner is waited out for W = lease*(1+r)/(1-r) + slack = {:.1} ms (r = {} ppm).\n\
+        "\nThe leader waits W = lease*(1+r)/(1-r) + slack = {:.1} ms for a silent owner (r = {} ppm).\n\
          With a healthy quorum and standby, clients are served again within T = 6*election_max + 2*lease + W = {:.1} s.\n\
          Add {:.1} s if the owner runs but is unreachable, {:.1} s for each standby that fails, and a provider's time.\n\
-         A message between any two nodes and its answer must take less than {:.1} ms, or nobody can lead.\n\
-         Assumed of every machine: no clock is wrong in rate by more than r; disks keep what they have synced; the\n\
-         kernel ends a process within the slack after SIGKILL; all holders of a loopback address share one network\n\
-         namespace. A hypervisor that pauses a whole guest may stop its clocks: give such machines a longer lease.",
+         The round trip between any two nodes must take less than {:.1} ms, or no node can lead.\n\
+         Assumptions for every machine: its clock drifts by at most r; its disks keep synced data; its kernel ends\n\
+         a process within the slack after SIGKILL; all holders of a loopback address share one network namespace.\n\
+         A hypervisor that pauses a whole guest may stop its clocks: give such machines a longer lease.",
         timing.wait().as_secs_f64() * 1e3,
         timing.drift_ppm,
         timing.takeover_limit().as_secs_f64(),

@@ -68,7 +68,7 @@ pub(super) struct CleanupProcess(Child);
 impl CleanupProcess {
     /// Starts the cleanup process. Call it before entering a lab, because the cleanup process must run outside.
     pub(super) fn start(folder: Option<&Path>) -> Result<Self, CliError> {
-        let failed = |source| CliError::System { what: "start the janitor", source };
+        let failed = |source| CliError::System { what: "start the cleanup process", source };
         let own = ProcessIdentity::own().map_err(failed)?;
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         command.arg("janitor");

@@ -112,7 +112,7 @@ async fn follow(
     while let Some(change) = changes.recv().await {
         output::line(&crate::commands::events::line(&names, &change))?;
     }
-    Err(CliError::Unreachable("the cluster's API went away".to_owned()))
+    Err(CliError::Unreachable("lost the connection to the cluster's API".to_owned()))
 }
 
 /// Returns the welcome text. `as_client` is the prefix that runs a command where the cluster is reachable.
@@ -127,8 +127,8 @@ fn introduction(cluster: &Cluster, as_client: &str) -> String {
          \x20 twinsite switchover --plan\n\
          \x20 twinsite switchover --to {elsewhere}\n\
          \x20 twinsite explain\n\
-         or kill something: the processes' folders and logs are in {directory}\n\n\
-         (`twinsite` is {program}.) Changes follow; Ctrl-C ends everything.\n",
+         or kill a process: the processes' folders and logs are in {directory}\n\n\
+         (`twinsite` is {program}.) Events appear below; Ctrl-C ends everything.\n",
         cluster = local_cluster::describe(layout),
         floating = layout.floating,
         elsewhere = local_cluster::other_site(layout),

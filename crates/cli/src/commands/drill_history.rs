@@ -36,7 +36,7 @@ pub(super) fn list(arguments: &HistoryArguments) -> Result<Exit, CliError> {
         }
     }
     if entries.is_empty() {
-        anstream::eprintln!("no drill has left a report yet; `twinsite drill run` makes one");
+        anstream::eprintln!("no drill reports yet; `twinsite drill run` creates one");
     } else {
         output::line(&table.to_string())?;
     }
@@ -118,7 +118,7 @@ pub(super) fn archive(arguments: &ArchiveArguments) -> Result<Archive, CliError>
         env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute()).or_else(home);
     let missing = || {
         let problem =
-            "neither HOME nor XDG_STATE_HOME says where reports are kept: name a folder with --reports DIR";
+            "neither HOME nor XDG_STATE_HOME gives a location for reports: name a folder with --reports DIR";
         CliError::Usage(problem.to_owned())
     };
     Ok(Archive::at(state.ok_or_else(missing)?.join("twinsite/drills")))

@@ -72,7 +72,7 @@ fn with_clients(scenario: &str, at: &DrillProgress) -> String {
     let line = line(scenario, at);
     let Some(clients) = &at.clients else { return line };
     let seen = clients.totals();
-    format!("{line}; {} answers, {} failed", seen.answers, seen.failed)
+    format!("{line}; {} responses, {} failed", seen.answers, seen.failed)
 }
 
 #[cfg(test)]
@@ -88,6 +88,6 @@ mod tests {
         clients.request_ok(false);
         clients.connect(Ok(()));
         let at = DrillProgress { clients: Some(clients), ..at };
-        assert_eq!(with_clients("switchover", &at), "switchover run 2/3: clients begin; 2 answers, 0 failed");
+        assert_eq!(with_clients("switchover", &at), "switchover run 2/3: clients begin; 2 responses, 0 failed");
     }
 }

@@ -42,6 +42,6 @@ pub(super) fn run(arguments: &RandomArguments) -> Result<Exit, CliError> {
 }
 
 fn new_seed() -> Result<u64, CliError> {
-    let failed = |error: getrandom::Error| CliError::System { what: "draw a seed", source: error.into() };
+    let failed = |error: getrandom::Error| CliError::System { what: "generate a seed", source: error.into() };
     getrandom::u64().map(|seed| seed % SEED_MAX).map_err(failed)
 }

@@ -77,8 +77,9 @@ pub(super) fn choose_network_mode(
         Err(error) if needed => {
             let name = scenario.map_or("it", Scenario::name);
             let problem = format!(
-                "`{name}` is about packets on a network, and needs a lab: {error}; others run on loopback addresses, \
-                 as `twinsite drill run owner-killed --no-lab` does (`twinsite drill list`)"
+                "`{name}` acts on network packets and needs a lab: {error}; other scenarios (`twinsite \
+                 drill list`) run on loopback addresses, for example `twinsite drill run owner-killed \
+                 --no-lab`"
             );
             Err(CliError::Refused(problem))
         }
@@ -114,7 +115,7 @@ pub(super) fn run_plan(
             Ok(lab) => Some(lab),
             // The lab was neither requested nor required.
             Err(error) if !cluster.lab && !needs_lab(scenario) => {
-                anstream::eprintln!("on loopback addresses, for no lab can be made: {error}");
+                anstream::eprintln!("on loopback addresses, because the lab cannot be created: {error}");
                 None
             }
             Err(error) => return Err(error),
@@ -137,7 +138,7 @@ pub(super) fn run_plan(
     drop(janitor);
     drop(claim);
     let Some(report) = ended? else {
-        return Err(CliError::Refused("aborted before there was anything to report".to_owned()));
+        return Err(CliError::Refused("aborted before the first result, so there is no report".to_owned()));
     };
     print(&report, outcome.json)?;
     reports.print_location();
@@ -151,7 +152,7 @@ fn temporary_folder() -> Result<tempfile::TempDir, CliError> {
     named.prefix("twinsite-");
     let in_memory = std::env::var_os("TMPDIR").is_none() && has_room(Path::new(MEMORY));
     let made = if in_memory { named.tempdir_in(MEMORY) } else { named.tempdir() };
-    made.map_err(|source| CliError::System { what: "make a folder for the cluster", source })
+    made.map_err(|source| CliError::System { what: "create a folder for the cluster", source })
 }
 
 fn has_room(folder: &Path) -> bool {
@@ -217,11 +218,11 @@ async fn run_until_aborted(
                     // Dropping the future stops all started processes.
                     break Ok(None);
                 }
-                progress.show("aborting: first the way back; Ctrl-C again ends everything at once");
+                progress.show("aborting after the return to the initial state; press Ctrl-C again to stop immediately");
                 abort.cancel();
             }
             () = wait_for_abort(claim), if !abort.is_cancelled() => {
-                progress.show("aborting, as was asked for: first the way back");
+                progress.show("abort requested: returning to the initial state first");
                 abort.cancel();
             }
         }
@@ -297,19 +298,19 @@ pub(super) fn abort(arguments: &AbortDrillArguments) -> Result<Exit, CliError> {
     let archive = archive(&arguments.archive)?;
     let Some(running) = archive.running() else {
         return Err(CliError::Refused(format!(
-            "no drill runs here that reports to {}; nothing to abort",
+            "cannot abort: no drill runs here with the report folder {}",
             archive.root().display()
         )));
     };
     archive.ask_to_abort(&running)?;
     let progress = ProgressLine::new();
-    progress.show(&format!("`{}` goes its way back", running.scenario));
+    progress.show(&format!("`{}` is returning to the initial state", running.scenario));
     let deadline = Instant::now() + WAY_BACK_MAX;
     while archive.running().as_ref() == Some(&running) {
         if Instant::now() > deadline {
             progress.end();
             return Err(CliError::Refused(format!(
-                "process {} did not end within {}; it can be killed, nothing outlives it",
+                "process {} did not end within {}; you can kill it without leaving other processes behind",
                 running.life.pid,
                 humantime::format_duration(WAY_BACK_MAX)
             )));
@@ -317,6 +318,6 @@ pub(super) fn abort(arguments: &AbortDrillArguments) -> Result<Exit, CliError> {
         std::thread::sleep(LOOK_EVERY);
     }
     progress.end();
-    output::line(&format!("`{}` has ended; `twinsite drill report` shows what was seen", running.scenario))?;
+    output::line(&format!("`{}` has ended; `twinsite drill report` shows the results", running.scenario))?;
     Ok(Exit::Done)
 }

@@ -49,7 +49,7 @@ pub(super) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> 
             WatchMessage::Bookmark(_) => {}
         }
     }
-    Err(CliError::Unreachable("the watch ended: this certificate may not watch any more".to_owned()))
+    Err(CliError::Unreachable("the watch ended: this certificate is no longer authorised".to_owned()))
 }
 
 fn print(names: &NodeNames, revision: Revision, at: WallTime, events: Vec<Event>) -> Result<(), CliError> {
@@ -79,7 +79,7 @@ pub(super) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
         return Ok(exit);
     }
     if operations.is_empty() {
-        output::line("nothing has been moved yet")?;
+        output::line("no moves yet")?;
     }
     for operation in &operations {
         output::line(&operation_text(operation))?;

@@ -55,14 +55,14 @@ fn text(explained: &v1::Explanation) -> String {
             );
             if why.operation > 0 {
                 let (kind, reason) = (format::kind(why.kind()), format::reason(why.reason()));
-                say("because", format!("{kind} {} made it so: {reason}", why.operation));
+                say("because", format!("{kind} {}: {reason}", why.operation));
             }
             let lease = match why.last_grant_age_ms {
                 Some(age) => format!("last renewed {age} ms ago"),
                 None => "not renewed in this leader's term yet".to_owned(),
             };
             if explained.by_leader {
-                say("lease", if why.heard { lease } else { format!("{lease}; its reports are NOT HEARD") });
+                say("lease", if why.heard { lease } else { format!("{lease}; the owner DOES NOT REPORT") });
             }
         }
     }
@@ -83,7 +83,7 @@ fn text(explained: &v1::Explanation) -> String {
     if let Some(forecast) = &explained.failover {
         match forecast.possible {
             Some(true) => say(
-                "if it died",
+                "on failure",
                 format!(
                     "{} would take over: about {} ms after a crash ({}), {} ms after silence ({})",
                     forecast.target_name,
@@ -94,7 +94,7 @@ fn text(explained: &v1::Explanation) -> String {
                 ),
             ),
             Some(false) => {
-                say("if it died", format!("NOBODY would take over: {}", forecast.why_not.join("; ")));
+                say("on failure", format!("NO NODE would take over: {}", forecast.why_not.join("; ")));
             }
             None => {}
         }
@@ -106,7 +106,7 @@ fn text(explained: &v1::Explanation) -> String {
         }
     }
     if let Some(tolerated) = explained.tolerated_failures {
-        say("tolerates", format!("{tolerated} more failed voters with a quorum left"));
+        say("tolerates", format!("{tolerated} more voter failures while keeping a quorum"));
     }
     text
 }
@@ -121,7 +121,7 @@ fn announced_text(upstreams: &[v1::UpstreamState]) -> String {
                 let expected = if expected.is_empty() { "an address" } else { expected };
                 format!("{}, and SHOULD BE {expected}", crate::commands::status::announcement(upstream))
             }
-            ("", _) => "not known: it does not say".to_owned(),
+            ("", _) => "unknown: the instance does not report it".to_owned(),
             (announced, expected) => {
                 let since =
                     if *announced_since_ms > 0 { format::ago(*announced_since_ms) } else { "?".to_owned() };

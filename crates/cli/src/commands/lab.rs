@@ -64,11 +64,11 @@ pub(super) fn find(name: Option<&LabName>) -> Result<RegisteredLab, CliError> {
     }
     let mut labs = register.labs()?;
     match (labs.pop(), labs.is_empty()) {
-        (None, _) => Err(CliError::Unreachable("no lab is up; `twinsite lab up` makes one".to_owned())),
+        (None, _) => Err(CliError::Unreachable("no lab is up; `twinsite lab up` starts one".to_owned())),
         (Some(found), true) => Ok(found),
         (Some(last), false) => {
             let names: Vec<_> = labs.iter().chain([&last]).map(|found| found.name.as_str()).collect();
-            Err(CliError::Usage(format!("there are several labs: say --name, one of {}", names.join(", "))))
+            Err(CliError::Usage(format!("several labs exist: use --name with one of {}", names.join(", "))))
         }
     }
 }
@@ -84,8 +84,8 @@ pub(super) fn supervisor_gone_message(found: &RegisteredLab) -> String {
     let name = &found.name;
     let pid = found.record.as_ref().map_or_else(String::new, |record| format!(" {}", record.keeper.pid));
     format!(
-        "the process{pid} that kept the lab `{name}` is gone, killed perhaps; `twinsite lab down --name {name}` removes what \
-         is left"
+        "the supervisor process{pid} of the lab `{name}` is gone, killed perhaps; `twinsite lab down \
+         --name {name}` removes the leftovers"
     )
 }
 
@@ -94,7 +94,7 @@ pub(super) fn ask_supervisor(found: &RegisteredLab, wish: LabRequest) -> Result<
     let record = running_record(found)?;
     if !found.control().exists() {
         let (name, pid) = (&found.name, record.keeper.pid);
-        let problem = format!("the lab `{name}` is starting or going down (process {pid}); try again");
+        let problem = format!("the lab `{name}` is starting or stopping (process {pid}); try again");
         return Err(CliError::Unreachable(problem));
     }
     match ask(&found.control(), wish, ANSWER_PATIENCE) {
@@ -114,7 +114,7 @@ fn request_change(name: Option<&LabName>, wish: LabRequest) -> Result<Exit, CliE
         LabResponse::Done(said) => output::line(&said).map(|()| Exit::Done),
         LabResponse::Refused(why) => Err(CliError::Refused(why)),
         LabResponse::Status(_) => {
-            Err(CliError::Refused("an answer to another question came back".to_owned()))
+            Err(CliError::Refused("received an answer that does not match the request".to_owned()))
         }
     }
 }
@@ -130,7 +130,7 @@ fn link(arguments: &LinkArguments) -> Result<Exit, CliError> {
             let change = &arguments.change;
             if change.is_empty() {
                 let problem =
-                    "say what becomes of the link: --delay, --jitter, --loss, --rate, --cut or --heal";
+                    "specify a change to the link: --delay, --jitter, --loss, --rate, --cut or --heal";
                 return Err(CliError::Usage(problem.to_owned()));
             }
             LabRequest::Link(LinkChange {
@@ -161,7 +161,7 @@ fn shell(arguments: &ShellArguments) -> Result<Exit, CliError> {
     let record = running_record(&found)?;
     let Some(host) = record.host(&arguments.host) else {
         let names: Vec<_> = record.hosts.iter().map(|host| host.name.as_str()).collect();
-        let problem = format!("there is no host `{}`; there are: {}", arguments.host, names.join(", "));
+        let problem = format!("there is no host `{}`; known hosts: {}", arguments.host, names.join(", "));
         return Err(CliError::Usage(problem));
     };
     let mut command = Command::new("ip");
@@ -235,7 +235,7 @@ fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
     let name = &found.name;
     if let Some(place) = leftovers::own_namespace(&found.namespaces()) {
         let problem = format!(
-            "this is within the lab `{name}`, in {place}: leave the shell first, which would end too"
+            "this shell runs within the lab `{name}`, in {place}, and would be stopped too: leave the shell first"
         );
         return Err(CliError::Usage(problem));
     }
@@ -247,19 +247,19 @@ fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
     client_file::forget_demo(&found.client_file());
     if !removed.left.is_empty() {
         let left: Vec<_> = removed.left.iter().map(ToString::to_string).collect();
-        let problem = format!("processes of the lab `{name}` that cannot be ended: {}", left.join(", "));
+        let problem = format!("cannot stop these processes of the lab `{name}`: {}", left.join(", "));
         return Err(CliError::Refused(problem));
     }
     output::line(&if was_kept {
         format!("the lab `{name}` is down")
     } else {
-        format!("what was left of the lab `{name}` is removed: {} namespaces", removed.namespaces)
+        format!("removed what was left of the lab `{name}`: {} namespaces", removed.namespaces)
     })
 }
 
 /// Asks the supervisor to shut the lab down, and kills it on timeout. The caller removes any leftovers.
 fn stop_supervisor(found: &RegisteredLab, keeper: ProcessIdentity) -> Result<(), CliError> {
-    let failed = |source| CliError::System { what: "end the process that keeps the lab", source };
+    let failed = |source| CliError::System { what: "stop the lab's supervisor", source };
     let patience = match ask(&found.control(), LabRequest::Down, HEARING_MAX) {
         Ok(_) => GOING_DOWN_MAX,
         // The supervisor is starting, hung, or already shutting down.
@@ -275,6 +275,6 @@ fn stop_supervisor(found: &RegisteredLab, keeper: ProcessIdentity) -> Result<(),
     if keeper.wait(TERMINATION_MAX) {
         return Ok(());
     }
-    let problem = format!("process {}, which keeps the lab `{}`, cannot be ended", keeper.pid, found.name);
+    let problem = format!("cannot stop process {}, the supervisor of the lab `{}`", keeper.pid, found.name);
     Err(CliError::Refused(problem))
 }

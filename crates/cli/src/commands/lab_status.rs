@@ -29,7 +29,7 @@ pub(super) fn run(arguments: &LabQueryArguments) -> Result<Exit, CliError> {
         LabResponse::Status(status) => output::line(&text(&status))?,
         LabResponse::Refused(why) => return Err(CliError::Refused(why)),
         LabResponse::Done(_) => {
-            return Err(CliError::Refused("an answer to another question came back".to_owned()));
+            return Err(CliError::Refused("received an answer that does not match the request".to_owned()));
         }
     }
     Ok(Exit::Done)
@@ -49,9 +49,9 @@ fn print_leftovers(found: &RegisteredLab, json: bool) -> Result<Exit, CliError> 
             "directory": found.files(),
         }))?;
     } else {
-        output::line(&format!("lab {}: NOBODY KEEPS IT; its links carry nothing", found.name))?;
+        output::line(&format!("lab {}: NOBODY KEEPS IT; its supervisor is gone, so its links carry no traffic", found.name))?;
         let numbers = processes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
-        output::line(&format!("left: {} namespaces; processes: {}", namespaces.len(), or_none(&numbers)))?;
+        output::line(&format!("leftovers: {} namespaces; processes: {}", namespaces.len(), or_none(&numbers)))?;
         output::line(&format!("logs: {}, {}", found.files().display(), found.log().display()))?;
     }
     Err(CliError::Unreachable(supervisor_gone_message(found)))
@@ -93,10 +93,10 @@ fn text(status: &LabStatus) -> String {
     let ended = status
         .links_ended
         .as_ref()
-        .map_or_else(String::new, |why| format!("\nTHE LINKS CARRY NOTHING: {why}"));
+        .map_or_else(String::new, |why| format!("\nTHE LINKS CARRY NO TRAFFIC: {why}"));
     format!(
-        "lab {name}: up for {up}, profile {profile}, kept by process {pid}\n\
-         floating address {floating}: by the kernels on {holders}\n\
+        "lab {name}: up for {up}, profile {profile}, supervisor process {pid}\n\
+         floating address {floating}: configured on {holders}\n\
          {hosts}\n\
          {links}{ended}\n\
          logs: {directory}\n\
@@ -119,7 +119,7 @@ fn format_holding(holding: HostAddressState) -> String {
     };
     let listening = match holding.listening {
         Some(true) => ", listening",
-        Some(false) => ", nobody listens",
+        Some(false) => ", not listening",
         None => "",
     };
     format!("{gate}{listening}")

@@ -78,8 +78,8 @@ impl LabDetails {
         let name = if self.name.as_str() == "lab" { String::new() } else { format!(" --name {}", self.name) };
         let [one, other] = [0, 1].map(|at| self.sites.get(at).map_or("SITE", SiteName::as_str));
         format!(
-            "The lab `{lab}` is up, and all in it is healthy: {what}.\n\n\
-             The floating address is http://{floating}{https}, on a network of the lab's own.\n\n\
+            "The lab `{lab}` is up and healthy: {what}.\n\n\
+             The floating address is http://{floating}{https}, on the lab's private network.\n\n\
              Try:\n\
              \x20 export TWINSITE_CLIENT={client}\n\
              \x20 twinsite status\n\
@@ -215,14 +215,14 @@ pub(super) fn supervise(arguments: &UpArguments) -> Result<Exit, CliError> {
         None => MeetingProgram::Sample,
         Some(words) => {
             let folder = std::env::current_dir();
-            let folder = folder.map_err(|source| CliError::System { what: "find this folder", source })?;
+            let folder = folder.map_err(|source| CliError::System { what: "find the current folder", source })?;
             MeetingProgram::Other { words: words.clone(), folder }
         }
     };
     if arguments.detached {
         let detached = rustix::process::setsid().map_err(io::Error::from).map(drop);
         let detached = detached.and_then(|()| std::env::set_current_dir("/"));
-        detached.map_err(|source| CliError::System { what: "leave the terminal", source })?;
+        detached.map_err(|source| CliError::System { what: "detach from the terminal", source })?;
     }
     let kept = run_lab(arguments, meeting, &mut listener);
     if let (Err(error), StartupObserver::Parent { .. }) = (&kept, &listener) {

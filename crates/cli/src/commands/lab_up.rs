@@ -36,14 +36,14 @@ pub(super) fn run(arguments: &UpArguments) -> Result<Exit, CliError> {
     crate::runtime::runtime()?.block_on(async {
         let keeper = command.spawn();
         let keeper = keeper
-            .map_err(|source| CliError::System { what: "start the process that keeps the lab", source })?;
+            .map_err(|source| CliError::System { what: "start the lab's supervisor", source })?;
         wait(arguments, keeper).await
     })
 }
 
 async fn wait(arguments: &UpArguments, mut keeper: Child) -> Result<Exit, CliError> {
     let progress = ProgressLine::new();
-    progress.hint("making the network");
+    progress.hint("creating the network");
     // The supervisor aborts if this pipe closes before the lab is ready, however this process exits.
     let wanted = keeper.stdin.take();
     let Some(out) = keeper.stdout.take() else { unreachable!("its output is a pipe") };
@@ -82,7 +82,7 @@ async fn wait(arguments: &UpArguments, mut keeper: Child) -> Result<Exit, CliErr
 
 /// Handles a supervisor that exited or sent an invalid message: removes the lab and returns the error.
 async fn handle_unexpected_exit(arguments: &UpArguments, mut keeper: Child) -> Result<CliError, CliError> {
-    let failed = |source| CliError::System { what: "end the process that keeps the lab", source };
+    let failed = |source| CliError::System { what: "stop the lab's supervisor", source };
     keeper.start_kill().map_err(failed)?;
     let status = keeper.wait().await.map_err(failed)?;
     let tail = match LabRegistry::default().find(&arguments.name) {
@@ -95,6 +95,6 @@ async fn handle_unexpected_exit(arguments: &UpArguments, mut keeper: Child) -> R
         }
         Err(_) => String::new(),
     };
-    let tail = if tail.is_empty() { tail } else { format!("; its last words:\n{tail}") };
-    Ok(CliError::Refused(format!("the process that keeps the lab ended ({status}) before it was up{tail}")))
+    let tail = if tail.is_empty() { tail } else { format!("; end of its log:\n{tail}") };
+    Ok(CliError::Refused(format!("the lab's supervisor exited ({status}) before the lab was up{tail}")))
 }

@@ -52,7 +52,7 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
             }
             return Err(watching_ended(
                 begun,
-                ApiError::new(twinsite_api::ErrorReason::Unavailable, "it ended early"),
+                ApiError::new(twinsite_api::ErrorReason::Unavailable, "the stream ended early"),
             ));
         };
         match message {
@@ -65,7 +65,7 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
                 begun = Some(accepted.drill);
                 if !json {
                     let until = format::time(accepted.until_ms);
-                    progress.show(&format!("drill {} begins; it ends until {until}", accepted.drill));
+                    progress.show(&format!("drill {} started; it ends by {until}", accepted.drill));
                 }
             }
             Message::Progress(seen) if !json => {
@@ -99,7 +99,7 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
 fn watching_ended(begun: Option<u64>, error: ApiError) -> CliError {
     let Some(drill) = begun else { return error.into() };
     CliError::Unreachable(format!(
-        "the node that runs drill {drill} tells no more ({error}); `twinsite drill history --live` shows how it ends"
+        "the node that runs drill {drill} stopped reporting ({error}); `twinsite drill history --live` shows the outcome"
     ))
 }
 
@@ -115,7 +115,7 @@ async fn api_address(client: &Client, node: &str) -> Result<SocketAddr, CliError
     let address = known.and_then(|known| known.api_address.parse().ok());
     address.ok_or_else(|| {
         let names: Vec<_> = state.nodes.iter().map(|node| node.name.as_str()).collect();
-        CliError::Usage(format!("--on {node}: there is no such node; there are: {}", names.join(", ")))
+        CliError::Usage(format!("--on {node}: there is no such node; known nodes: {}", names.join(", ")))
     })
 }
 
@@ -135,7 +135,7 @@ pub(super) async fn abort(
     client: &ClientArguments,
 ) -> Result<Exit, CliError> {
     let revision = connect(client)?.abort_drill(&arguments.reason).await?;
-    done(client, revision, "the drill is to end; it goes the way back first: `twinsite drill history --live`")
+    done(client, revision, "abort requested; the drill first returns to the initial state: see `twinsite drill history --live`")
 }
 
 /// `twinsite drill history --live`.
@@ -144,7 +144,7 @@ pub(super) async fn history(client: &ClientArguments) -> Result<Exit, CliError> 
     if client.json {
         output::json(&Value::Array(drills.iter().map(drill_json).collect()))?;
     } else if drills.is_empty() {
-        output::line("there was no drill yet")?;
+        output::line("no drills yet")?;
     } else {
         output::line(&history_text(&drills))?;
     }
@@ -156,7 +156,7 @@ pub(super) async fn report(arguments: &ReportArguments, client: &ClientArguments
     let id = arguments.id.as_deref().map(|id| {
         let problem = || {
             CliError::Usage(format!(
-                "{id}: the cluster's drills have numbers; see `twinsite drill history --live`"
+                "{id}: the id of a live drill is a number; see `twinsite drill history --live`"
             ))
         };
         id.parse().map(DrillId).map_err(|_| problem())

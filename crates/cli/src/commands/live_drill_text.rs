@@ -24,7 +24,7 @@ pub(super) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) ->
     lines.push(format!("  time      {lasts} at most"));
     if preview.predicted_outage_ms > 0 {
         lines.push(format!(
-            "  outage    about {} ms for new connections, in all",
+            "  outage    about {} ms in total for new connections",
             preview.predicted_outage_ms
         ));
     }
@@ -71,7 +71,7 @@ pub(super) fn progress_text(progress: &v1::DrillProgress) -> String {
     let aborting =
         if progress.aborting.is_empty() { String::new() } else { format!("; {}", progress.aborting) };
     format!(
-        "{phase}{}; gap {} ms, {} answered, {} not{aborting}",
+        "{phase}{}; gap {} ms, {} probes succeeded, {} failed{aborting}",
         progress.what, progress.gap_ms, progress.probes_ok, progress.probes_failed
     )
 }
@@ -125,10 +125,10 @@ pub(super) fn status_line(state: &v1::State) -> Option<String> {
         let stopping = if drill.stopped_by.is_empty() {
             String::new()
         } else {
-            format!("; {} wants it to end", drill.stopped_by)
+            format!("; abort requested by {}", drill.stopped_by)
         };
         return Some(format!(
-            "DRILL {} ({}) runs on {} for {}, until {} at most{stopping}",
+            "DRILL {} ({}) runs on {} for {}, until {} at the latest{stopping}",
             drill.id,
             drill.name,
             drill.runner_name,
@@ -139,7 +139,7 @@ pub(super) fn status_line(state: &v1::State) -> Option<String> {
     let last = state.last_drill.as_ref()?;
     (last.outcome() == v1::DrillOutcome::Abandoned).then(|| {
         format!(
-            "the last drill, {} ({}), was abandoned at {}: nobody said how it ended",
+            "the last drill, {} ({}), was abandoned at {}: no node reported how it ended",
             last.id,
             last.name,
             format::time(last.ended_ms)

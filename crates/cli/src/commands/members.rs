@@ -36,7 +36,7 @@ pub(super) async fn remove(arguments: &RemoveArguments) -> Result<Exit, CliError
     let owned = owned_by(&client, node).await?;
     if !owned.is_empty() {
         let question = format!(
-            "{0} owns {1}, which moves to another node. Remove {0} for good?",
+            "{0} owns {1}, which will move to another node. Remove {0} permanently?",
             arguments.node,
             owned.join(", ")
         );
@@ -86,8 +86,8 @@ async fn retire(client: &Client, node: NodeId, name: &str) -> Result<Revision, C
         }
         if Instant::now() >= deadline {
             return Err(CliError::Refused(format!(
-                "{name} is out of the specification, and the consensus still counts it: `twinsite members list` shows who is \
-                 not heard"
+                "{name} is removed from the specification, but is still a Raft member: `twinsite members \
+                 list` shows which nodes are not heard"
             )));
         }
         sleep(ASK_EVERY).await;
@@ -112,7 +112,7 @@ pub(super) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
     let of_folder = || read_folder_spec(&folder).ok()?.node_named(&arguments.node).cloned();
     let Some(model) = former.clone().or_else(of_folder) else {
         let names: Vec<_> = known.nodes.iter().map(|node| node.name.as_str()).collect();
-        let problem = format!("there is no node `{}`; there are: {}", arguments.node, names.join(", "));
+        let problem = format!("there is no node `{}`; known nodes: {}", arguments.node, names.join(", "));
         return Err(CliError::Usage(problem));
     };
     let new = match former {
@@ -135,8 +135,9 @@ pub(super) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
         Some(listen) => hand_over_files(&folder, &spec, &new.name, listen, arguments.patience).await,
         None => {
             output::line(&format!(
-                "On the new host, install the package. Bring it its files, and start it:\n\n  \
-                 scp -r {}/. root@{}:/etc/twinsite/\n  systemctl enable --now twinsite-guardian twinsite-node",
+                "Install the package on the new host, copy its files to it, and start it:\n\n\
+                 \x20 scp -r {}/. root@{}:/etc/twinsite/\n\
+                 \x20 systemctl enable --now twinsite-guardian twinsite-node",
                 folder.host(&new.name).display(),
                 new.peer.ip()
             ))?;
@@ -150,8 +151,8 @@ async fn remove_former(client: &Client, former: &NodeSpec, yes: bool) -> Result<
     let is_heard = health.members.iter().any(|member| member.id == former.id.0 && member.heard == Some(true));
     if is_heard && !yes {
         return Err(CliError::Refused(format!(
-            "{0} is heard, so its host lives: stop it first (`systemctl disable --now twinsite-node twinsite-guardian` there), \
-             or --yes",
+            "{0} is heard, so its host is still running: stop it first (`systemctl disable --now \
+             twinsite-node twinsite-guardian` on that host), or use --yes",
             former.name
         )));
     }
@@ -250,7 +251,7 @@ async fn add_member(arguments: &AddArguments) -> Result<Exit, CliError> {
     let json = serde_json::to_string(node).map_err(|error| CliError::Usage(format!("{path}: {error}")))?;
     let revision = connect(&arguments.client)?.put_node(json).await?;
     let text = format!(
-        "{} is in the specification. Start it; it receives the log first, and gets its vote when it has caught up",
+        "{} is in the specification. Start it; it receives the log first, and becomes a voter when it has caught up",
         node.name
     );
     done(&arguments.client, revision, &text)

@@ -37,7 +37,7 @@ pub(super) async fn run(kind: MoveKind, arguments: &MoveArguments) -> Result<Exi
         if arguments.client.json {
             output::json(&json!({ "operation": null, "revision": begun.revision.0 }))?;
         } else {
-            output::line("nothing had to be moved")?;
+            output::line("no move was needed")?;
         }
         return Ok(Exit::Done);
     };
@@ -45,7 +45,7 @@ pub(super) async fn run(kind: MoveKind, arguments: &MoveArguments) -> Result<Exi
         if arguments.client.json {
             output::json(&json!({ "operation": operation.0 }))?;
         } else {
-            output::line(&format!("operation {operation} began; `twinsite events` shows how it goes"))?;
+            output::line(&format!("operation {operation} started; `twinsite events` shows its progress"))?;
         }
         return Ok(Exit::Done);
     }
@@ -56,7 +56,7 @@ pub(super) async fn run(kind: MoveKind, arguments: &MoveArguments) -> Result<Exi
 pub(super) async fn abort(arguments: &AbortArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
     let revision = client.abort(arguments.ip.as_ref().map(FloatingIpName::as_str), &arguments.reason).await?;
-    done(&arguments.client, revision, "the move is called off; `twinsite events` shows how far it was")
+    done(&arguments.client, revision, "the move is aborted; `twinsite events` shows its last step")
 }
 
 /// Resolves a name to a node or a site.
@@ -73,7 +73,7 @@ async fn destination(client: &Client, to: Option<&str>) -> Result<Option<To>, Cl
         state.nodes.iter().flat_map(|node| [node.site.as_str(), node.name.as_str()]).collect();
     known.sort_unstable();
     known.dedup();
-    Err(CliError::Usage(format!("--to {to}: there is no such site or node; there are: {}", known.join(", "))))
+    Err(CliError::Usage(format!("--to {to}: there is no such site or node; known names: {}", known.join(", "))))
 }
 
 /// Follows a move until it ends, even if nodes fail meanwhile.
@@ -101,7 +101,7 @@ async fn follow(client: &Client, id: OperationId, json: bool) -> Result<Exit, Cl
             Err(error) => return Err(error.into()),
         }
         if Instant::now() >= deadline {
-            let problem = format!("operation {id} still runs; `twinsite events` shows how it goes");
+            let problem = format!("operation {id} is still running; `twinsite events` shows its progress");
             return Err(CliError::Unreachable(problem));
         }
         tokio::time::sleep(LOOK_EVERY).await;

@@ -47,15 +47,15 @@ pub async fn run(command: &NotifyCommand) -> Result<Exit, CliError> {
             exit = Exit::Refused;
         }
         output::line(&match told {
-            Ok(()) => format!("told: {whom}"),
-            Err(error) => format!("NOT told: {whom}: {error}"),
+            Ok(()) => format!("sent: {whom}"),
+            Err(error) => format!("NOT sent: {whom}: {error}"),
         })
     };
     for target in targets {
         tell(&target.name(), target.deliver(&message).await.map_err(|error| error.to_string()))?;
     }
     if let Some(heartbeat) = heartbeat {
-        let name = format!("the watcher in {}", heartbeat.url_file.display());
+        let name = format!("the heartbeat monitor in {}", heartbeat.url_file.display());
         tell(&name, send_heartbeat(heartbeat).await.map_err(|error| error.to_string()))?;
     }
     Ok(exit)

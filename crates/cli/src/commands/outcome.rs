@@ -28,6 +28,6 @@ pub(super) async fn node_id(client: &Client, node: &str) -> Result<NodeId, CliEr
     let found = nodes.iter().find(|node| node.name == *wanted || node.id.to_string() == *wanted);
     found.map(|node| NodeId(node.id)).ok_or_else(|| {
         let known: Vec<_> = nodes.iter().map(|node| node.name.as_str()).collect();
-        CliError::Usage(format!("there is no node `{wanted}`; there are: {}", known.join(", ")))
+        CliError::Usage(format!("there is no node `{wanted}`; known nodes: {}", known.join(", ")))
     })
 }

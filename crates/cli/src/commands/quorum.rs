@@ -69,21 +69,21 @@ impl NodeSurvey {
             .map_or_else(|| "of unknown age".to_owned(), |age| format!("{:.1} s old", age as f64 / 1e3));
         if self.has_quorum() {
             return format!(
-                "the leader is not reached from here: this is what {node} knows by itself, {age}"
+                "the leader is unreachable from here: showing the local state of {node}, {age}"
             );
         }
-        let mut lines = vec![format!("NO QUORUM: this is what {node} knows by itself, {age}")];
+        let mut lines = vec![format!("NO QUORUM: showing the local state of {node}, {age}")];
         let (all, missing) = (self.voters().count(), self.missing());
         if !missing.is_empty() {
             let needed = all / 2 + 1;
             let there = all - missing.len();
             lines.push(format!(
-                "  missing    {}: {there} of {all} voters are there, and {needed} are needed",
+                "  missing    {}: {there} of {all} voters are up, and {needed} are needed",
                 missing.join(" ")
             ));
             lines.push(
-                "  to do      start the missing nodes (`systemctl start twinsite-node`), or mend their network; only if \
-                 they are lost for good, `twinsite recover` on one that is left"
+                "  to do      start the missing nodes (`systemctl start twinsite-node`), or repair their \
+                 network; only if they are permanently lost, run `twinsite recover` on a surviving node"
                     .to_owned(),
             );
         }
@@ -179,9 +179,9 @@ mod tests {
         let survey = NodeSurvey::of(vec![answer(1, &[2], 7, false)]).unwrap();
         let notice = survey.notice();
         let lines: Vec<_> = notice.lines().collect();
-        assert_eq!(lines[0], "NO QUORUM: this is what node-1 knows by itself, 12.3 s old");
+        assert_eq!(lines[0], "NO QUORUM: showing the local state of node-1, 12.3 s old");
         assert!(
-            lines[1].contains("node-3 node-4 node-5: 2 of 5 voters are there, and 3 are needed"),
+            lines[1].contains("node-3 node-4 node-5: 2 of 5 voters are up, and 3 are needed"),
             "{notice}"
         );
         assert!(NodeSurvey::of(Vec::new()).is_none());
@@ -192,7 +192,7 @@ mod tests {
         let survey = NodeSurvey::of(vec![answer(1, &[], 9, false), answer(2, &[1, 3], 7, true)]).unwrap();
         let notice = survey.notice();
         assert!(
-            notice.starts_with("the leader is not reached from here: this is what node-2 knows"),
+            notice.starts_with("the leader is unreachable from here: showing the local state of node-2"),
             "{notice}"
         );
     }

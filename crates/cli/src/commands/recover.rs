@@ -50,8 +50,8 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
         }))?;
     } else {
         output::line(&format!(
-            "{} is now the only member, in generation {}. {} log entries that it could not know to be committed are \
-             kept.",
+            "{} is now the only member, in generation {}. It kept {} log entries that may not have been \
+             committed.",
             loaded.me.name, recovered.generation, recovered.adopted
         ))?;
         if !unnamed.is_empty() {
@@ -62,8 +62,8 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
             ))?;
         }
         output::line(
-            "Start it now. Nodes of the older generation stop when they hear of it: give each a new id and an empty data \
-             directory, then `twinsite members add`.",
+            "Start it now. Nodes of the older generation stop when they learn of the new one: give each a \
+             new id and an empty data directory, then run `twinsite members add`.",
         )?;
     }
     Ok(Exit::Done)
@@ -113,7 +113,7 @@ fn lost_nodes(loaded: &HostConfig, named: &[String]) -> Result<BTreeMap<NodeId, 
         let known = NodeName::new(name.as_str()).ok().and_then(|name| loaded.spec.node_named(&name).cloned());
         let node = known.ok_or_else(|| CliError::Usage(format!("--lost {name}: there is no such node")))?;
         if node.id == loaded.me.id {
-            return Err(CliError::Usage(format!("--lost {name}: that is the survivor itself")));
+            return Err(CliError::Usage(format!("--lost {name}: this is the surviving node itself")));
         }
         lost.insert(node.id, node.name);
     }
@@ -128,8 +128,8 @@ fn lost_nodes(loaded: &HostConfig, named: &[String]) -> Result<BTreeMap<NodeId, 
         Ok(lost)
     } else {
         Err(CliError::Usage(format!(
-            "voters that are not named as lost: {}; if one of them lives, start it instead of recovering; otherwise add \
-             --lost {}",
+            "voters that are not named as lost: {}; if one of them still works, start it instead of \
+             recovering; otherwise add --lost {}",
             missing.join(", "),
             missing.join(" --lost ")
         )))
@@ -146,8 +146,8 @@ fn attested(lost: &[String], again: &[String]) -> Result<bool, CliError> {
     if lost == again {
         Ok(true)
     } else {
-        let problem = "--attest-power-off must name exactly the nodes named by --lost; power off the others, or leave it \
-                       out and the last lease is waited for";
+        let problem = "--attest-power-off must name exactly the nodes named by --lost; power off the \
+                       others, or omit the option to wait until the last lease expires";
         Err(CliError::Usage(problem.to_owned()))
     }
 }

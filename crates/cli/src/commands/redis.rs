@@ -74,7 +74,7 @@ fn servers_text(servers: &[v1::RedisServer]) -> String {
             (true, true) => "primary",
             (true, false) => "primary, ALONE",
             (false, true) => "replica",
-            (false, false) => "replica, FOLLOWS NOBODY",
+            (false, false) => "replica, NOT CONNECTED",
         };
         // Whole seconds, rounded up. The primary contacts a replica once per second.
         let silence = server.silence_ms.filter(|silence| *silence > 2_000).map(|silence| silence / 1_000);
@@ -113,7 +113,7 @@ fn line(redis: &v1::Redis) -> String {
             let pair = if primary.paired { "with a replica" } else { "ALONE" };
             let (token, since) = (format::token(primary.token.as_ref()), format::ago(primary.since_ms));
             format!(
-                "primary beside {} at {}, {pair} (token {token}, for {since})",
+                "primary on {} at {}, {pair} (token {token}, for {since})",
                 primary.node_name, primary.site
             )
         },

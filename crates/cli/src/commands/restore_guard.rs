@@ -29,9 +29,9 @@ pub(super) fn refuse(folder: &Path) -> Result<(), CliError> {
         return Ok(());
     };
     Err(CliError::Refused(format!(
-        "cluster {} is not lost: the node at {api} has its state, revision {revision}. `twinsite status --client {}` \
-         shows the cluster, and `twinsite recover` on that host brings it back if its quorum is lost for good. To give \
-         it up all the same, stop twinsite-node on all hosts first",
+        "cluster {} is not lost: the node at {api} has its state, revision {revision}. `twinsite status \
+         --client {}` shows the cluster. If the quorum is permanently lost, run `twinsite recover` on that \
+         host. To discard the cluster anyway, first stop twinsite-node on all hosts",
         file.cluster,
         path.display()
     )))

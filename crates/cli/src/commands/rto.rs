@@ -71,8 +71,8 @@ fn text(rows: &[v1::LedgerRow]) -> String {
     }
     format!(
         "{table}\n\n\
-         handover: from the fence until the new owner holds the address; whole: from the decision to the proof from outside.\n\
-         planned: the owner let go; released: its process had ended; silent: its lease was waited out before; attested: by hand."
+         handover: from the fence until the new owner holds the address; whole: from the decision to the external verification.\n\
+         planned: the owner released the address; released: its process had ended; silent: its lease expired first; attested: by an operator."
     )
 }
 

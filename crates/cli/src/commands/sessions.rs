@@ -46,8 +46,8 @@ async fn stay(arguments: &ClientArguments) -> Result<Exit, CliError> {
     let revision = set_drains(&client, &draining, None).await?.unwrap_or(Revision(answer.revision));
     let names: Vec<_> = draining.iter().map(|upstream| upstream.name.as_str()).collect();
     let text = match names[..] {
-        [] => "nobody drains: every instance takes new rooms".to_owned(),
-        _ => format!("{} take new rooms again; what was moved stays where it is", names.join(", ")),
+        [] => "no instance drains: every instance takes new rooms".to_owned(),
+        _ => format!("{} take new rooms again; moved rooms are not moved back", names.join(", ")),
     };
     done(arguments, revision, &text)
 }
@@ -90,7 +90,7 @@ async fn list(arguments: &ClientArguments) -> Result<Exit, CliError> {
         table.add_row([name.to_owned(), count(&rooms_at), count(&connections_to)]);
     }
     output::line(&format!(
-        "{} rooms are known (by their hash; names are never kept)\n\n{table}",
+        "{} rooms are known (by hash; names are never stored)\n\n{table}",
         pins.len()
     ))?;
     Ok(Exit::Done)

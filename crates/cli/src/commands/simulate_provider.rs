@@ -54,7 +54,7 @@ fn usual_directory() -> Result<PathBuf, CliError> {
     let folder = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|folder| folder.is_absolute());
     let found = folder("XDG_RUNTIME_DIR").or_else(|| Some(folder("HOME")?.join(".local/state")));
     found.map(|found| found.join(FOLDER)).ok_or_else(|| {
-        CliError::Usage("there is no home for the simulator's folder: name one with --directory".to_owned())
+        CliError::Usage("the simulator has no default folder, because neither XDG_RUNTIME_DIR nor HOME gives one: name one with --directory".to_owned())
     })
 }
 
@@ -91,7 +91,7 @@ async fn simulate(
         }))?;
     } else {
         output::line(&simulator.introduction(directory))?;
-        output::line("Ctrl-C ends it.")?;
+        output::line("Ctrl-C stops the simulator.")?;
     }
     interrupts.next().await;
     simulator.stop().await;
@@ -107,7 +107,7 @@ fn request_change(directory: &Path, wish: &SimulatorRequest) -> Result<Exit, Cli
         SimulatorResponse::Done(said) => output::line(&said).map(|()| Exit::Done),
         SimulatorResponse::Refused(why) => Err(CliError::Refused(why)),
         SimulatorResponse::View(_) => {
-            Err(CliError::Refused("an answer to another question came back".to_owned()))
+            Err(CliError::Refused("received an answer that does not match the request".to_owned()))
         }
     }
 }

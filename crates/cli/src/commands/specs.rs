@@ -33,7 +33,7 @@ async fn show(arguments: &SpecArguments) -> Result<Exit, CliError> {
         output::line(&String::from_utf8_lossy(&spec::to_json(&spec)))?;
     } else {
         let text =
-            spec::to_toml(&spec).map_err(|error| CliError::Usage(format!("TOML cannot hold it: {error}")))?;
+            spec::to_toml(&spec).map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
         output::line(text.trim_end())?;
     }
     Ok(exit)
@@ -81,7 +81,7 @@ async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
         Some(revision) => find(&specs, revision)?,
         None => specs.earlier.last().ok_or_else(|| {
             CliError::Usage(
-                "the cluster keeps no earlier specification: nothing was applied over another one".to_owned(),
+                "the cluster has no earlier specification, because its first one was never replaced".to_owned(),
             )
         })?,
     };
@@ -92,13 +92,13 @@ async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
 fn find(specs: &v1::ListSpecsResponse, revision: u64) -> Result<&v1::EarlierSpec, CliError> {
     specs.earlier.iter().find(|earlier| earlier.revision == revision).ok_or_else(|| {
         CliError::Usage(format!(
-            "--revision {revision}: the cluster keeps none of it; see `twinsite spec history`"
+            "--revision {revision}: the cluster has no specification with this revision; see `twinsite spec history`"
         ))
     })
 }
 
 fn parse(json: &str) -> Result<ClusterSpec, CliError> {
     spec::from_json(json.as_bytes()).map_err(|error| {
-        CliError::Usage(format!("a specification of the cluster cannot be read here: {error}"))
+        CliError::Usage(format!("cannot parse a specification from the cluster: {error}"))
     })
 }

@@ -263,7 +263,7 @@ impl StatusSnapshot {
         let list = |items: Vec<String>, none: &str| {
             if items.is_empty() { none.to_owned() } else { items.join(", ") }
         };
-        let unknown = if self.health.truths.is_empty() { "not known here" } else { "nobody" };
+        let unknown = if self.health.truths.is_empty() { "unknown to this node" } else { "nobody" };
         let held = truth
             .held_by
             .iter()
@@ -348,10 +348,10 @@ impl StatusSnapshot {
         let truth = self.truth(&ip.name);
         let agreed = ip.owner.as_ref().map(|owner| owner.node);
         let held = truth.held_by.iter().filter(|holder| Some(holder.node) != agreed);
-        let held = held.map(|holder| format!("{} holds it, and is not the owner", holder.node_name));
+        let held = held.map(|holder| format!("{} holds the address, but is not the owner", holder.node_name));
         let answered = truth.outside.iter().filter(|probe| probe.node.is_some() && probe.node != agreed);
         let answered =
-            answered.map(|probe| format!("{} was answered by {}", probe.asked_by, probe.node_name));
+            answered.map(|probe| format!("{} got a response from {}", probe.asked_by, probe.node_name));
         let silent = truth.outside.iter().filter(|probe| probe.node.is_none() && agreed.is_some());
         let silent = silent.map(|probe| format!("{} got no answer: {}", probe.asked_by, probe.silent));
         held.chain(answered).chain(silent).collect()
@@ -375,7 +375,7 @@ impl StatusSnapshot {
                 Some(member) if member.leads => "leader",
                 Some(member) if member.votes => "voter",
                 Some(_) => "learner",
-                None => "no member",
+                None => "not a member",
             };
             let heard = match self.is_up(node.id) {
                 Some(true) => "yes",

@@ -19,8 +19,8 @@ pub(super) fn exec() -> CliError {
         return CliError::System { what: "start twinsite-tools", source };
     }
     CliError::Refused(
-        "this command needs the program twinsite-tools beside twinsite or in PATH; install the package twinsite-tools, \
-         or run `cargo build --release --package twinsite-tools` in a checkout"
+        "this command needs the program twinsite-tools in the same folder as twinsite or in PATH; install \
+         the package twinsite-tools, or run `cargo build --release --package twinsite-tools` in a checkout"
             .to_owned(),
     )
 }

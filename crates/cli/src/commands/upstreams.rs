@@ -33,7 +33,7 @@ async fn drain(arguments: &DrainArguments, draining: bool) -> Result<Exit, CliEr
     let within = arguments.deadline.map(|deadline| deadline.0);
     let revision = client.set_drain(&arguments.upstream, draining, within).await?;
     let text = if draining {
-        format!("{} drains: live rooms stay, new ones go elsewhere", arguments.upstream)
+        format!("{} drains: live rooms stay, and new rooms go to other instances", arguments.upstream)
     } else {
         format!("{} takes new rooms again", arguments.upstream)
     };

@@ -81,7 +81,7 @@ impl ShadowReporter {
         self.print_line(
             Column::Seen,
             "begin",
-            &format!("looking at {what}; nothing is bound, written or changed"),
+            &format!("observing {what}; read-only: no address is bound and no data is written"),
         )
     }
 
@@ -95,7 +95,7 @@ impl ShadowReporter {
             self.print_line(Column::Seen, "host", &format!("{} is silent", self.name(*gone)))?;
         }
         for back in seen.hosts.difference(&before.hosts) {
-            self.print_line(Column::Seen, "host", &format!("{} answers again", self.name(*back)))?;
+            self.print_line(Column::Seen, "host", &format!("{} responds again", self.name(*back)))?;
         }
         for now in &seen.upstreams {
             let known = before.upstreams.iter().find(|known| known.upstream == now.upstream);
@@ -105,14 +105,14 @@ impl ShadowReporter {
                     self.print_line(Column::Seen, "instance", &format!("{name} fails its probes: {detail}"))?;
                 }
                 (false, true) => {
-                    self.print_line(Column::Seen, "instance", &format!("{name} answers its probes again"))?;
+                    self.print_line(Column::Seen, "instance", &format!("{name} passes its probes again"))?;
                 }
                 _ => {}
             }
         }
         for (ip, answers) in &seen.addresses {
             if !answers && !before.addresses.contains_key(ip) {
-                let text = format!("{} takes no connections, and has not since this began", self.address(ip));
+                let text = format!("{} takes no connections, and has taken none since the observation began", self.address(ip));
                 self.print_line(Column::Seen, "address", &text)?;
             }
         }
@@ -144,16 +144,16 @@ impl ShadowReporter {
         self.print_line(
             Column::Would,
             "address",
-            &format!("{ip} would answer again, after {}", format_tenths(away)),
+            &format!("{ip} would be served again after {}", format_tenths(away)),
         )
     }
 
     /// Prints that this host lost or regained contact with a quorum.
     pub(super) fn print_quorum_change(&self, change: OutageEvent) -> Result<(), CliError> {
         let text = match change {
-            OutageEvent::Began => "most hosts are silent from here: more likely this host's own network; nothing counts meanwhile"
+            OutageEvent::Began => "most hosts are unreachable, probably because of this host's own network; this period is not counted"
                 .to_owned(),
-            OutageEvent::Over(away) => format!("most hosts are heard again, after {}", format_tenths(away)),
+            OutageEvent::Over(away) => format!("most hosts are reachable again after {}", format_tenths(away)),
         };
         self.print_line(Column::Seen, "quorum", &text)
     }
@@ -235,7 +235,7 @@ impl ShadowReporter {
         let blind = match blind.together {
             Duration::ZERO => String::new(),
             unseen => format!(
-                "; {} of it do not count, for most hosts were silent from here",
+                "; {} of that time is not counted, because most hosts were unreachable",
                 format_tenths(unseen)
             ),
         };

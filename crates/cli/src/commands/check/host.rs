@@ -25,7 +25,7 @@ pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
         }
     }
     if loaded.node.cores == Some(0) {
-        found.problems.push("cores: write at least 1, or leave it out for all cores".to_owned());
+        found.problems.push("cores: write at least 1, or omit the key to use all cores".to_owned());
     }
     found
 }

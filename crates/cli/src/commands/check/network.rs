@@ -54,7 +54,7 @@ pub(super) async fn probe_all(loaded: &HostConfig, credentials: &TlsCredentials)
         .map(|tls| PeerClient::new(loaded.me.id, &loaded.spec, tls, loaded.node.dial.clone()));
     let mut found = ConnectivityReport::default();
     let Ok(peers) = peers else {
-        found.problems.push("tls: the certificate and its key do not fit together".to_owned());
+        found.problems.push("tls: the certificate and its key do not match".to_owned());
         return found;
     };
     let round_trip_max = loaded.spec.timing().round_trip_max();
@@ -86,9 +86,9 @@ pub(super) async fn probe_all(loaded: &HostConfig, credentials: &TlsCredentials)
                 None => found.well += 1,
                 Some(why) => found.problems.push(format!("{what}: {why}")),
             },
-            PortState::Refused => found.warnings.push(format!("{what}: nobody listens at {address} yet")),
+            PortState::Refused => found.warnings.push(format!("{what}: no process listens at {address} yet")),
             PortState::Closed(why) => found.problems.push(format!(
-                "{what}: {address} is not reached ({why}); `twinsite render firewall` prints what must pass"
+                "{what}: {address} is unreachable ({why}); `twinsite render firewall` prints the traffic that must pass"
             )),
         }
     }
@@ -116,7 +116,7 @@ async fn refusal(
     };
     Some(match tried {
         Err(mismatch) => mismatch.describe("that node", TokioRuntime::wall_now()),
-        Ok(()) => format!("something answers at {}, and it is not that node", place.address),
+        Ok(()) => format!("a server answers at {}, but it is not that node", place.address),
     })
 }
 
@@ -149,12 +149,12 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
     let mut places: Vec<_> = others
         .flat_map(|node| {
             let of_peers = PortTarget {
-                what: format!("node {}, for other nodes", node.name),
+                what: format!("node {}, peer port", node.name),
                 address: dial(node.peer),
                 node: Some(node.id),
             };
             let of_people = PortTarget {
-                what: format!("node {}, for commands", node.name),
+                what: format!("node {}, API port", node.name),
                 address: dial(node.api),
                 node: None,
             };
@@ -208,7 +208,7 @@ fn host_and_port(url: &str) -> Option<String> {
 
 async fn connect(address: &str) -> PortState {
     let connecting = async {
-        let mut last = io::Error::other("the name is not known");
+        let mut last = io::Error::other("unknown host name");
         for address in lookup_host(address).await? {
             match TcpStream::connect(address).await {
                 Ok(_) => return Ok(()),

@@ -50,7 +50,7 @@ impl EffectiveUser {
                 user.switch_thread_user()?;
                 Ok(work())
             });
-            acting.join().unwrap_or_else(|_| Err(io::Error::other("the look at the file failed")))
+            acting.join().unwrap_or_else(|_| Err(io::Error::other("the access check failed")))
         })
     }
 
@@ -64,7 +64,7 @@ impl EffectiveUser {
     /// parent, where the folder will be created.
     pub(super) fn cannot_write_into(&self, folder: &Path) -> Option<String> {
         match fs::metadata(folder) {
-            Ok(found) if !found.is_dir() => return Some(format!("{}: it is no folder", folder.display())),
+            Ok(found) if !found.is_dir() => return Some(format!("{}: not a folder", folder.display())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return folder.parent().and_then(|parent| self.cannot_write_into(parent));
             }
@@ -85,8 +85,8 @@ impl EffectiveUser {
         let (what, rights) = closed.as_deref().map_or((path, rights), |folder| (folder, "rx"));
         let what = what.display();
         format!(
-            "{shown}: the user `{name}`, as whom the service runs, may not use it: \
-             `chgrp {name} {what} && chmod g+{rights} {what}`"
+            "{shown}: the user `{name}`, which runs the service, has no access: `chgrp {name} {what} && \
+             chmod g+{rights} {what}`"
         )
     }
 
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(service.cannot_read(&file), None);
         assert_eq!(service.cannot_write_into(&folder.join("new/data")), None);
         let said = service.cannot_write_into(&file).unwrap();
-        assert!(said.contains("no folder"), "{said}");
+        assert!(said.contains("not a folder"), "{said}");
         assert!(service.cannot_read(&folder.join("none")).unwrap().contains("No such file"));
     }
 }

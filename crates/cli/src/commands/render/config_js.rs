@@ -23,9 +23,9 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
     let is_ipv6 = address.is_some_and(|address| address.is_ipv6());
     let speaks_tls = upstream.protocol == UpstreamProtocol::Https;
     let http_only_why = if speaks_tls {
-        "cluster.toml says `protocol = \"https\"`: this instance speaks TLS itself."
+        "cluster.toml sets `protocol = \"https\"`, so this instance terminates TLS itself."
     } else {
-        "The nodes speak TLS with the clients, and plain HTTP with this instance."
+        "The nodes terminate TLS, and use plain HTTP to this instance."
     };
     let values = [
         ("%UPSTREAM%", json!(upstream.name)),

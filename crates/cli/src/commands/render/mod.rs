@@ -87,7 +87,7 @@ impl RenderInput {
             .map_err(|source| HostConfigError::Spec { path: cluster_file.clone(), source })?;
         let config_file = source.config.as_deref().map(std::path::absolute).transpose();
         let config_file =
-            config_file.map_err(|source| CliError::System { what: "find this folder", source })?;
+            config_file.map_err(|source| CliError::System { what: "find the current folder", source })?;
         Ok(Self { cluster_file, spec, node, config_file })
     }
 

@@ -48,7 +48,7 @@ fn settings(known: &RenderInput) -> Option<Fragment> {
         return None;
     }
     let any = |is: fn(&IpAddr) -> bool| known.spec.floating_ips.iter().any(|ip| is(&ip.address));
-    let mut text = "# Media that comes to a floating IP is sent on to instances on other hosts.\n".to_owned();
+    let mut text = "# Forward media from a floating IP to instances on other hosts.\n".to_owned();
     if any(IpAddr::is_ipv4) {
         text.push_str("net.ipv4.ip_forward = 1\n");
     }
@@ -63,29 +63,27 @@ fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
     let file = file.display();
     let service = format!("meeting-{name}.service");
     let text = format!(
-        "# The meeting server `{name}`. Put its folder, its program and its user here, and into /etc/twinsite/{name}.env\n\
-         # COOKIE_SECRET=..., the same for all instances, and REDIS_PASSWORD=... if there is one.\n\
+        "# The meeting server `{name}`. Set its folder, program and user below. In /etc/twinsite/{name}.env, set\n\
+         # COOKIE_SECRET=... (the same for all instances) and, if needed, REDIS_PASSWORD=...\n\
          [Unit]\n\
          Description=meeting server {name}\n\
          After=network-online.target twinsite-node.service\n\
-         Wants=network-online.target\n\
-         \n\
+         Wants=network-online.target\n\n\
          [Service]\n\
          Type=exec\n\
          User=meeting\n\
          WorkingDirectory=/opt/meeting/server\n\
          EnvironmentFile=-/etc/twinsite/{name}.env\n\
-         # With the config.js of `twinsite render config-js {name}` the address is read anew for every client. A server that learns\n\
-         # it only at its start finds it in ANNOUNCED_IP; then node.toml needs `restart = \"systemctl restart {service}\"`.\n\
+         # The config.js from `twinsite render config-js {name}` reads the address again for every client. A server that reads\n\
+         # it only at startup finds it in ANNOUNCED_IP; then node.toml needs `restart = \"systemctl restart {service}\"`.\n\
          ExecStart=/bin/sh -c 'ANNOUNCED_IP=\"$(cat {file} 2>/dev/null)\" exec /usr/bin/node server.js'\n\
          Restart=always\n\
          RestartSec=2s\n\
          LimitNOFILE=65536\n\
-         # The server keeps a socket in /tmp through which anybody who reaches it runs code, and every instance uses the same name.\n\
+         # The server has a socket in /tmp, with the same name in every instance, and it runs code from any client of that socket.\n\
          PrivateTmp=true\n\
          NoNewPrivileges=true\n\
-         ProtectSystem=full\n\
-         \n\
+         ProtectSystem=full\n\n\
          [Install]\n\
          WantedBy=multi-user.target\n"
     );

@@ -42,7 +42,7 @@ fn evaluate(echo: PingResult, now: WallTime, large_pass: bool, round_trip_max: D
     let mut found = Findings::default();
     if echo.took >= round_trip_max {
         found.problems.push(format!(
-            "a message and its answer take {:.1} ms; from {:.1} ms on nobody could lead: `profile = \"wan\"` allows more",
+            "messages take {:.1} ms for a round trip; at {:.1} ms or more, no node can lead: `profile = \"wan\"` allows more",
             echo.took.as_secs_f64() * 1e3,
             round_trip_max.as_secs_f64() * 1e3
         ));
@@ -60,7 +60,7 @@ fn evaluate(echo: PingResult, now: WallTime, large_pass: bool, round_trip_max: D
         // The offset is uncertain by half the round-trip time.
         if differ > CLOCKS_DIFFER_MAX + echo.took / 2 {
             found.warnings.push(format!(
-                "its clock is {:.1} s {word} this host's: let both follow NTP (`timedatectl set-ntp true`)",
+                "its clock is {:.1} s {word} this host's: enable NTP on both (`timedatectl set-ntp true`)",
                 differ.as_secs_f64()
             ));
         }
