@@ -31,7 +31,7 @@ impl<'a> AlarmFields<'a> {
             }
             Alarm::Drift { ip, what } => Self::drift(ip, what),
             Alarm::AddressConflict { ip, hardware } => {
-                Self { detail: Some(format!("{hardware} answers, too")), ..Self::about(ip) }
+                Self { detail: Some(format!("conflicting host {hardware} also responds")), ..Self::about(ip) }
             }
             Alarm::NodeUnable { ip, node, why } => {
                 Self { detail: Some(why.clone()), ..Self::about(ip).at(*node) }
@@ -39,12 +39,12 @@ impl<'a> AlarmFields<'a> {
             Alarm::ProviderUnable { ip, node } => Self::about(ip).at(*node),
             Alarm::MediaLost { ip, upstreams } => {
                 let upstreams: Vec<_> = upstreams.iter().map(ToString::to_string).collect();
-                Self { detail: Some(format!("not reached: {}", upstreams.join(", "))), ..Self::about(ip) }
+                Self { detail: Some(format!("unreachable: {}", upstreams.join(", "))), ..Self::about(ip) }
             }
             Alarm::SiteUnhealthy { site } => Self::detail(format!("site {site}")),
             Alarm::RedisMissing => Self::default(),
             Alarm::RedisAlone { node } => Self::default().at(*node),
-            Alarm::CertificateEnds { day } => Self::detail(format!("the first one ends on {day}")),
+            Alarm::CertificateEnds { day } => Self::detail(format!("the first certificate expires on {day}")),
         }
     }
 
@@ -55,9 +55,9 @@ impl<'a> AlarmFields<'a> {
                 (Some(*node), format!("held under token {token} by a node that is not the owner"))
             }
             Drift::OutsideSeesOther { node, token } => {
-                (Some(*node), format!("another node answers from outside, under token {token}"))
+                (Some(*node), format!("external probes reach another node with token {token}"))
             }
-            Drift::OutsideSilent => (None, "no answer from outside".to_owned()),
+            Drift::OutsideSilent => (None, "no answer to external probes".to_owned()),
             Drift::AnnouncedDiffers { instances } => {
                 (None, format!("meeting instances with a wrong media address: {instances}"))
             }
@@ -82,12 +82,12 @@ impl<'a> AlarmFields<'a> {
 fn cause(obstacle: Obstacle) -> String {
     match obstacle {
         Obstacle::Paused => "automatic moves are paused".to_owned(),
-        Obstacle::Policy => "the policy leaves failovers to people".to_owned(),
-        Obstacle::NoCandidate => "no node can take it".to_owned(),
+        Obstacle::Policy => "the policy allows only manual failovers".to_owned(),
+        Obstacle::NoCandidate => "no node can take over the address".to_owned(),
         Obstacle::OwnersFailed { applied: Some(revision) } => {
-            format!("no node serves it since the specification of revision {revision} was applied")
+            format!("no node has served the address since specification revision {revision} was applied")
         }
-        Obstacle::OwnersFailed { applied: None } => "no node that was given it served it".to_owned(),
+        Obstacle::OwnersFailed { applied: None } => "every assigned node failed to serve the address".to_owned(),
     }
 }
 

@@ -60,7 +60,7 @@ pub enum SyncError {
     #[error("newer tokens are known for this address")]
     Old,
     /// Another node has already sent connections under this token.
-    #[error("the token is another node's")]
+    #[error("the token belongs to another node")]
     NotTheHolder,
     /// The replica would exceed its size limit.
     #[error(transparent)]

@@ -340,7 +340,7 @@ impl Worker {
                 // Log only once, because every renewal retries, many times a second.
                 tracing::warn!(
                     ip = %self.ip, %token, %error,
-                    "cannot hold a floating IP: end whatever else listens there, and it is held at the next try"
+                    "cannot hold a floating IP: end whatever else listens there; the node retries automatically"
                 );
                 now
             }

@@ -56,7 +56,7 @@ pub(crate) fn log(notice: &Notice) {
             let rules: Vec<_> = rules.iter().map(|rule| rule.detail.as_str()).collect();
             tracing::error!(
                 %ip, reason = reason.as_str(), rules = %rules.join("; "), unfit = %unfit.join("; "),
-                "a floating IP should move and cannot"
+                "a floating IP needs to move, but the move is blocked"
             );
         }
         Notice::NearlyMoved { ip, owner, token, silent_for, lease } => {
@@ -74,7 +74,7 @@ pub(crate) fn log(notice: &Notice) {
         Notice::AlarmCleared(cleared) => {
             alarm(cleared.as_str()).decrement(1.0);
             let AlarmFields { ip, node, detail } = AlarmFields::of(cleared);
-            tracing::warn!(alarm = cleared.as_str(), ip, node, detail, "alarm over");
+            tracing::warn!(alarm = cleared.as_str(), ip, node, detail, "alarm cleared");
         }
     }
 }

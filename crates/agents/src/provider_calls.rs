@@ -129,7 +129,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             let state = self.raft.state();
             if let Some(errand) = self.assigned_call(&state) {
                 let end = self.make_call(&errand).await;
-                tracing::info!(ip = %self.ip, errand = %errand.id, end = end.as_str(), "an errand at the provider");
+                tracing::info!(ip = %self.ip, errand = %errand.id, end = end.as_str(), "provider call ended");
                 self.update_status(|said| said.errand = Some((errand.id, end)));
                 continue;
             }
@@ -194,12 +194,12 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let seen = match M::timeout(timeout, self.api.routing()).await {
             Ok(Ok(routing)) => Ok(RoutingView { to: routing.to, busy: routing.busy, after }),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("the provider did not answer within {} ms", timeout.as_millis())),
+            Err(_) => Err(format!("the provider did not respond within {} ms", timeout.as_millis())),
         };
         self.update_status(|said| {
             // Log only the first failure, because the error text may differ each time.
             if let Some(why) = seen.as_ref().err().filter(|_| said.unseen.is_none()) {
-                tracing::warn!(ip = %self.ip, %why, "the provider of a floating IP was not seen");
+                tracing::warn!(ip = %self.ip, %why, "cannot read the route of a floating IP from its provider");
             }
             let is_done = seen.as_ref().is_ok_and(|seen| seen.to.is_some() && seen.to == owner);
             said.undone = said.undone.take().filter(|_| !is_done);
@@ -231,7 +231,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let late = || RoutedError::Unanswered(format!("within {} ms", errand.within.as_millis()));
         let called = M::timeout(rest, self.api.route(errand, until)).await.unwrap_or_else(|_| Err(late()));
         if let Err(error) = &called {
-            tracing::warn!(ip = %self.ip, errand = %errand.id, %error, "an errand at the provider");
+            tracing::warn!(ip = %self.ip, errand = %errand.id, %error, "provider call failed");
         }
         self.update_status(|said| said.undone = called.as_ref().err().map(ToString::to_string));
         match called {

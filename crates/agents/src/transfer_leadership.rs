@@ -49,6 +49,6 @@ pub async fn wait_for_redis_handover<M: NodeRuntime>(me: NodeId, raft: &Consensu
     if is_needed(&raft.state())
         && M::timeout(timeout, wait_for_change(raft, &mut changes, is_needed)).await.is_err()
     {
-        tracing::warn!("the primary Redis was not handed over in time");
+        tracing::warn!("handover of the primary Redis timed out");
     }
 }

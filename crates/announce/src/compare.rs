@@ -25,7 +25,7 @@ pub struct AnnouncementDiff {
 
 /// The stored announcement has a newer token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it was written under token {written}, which is newer than {given}")]
+#[error("the file was written with token {written}, which is newer than {given}")]
 pub struct StaleToken {
     /// The stored token.
     pub written: Token,

@@ -150,7 +150,7 @@ impl AnnounceEndpoint {
         };
         let upstream = &question.upstream;
         if !self.published.borrow().contains_key(upstream) {
-            let why = format!("`{upstream}` is no [[instance]] in this node's node.toml");
+            let why = format!("`{upstream}` is not an [[instance]] in this node's node.toml");
             return refuse(StatusCode::NOT_FOUND, why);
         }
         if let Some(announces) = question.announces.clone() {
@@ -159,7 +159,7 @@ impl AnnounceEndpoint {
         if let Some(announced) = self.newer(&question).await {
             return found(upstream, &announced, as_text);
         }
-        let why = "nothing is known yet of where the floating IP is; ask again".to_owned();
+        let why = "the location of the floating IP is not known yet; try again".to_owned();
         let mut answer = refuse(StatusCode::SERVICE_UNAVAILABLE, why);
         answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         answer
@@ -182,7 +182,7 @@ fn read<B>(request: &Request<B>) -> Result<(AnnounceQuery, bool), (StatusCode, S
         return Err((StatusCode::NOT_FOUND, format!("try {ANNOUNCED_PATH}?upstream=NAME")));
     }
     if request.method() != Method::GET {
-        return Err((StatusCode::METHOD_NOT_ALLOWED, "ask with GET".to_owned()));
+        return Err((StatusCode::METHOD_NOT_ALLOWED, "use the GET method".to_owned()));
     }
     let question = AnnounceQuery::parse(request.uri().query().unwrap_or_default());
     let question = question.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;

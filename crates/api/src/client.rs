@@ -179,7 +179,7 @@ impl Client {
         match timeout_at(until, call(node.channel.clone())).await {
             Ok(answer) => answer.map_err(ApiError::from),
             Err(_) => {
-                let message = format!("{} did not answer in time", node.address);
+                let message = format!("{} did not respond in time", node.address);
                 Err(ApiError::new(ErrorReason::Unavailable, message))
             }
         }

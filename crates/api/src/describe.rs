@@ -29,22 +29,22 @@ impl NodeNames {
 /// Describes an event in one line.
 pub fn describe_event(names: &NodeNames, event: &Event) -> String {
     match event {
-        Event::SpecApplied => "there is a new specification".to_owned(),
+        Event::SpecApplied => "a new specification was applied".to_owned(),
         Event::RedisGivenUp { .. }
         | Event::RedisFenced { .. }
         | Event::RedisAppointed { .. }
         | Event::RedisModeSet { .. } => {
             event::describe_redis(event, |node| names.name(node)).unwrap_or_default()
         }
-        Event::TicketKeyRotated => "TLS session tickets are made with another key".to_owned(),
+        Event::TicketKeyRotated => "the TLS session ticket key was rotated".to_owned(),
         Event::CertificateWithdrawn { serial, by, reason } => {
             format!("certificate {serial} was withdrawn by {by}: {reason}")
         }
         Event::NodePut(node) => format!("{} was added or changed", names.name(*node)),
-        Event::NodeRetired(node) => format!("{} was removed for good", names.name(*node)),
+        Event::NodeRetired(node) => format!("{} was removed permanently", names.name(*node)),
         Event::FormatRaised(format) => format!("the cluster uses encoding {}", format.0),
         Event::NodeStarted { node, incarnation } => {
-            format!("{} lives (incarnation {incarnation})", names.name(*node))
+            format!("{} started (incarnation {incarnation})", names.name(*node))
         }
         Event::VerdictChanged { upstream, from, to, evidence } => {
             let why = if evidence.is_empty() { String::new() } else { format!(" ({})", evidence.join("; ")) };
@@ -77,7 +77,7 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
             let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
             format!("automatic moves are paused until {until} by {by}{reason}")
         }
-        Event::Resumed { expired: true, .. } => "the pause ended by itself".to_owned(),
+        Event::Resumed { expired: true, .. } => "the pause expired".to_owned(),
         Event::Resumed { by, .. } => format!("the pause was ended by {by}"),
         Event::BreakerReset { by } => format!("the breaker was closed by {by}"),
         Event::GenerationRaised { generation, statement } => {
@@ -91,14 +91,14 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
         }
         Event::RoomsExpired { count } => format!("{count} unused rooms were forgotten"),
         Event::ErrandSent { ip, errand } => format!(
-            "{ip}: {} calls the provider to route it to {} (errand {}, token {})",
+            "{ip}: {} calls the provider to route it to {} (call {}, token {})",
             names.name(errand.by),
             names.name(errand.to),
             errand.id,
             errand.token
         ),
-        Event::ErrandRecalled { ip, errand } => format!("{ip}: errand {errand} was recalled"),
-        Event::ErrandEnded { ip, errand, end } => format!("{ip}: errand {errand} ended: {}", end.as_str()),
+        Event::ErrandRecalled { ip, errand } => format!("{ip}: provider call {errand} was cancelled"),
+        Event::ErrandEnded { ip, errand, end } => format!("{ip}: provider call {errand} ended: {}", end.as_str()),
         Event::DrillBegan { drill, name, by, runner, until } => {
             format!(
                 "drill {drill} ({name}) begins on {} for {by}, until {until} at most",
@@ -107,10 +107,10 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
         }
         Event::DrillStopped { drill, by, reason } => {
             let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-            format!("{by} wants drill {drill} to end{reason}")
+            format!("{by} requested an abort of drill {drill}{reason}")
         }
         Event::DrillEnded { drill, name, outcome } => {
-            format!("drill {drill} ({name}) is over: {}", outcome.as_str())
+            format!("drill {drill} ({name}) ended: {}", outcome.as_str())
         }
     }
 }

@@ -111,7 +111,7 @@ impl WatchHub {
 
 fn compacted(after: Revision, oldest: Revision) -> ApiError {
     let message = format!(
-        "changes after revision {after} are not remembered here (only those after {oldest}); watch from 0"
+        "this node no longer has the changes after revision {after} (only those after {oldest}); watch from 0"
     );
     ApiError::new(ErrorReason::RevisionCompacted, message)
 }
@@ -139,7 +139,7 @@ impl WatchSubscription {
                     }
                     Err(broadcast::error::RecvError::Lagged(missed)) => {
                         let message =
-                            format!("{missed} changes were not read in time; resume from the last one seen");
+                            format!("{missed} changes were not read in time; resume from the last revision received");
                         return Some(Err(ApiError::new(ErrorReason::SlowReader, message)));
                     }
                     Err(broadcast::error::RecvError::Closed) => return None,

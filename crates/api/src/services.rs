@@ -62,7 +62,7 @@ impl Context {
         let certificates = certificates.as_ref().map_or(&[][..], |certificates| certificates.as_slice());
         let holder = (self.caller)(certificates)?;
         if holder.role() < needed {
-            let problem = format!("{holder} may not do this: it takes a certificate of role {needed}");
+            let problem = format!("{holder} may not do this: a certificate with role {needed} is required");
             return Err(ApiError::new(ErrorReason::PermissionDenied, problem).into());
         }
         Ok(request

@@ -142,7 +142,7 @@ impl StateBroadcast {
             is_first
         });
         if is_first && reason != RaftStopReason::Shutdown {
-            tracing::error!(%reason, "the consensus stops");
+            tracing::error!(%reason, "consensus is stopping");
         }
     }
 

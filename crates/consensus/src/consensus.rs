@@ -169,7 +169,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                     self.refresh_status();
                 }
                 Select2::Second(Err(_)) => {
-                    self.shared.published.stop(RaftStopReason::Internal("its task ended".to_owned()));
+                    self.shared.published.stop(RaftStopReason::Internal("the Raft task ended".to_owned()));
                 }
             }
         }
@@ -177,7 +177,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     async fn end_raft(&self) {
         if RT::timeout(self.shared.options.propose_timeout, self.raft.shutdown()).await.is_err() {
-            tracing::warn!("the consensus did not end in time");
+            tracing::warn!("consensus shutdown did not end in time");
         }
     }
 

@@ -27,8 +27,7 @@ pub enum RaftStopReason {
     /// A forced recovery excluded this node. Its log may hold entries that the cluster discarded, and its
     /// addresses may have other owners by now.
     #[error(
-        "this node is of generation {ours}, and a forced recovery went on without it as generation {theirs}: move \
-         its data directory away and let this machine join again under a new node id"
+        "this node has generation {ours}, but a forced recovery started generation {theirs} without it: move its data directory away and let this machine join again under a new node id"
     )]
     Superseded {
         /// This node's generation.
@@ -102,7 +101,7 @@ pub enum ProposeError {
         max: usize,
     },
     /// The command may or may not be applied, now or later. Retry with the same request ID, or check the state.
-    #[error("it is unknown whether the command was carried out")]
+    #[error("it is unknown whether the command was applied")]
     OutcomeUnknown,
     /// The node stopped.
     #[error(transparent)]
@@ -132,7 +131,7 @@ pub enum ReadError {
         leader: Option<NodeId>,
     },
     /// No quorum responded in time.
-    #[error("no quorum answered in time")]
+    #[error("no quorum responded in time")]
     NoQuorum,
     /// The node stopped.
     #[error(transparent)]
@@ -150,7 +149,7 @@ impl ReadError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
     /// The wait timed out.
-    #[error("it did not happen in time")]
+    #[error("the wait timed out")]
     TimedOut,
     /// The node stopped.
     #[error(transparent)]
@@ -173,10 +172,10 @@ pub enum MembershipError {
     #[error("this node is not among the initial members")]
     NotAmongMembers,
     /// Another change is running.
-    #[error("another change of the membership is running")]
+    #[error("another membership change is running")]
     InProgress,
     /// The id belonged to a node that was removed.
-    #[error("node id {0} belonged to a node that was removed: take a new one")]
+    #[error("node id {0} belongs to a removed node: choose a new id")]
     Retired(NodeId),
     /// The node is already a member.
     #[error("node {0} is a member already")]
@@ -196,7 +195,7 @@ pub enum MembershipError {
     #[error("the last voter cannot be removed")]
     LastVoter,
     /// The change may or may not have happened. Check the status.
-    #[error("it is unknown whether the membership changed: look at the members")]
+    #[error("it is unknown whether the membership changed: check the member list")]
     OutcomeUnknown,
     /// openraft declined for a reason that the checks above should have caught.
     #[error("the membership cannot be changed: {0}")]
@@ -229,11 +228,11 @@ pub enum TransferError {
     #[error("node {0} is not a voter")]
     NotVoter(NodeId),
     /// The target did not respond. No transfer was attempted.
-    #[error("node {0} does not answer")]
+    #[error("node {0} does not respond")]
     Unreachable(NodeId),
     /// The target responds so slowly that other nodes would start an election before it takes over. No
     /// transfer was attempted.
-    #[error("node {node} does not answer within {} ms, and would take over too late", .within.as_millis())]
+    #[error("node {node} does not respond within {} ms, and would take over too late", .within.as_millis())]
     TooSlow {
         /// The node.
         node: NodeId,

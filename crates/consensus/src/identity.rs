@@ -36,8 +36,7 @@ pub enum MessageRejection {
     },
     /// Sender and receiver are in different generations, because of a forced recovery.
     #[error(
-        "the message is of generation {theirs}, this node is of generation {ours}: the older one must join again \
-         under a new node id"
+        "the message has generation {theirs}, but this node has generation {ours}: the node with the older generation must join again under a new node id"
     )]
     OtherGeneration {
         /// The sender's generation.
@@ -58,7 +57,7 @@ pub enum MessageRejection {
         claimed: NodeId,
     },
     /// This node has stopped, or is still waiting for a lease granted by its previous incarnation to expire.
-    #[error("the node does not take part")]
+    #[error("the node is not participating in consensus")]
     NotTakingPart,
 }
 

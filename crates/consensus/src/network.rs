@@ -153,7 +153,7 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
                 tracing::debug!(peer = %self.to.node, %error, "no answer");
                 Unreachable::from_string(error).into()
             }
-            RaftCallError::Nonsense => Unreachable::from_string("the answer makes no sense").into(),
+            RaftCallError::Nonsense => Unreachable::from_string("invalid response").into(),
         }
     }
 }

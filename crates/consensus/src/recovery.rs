@@ -20,7 +20,7 @@ pub enum RecoveryError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The requested generation is not newer than the current one.
-    #[error("the data is of generation {current}; name a later one than {given}")]
+    #[error("the data has generation {current}; choose a generation later than {given}")]
     GenerationNotNewer {
         /// The generation on the disk.
         current: Generation,

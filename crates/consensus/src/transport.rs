@@ -46,7 +46,7 @@ pub enum TransportError {
     #[error("timed out")]
     TimedOut,
     /// The peer is in another generation, because of a forced recovery.
-    #[error("the peer is of generation {0}")]
+    #[error("the peer has generation {0}")]
     OtherGeneration(Generation),
     /// The peer rejected the message.
     #[error("refused: {0}")]

@@ -151,7 +151,7 @@ fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
                     forbidden = candidate.rules;
                 }
             }
-            None => why.push(format!("the life of {} is not recorded yet", node.name)),
+            None => why.push(format!("the incarnation of {} is not recorded yet", node.name)),
         }
     }
     why.extend(forbidden.iter().filter(|rule| !rule.holds()).map(|rule| rule.detail.clone()));

@@ -27,10 +27,10 @@ pub struct QuorumRoundError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposalFailure {
     /// The command was not applied and never will be.
-    #[error("the command was not carried out")]
+    #[error("the command was not applied")]
     NotDone,
     /// The command may be applied, now or later.
-    #[error("it is unknown whether the command was carried out")]
+    #[error("it is unknown whether the command was applied")]
     Unknown,
 }
 

@@ -107,7 +107,7 @@ impl Journal<'_> {
             return begin_fence(StepResult::TimedOut, "something was still running at the old owner");
         }
         let owner = self.view.name(from.node);
-        NextAction::wait(Some(limit.min(silent_at)), format!("{owner} to finish what runs"))
+        NextAction::wait(Some(limit.min(silent_at)), format!("{owner} to finish its running requests"))
     }
 
     fn fence(&self, target: &Fitness) -> NextAction {
@@ -126,7 +126,7 @@ impl Journal<'_> {
     fn assign(&self, target: &Fitness) -> NextAction {
         match target {
             Fitness::Fit => NextAction::propose([self.assign_command()]),
-            Fitness::Unheard(at) => NextAction::wait(Some(*at), "the target to be heard by the new leader"),
+            Fitness::Unheard(at) => NextAction::wait(Some(*at), "the target to report to the new leader"),
             Fitness::Gone(why) => NextAction::wait(None, format!("a node that can take the address ({why})")),
         }
     }
@@ -379,7 +379,7 @@ pub(crate) fn fenced(
     }
     if !view.leader_term.caught_up {
         // An entry that is not applied yet may have allowed a longer lease.
-        return Err((at, "this leader to have applied what was agreed before its election".to_owned()));
+        return Err((at, "this leader to apply the entries committed before its election".to_owned()));
     }
     Ok((Fence::LeaseEnded, format!("every lease of token {} has ended", from.token)))
 }

@@ -43,19 +43,19 @@ pub enum RenewalAnswer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RenewalRefusal {
     /// Another node is the leader; retry there.
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader,
     /// No quorum confirmed the leader.
     #[error("no quorum confirmed the leader")]
     NoQuorum,
     /// A move of the address has been proposed, and its outcome is not known yet.
-    #[error("a move of the address is under way")]
+    #[error("a move of the address is in progress")]
     MoveProposed,
     /// The leader has too many renewals waiting.
     #[error("the leader is busy")]
     Busy,
     /// A quorum confirms that this incarnation does not own the address under this token.
-    #[error("the owner is another, or of another life")]
+    #[error("another node or incarnation is the owner")]
     NotOwner,
     /// A quorum confirms that the right to renew was revoked.
     #[error("the token is revoked")]

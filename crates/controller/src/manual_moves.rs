@@ -76,7 +76,7 @@ pub(crate) fn choose(
         }
         let candidate = placement::candidate(view, ip, node, kind, urgency, &request.overrides);
         let Some(candidate) = candidate else {
-            unfit.push(format!("{} has never been heard", node.name));
+            unfit.push(format!("{} has never reported", node.name));
             continue;
         };
         if candidate.passes() {

@@ -134,7 +134,7 @@ pub enum OperatorAnswer {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OperatorRefusal {
     /// Another node leads.
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader,
     /// There is no specification yet.
     #[error("the cluster has no specification yet")]
@@ -152,7 +152,7 @@ pub enum OperatorRefusal {
     #[error("operation {0} is moving this address already; follow it, or abort it")]
     OperationRunning(OperationId),
     /// A decision about the address is waiting to be committed.
-    #[error("a decision about `{0}` is on its way to the log; look again in a moment")]
+    #[error("a decision about `{0}` is being committed; try again in a moment")]
     Deciding(FloatingIpName),
     /// The address has no running move.
     #[error("no operation is moving `{0}`")]
@@ -176,7 +176,7 @@ pub enum OperatorRefusal {
         Vec<RuleResult>,
     ),
     /// Forced moves only follow a forced recovery: the owner's token must be of an older generation.
-    #[error("the owner's token is of the present generation: use failover, which needs no force")]
+    #[error("the owner's token belongs to the current generation: use failover instead of a forced move")]
     NotRecovered,
     /// A node that was attested to be powered off is still reporting.
     #[error("node {0} is still reporting, so it is not switched off")]
@@ -185,7 +185,7 @@ pub enum OperatorRefusal {
     #[error("no drill runs")]
     NoDrill,
     /// A drill requires a cluster without alarms.
-    #[error("no drill may begin: the cluster has alarms ({}); `twinsite status` shows them", .0.join(", "))]
+    #[error("no drill can start: the cluster has alarms ({}); `twinsite status` shows them", .0.join(", "))]
     Unwell(
         /// The names of the alarms.
         Vec<&'static str>,
@@ -207,10 +207,10 @@ pub enum OperatorRefusal {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The command was not applied; retry it.
-    #[error("the command was not carried out; try again")]
+    #[error("the command was not applied; try again")]
     NotDone,
     /// The command may or may not have been applied. Check the state, or retry with the same request ID.
-    #[error("it is unknown whether the command was carried out: look, or repeat it with the same request id")]
+    #[error("it is unknown whether the command was applied: check the state, or repeat the command with the same request id")]
     OutcomeUnknown,
 }
 

@@ -430,7 +430,7 @@ fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &Nod
     let failures = failures(view, ip);
     let next = if cause.dark { failures.next_hold() } else { failures.next_reach() };
     (has_failed(view, &failures, node) && view.wall() < next).then(|| {
-        format!("{} was given the address and did not serve it; it is tried again at {next}", node.name)
+        format!("{} was assigned the address but did not serve it; it is tried again at {next}", node.name)
     })
 }
 
@@ -458,7 +458,7 @@ fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
 fn misses_grants(view: &View<'_>, owner: Option<&Owner>, reason: Reason, node: &NodeSpec) -> Option<String> {
     let owner = owner.filter(|owner| owner.node == node.id && reason == Reason::OwnerSilent)?;
     let report = view.fresh_report(node.id)?;
-    (report.incarnation == owner.incarnation).then(|| format!("{} does not hear the leader", node.name))
+    (report.incarnation == owner.incarnation).then(|| format!("{} receives no lease grants from the leader", node.name))
 }
 
 fn kind_of(reason: Reason, same_node: bool) -> OperationKind {

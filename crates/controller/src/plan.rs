@@ -88,16 +88,16 @@ fn commit(view: &View<'_>) -> Duration {
 fn fence(view: &View<'_>, ip: &FloatingIpSpec, kind: OperationKind, request: &MoveRequest) -> MovePlanStep {
     let step = |what: String, at_most| MovePlanStep { step: Step::Fence, what, at_most };
     let Some(owner) = view.owner(&ip.name) else {
-        return step("nobody owns the address".to_owned(), Duration::ZERO);
+        return step("no node owns the address".to_owned(), Duration::ZERO);
     };
     let name = view.name(owner.node);
     if request.kind == (MoveKind::Forced { attested: true }) {
-        return step(format!("{name} was attested to be off"), Duration::ZERO);
+        return step(format!("{name} was attested to be powered off"), Duration::ZERO);
     }
     match placement::owner_gone(view, ip, owner) {
         Err(_) if view.fresh_report(owner.node).is_some() => {
-            let what = if kind.drains() { "lets go" } else { "loses the right to renew and lets go" };
-            step(format!("{name} {what} of token {}", owner.token), commit(view) + view.timing.slack)
+            let what = if kind.drains() { "releases" } else { "can no longer renew, and releases" };
+            step(format!("{name} {what} token {}", owner.token), commit(view) + view.timing.slack)
         }
         _ => {
             let wait = view.leader_term.lease_manager.fence_at(&ip.name).max(view.now).since(view.now);
@@ -120,14 +120,14 @@ fn steps(
 ) -> Vec<MovePlanStep> {
     let observe = journal::observe_limit(view, ip.provider.is_routed());
     let step = |step, what: &str, at_most| MovePlanStep { step, what: what.to_owned(), at_most };
-    let mut steps = vec![step(Step::Decide, "the rules are asked again, and the decision is agreed", commit)];
+    let mut steps = vec![step(Step::Decide, "the rules are checked again, and the decision is committed", commit)];
     if kind.drains() {
         let limit = view.spec.policy.drain_timeout.0;
-        steps.push(step(Step::Drain, "the owner takes nothing new and finishes what runs", limit));
+        steps.push(step(Step::Drain, "the owner accepts no new requests and finishes the running ones", limit));
     }
     steps.push(fence.clone());
     steps.push(step(Step::Move, "the target gets the next token and the address", commit));
-    steps.push(step(Step::Observe, "the target is seen to hold it", observe));
+    steps.push(step(Step::Observe, "the target reports that it holds the address", observe));
     steps.push(step(
         Step::Announce,
         "the meeting instances announce the right address",
@@ -135,7 +135,7 @@ fn steps(
     ));
     steps.push(step(
         Step::Verify,
-        "another node reaches it and sees the new token",
+        "another node reaches the address and sees the new token",
         view.timing.verify_timeout(),
     ));
     steps

@@ -60,7 +60,7 @@ fn track_call(
         }
         return NextAction::wait(
             Some(over),
-            format!("every call of errand {} to have had its time", errand.id),
+            format!("all requests of provider call {} to time out", errand.id),
         );
     }
     let owned = view.owner(ip).is_some_and(|owner| owner.token == errand.token && !owner.revoked);
@@ -132,7 +132,7 @@ pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> 
     }
     no_caller_reason(view, ip).or_else(|| {
         let why = unable(view, &ip.name).map(|(node, why)| format!("{}: {why}", view.name(node)));
-        Some(format!("no node's credentials move it: {}", why.collect::<Vec<_>>().join("; ")))
+        Some(format!("no node's credentials can move the address: {}", why.collect::<Vec<_>>().join("; ")))
     })
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn pending(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
         Route::Elsewhere => "the provider routes it to no node".to_owned(),
         Route::Unsettled => match no_caller_reason(view, ip) {
             Some(why) => return Some(why),
-            None => "the provider works on it, or was not looked at since it was called".to_owned(),
+            None => "the provider is still busy, or has not been queried since the last call".to_owned(),
         },
     };
     let unable = unable(view, &ip.name).map(|(node, why)| format!("; {}: {why}", view.name(node)));
@@ -191,14 +191,14 @@ fn compare(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, last: ProviderCa
         Route::Unsettled => {
             return NextAction::wait(
                 None,
-                "the provider to be seen, and to have done what it was told before",
+                "the provider to report that its previous call is done",
             );
         }
     }
     let may_ask =
         view.leader_term.provider_call_since(ip).map_or(BootTime::default(), |since| since + pause(view));
     if last > ProviderCallId(0) && view.now < may_ask {
-        return NextAction::wait(Some(may_ask), "a moment to pass since the last errand");
+        return NextAction::wait(Some(may_ask), "the minimum interval between provider calls to pass");
     }
     // Rotate through the nodes, starting with the owner, so that a failing node is not chosen every time. A
     // node that reports a problem is chosen only if there is no other.

@@ -53,8 +53,8 @@ pub(crate) fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRe
     }
     let why = match server(view, to).map(|server| server.part) {
         Some(RedisRole::Replica { linked: true }) => return Ok(true),
-        Some(_) => "it does not follow the present primary",
-        None => "it does not answer",
+        Some(_) => "it does not replicate from the current primary",
+        None => "it does not respond",
     };
     Err(OperatorRefusal::RedisNotReady { node: view.name(to), why })
 }
@@ -163,7 +163,7 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
             return NextAction::wait(Some(view.settled_at()), "everybody to be heard");
         }
         if !is_automatic || best(view, Some(primary)).is_none() {
-            return NextAction::wait(None, "the primary Redis, or another one, to answer");
+            return NextAction::wait(None, "the primary Redis or another server to respond");
         }
         return begin(primary, None, lost(view, primary));
     };
@@ -259,7 +259,7 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
         }
         let limit = view.leader_term.redis_since() + CHANGE_MAX;
         if view.now < limit && server(view, last.node).is_some() {
-            return NextAction::wait(Some(limit), "the servers to change their parts");
+            return NextAction::wait(Some(limit), "the servers to swap roles");
         }
     }
     // A solo primary has more data on its disk than any other server, and restarts quickly if its host is alive.

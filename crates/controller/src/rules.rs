@@ -43,7 +43,7 @@ pub(crate) fn evaluate(
 }
 
 /// Suffix for a finding that does not block the move, because the address is unserved.
-const BETTER_THAN_NOBODY: &str = "; nobody answers for the address as it is";
+const BETTER_THAN_NOBODY: &str = "; allowed because the address is currently unserved";
 
 fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {
     let site = &target.site;
@@ -91,7 +91,7 @@ fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency
                 let found = format!("{} does not reach the session store: {detail}", target.name);
                 if urgency.dark { (true, found + BETTER_THAN_NOBODY) } else { (false, found) }
             } else {
-                (true, "no node reaches the session store: it is the store that is away".to_owned())
+                (true, "no node reaches the session store, so the store itself is down".to_owned())
             }
         }
         None => (false, format!("{} is not heard", target.name)),
@@ -142,9 +142,9 @@ fn not_paused(view: &View<'_>, kind: OperationKind, urgency: MoveUrgency) -> (bo
         Some(pause) if view.wall() < pause.until => {
             let detail = format!("paused by {} until {}: {}", pause.by, pause.until, pause.reason);
             if !urgency.automatic || kind == OperationKind::Placement {
-                (true, format!("{detail} (which concerns automatic moves only)"))
+                (true, format!("{detail} (applies to automatic moves only)"))
             } else if urgency.reason == Reason::OwnerStopped {
-                (true, format!("{detail} (but the owner let the address go in good order)"))
+                (true, format!("{detail} (does not apply, because the owner released the address cleanly)"))
             } else {
                 (false, detail)
             }
@@ -181,7 +181,7 @@ fn breaker_closed(
     if can_wait && !same_loss {
         (false, format!("{detail}: `twinsite breaker reset` allows more"))
     } else {
-        (true, format!("{detail}, which does not concern an owner that is gone"))
+        (true, format!("{detail}; the limit does not apply to an owner that is gone"))
     }
 }
 
@@ -189,10 +189,10 @@ fn breaker_closed(
 /// is exempt: its move is committed, and completes as soon as the provider responds.
 fn provider_ready(view: &View<'_>, ip: &FloatingIpSpec, urgency: MoveUrgency) -> (bool, String) {
     match provider_calls::unmovable(view, ip) {
-        Some(why) if urgency.dark => (true, format!("{why}; nobody answers for the address as it is")),
+        Some(why) if urgency.dark => (true, format!("{why}; allowed because the address is currently unserved")),
         Some(why) => (false, why),
         None if ip.provider.is_routed() => {
-            (true, format!("{} answers, and would move it", ip.provider.as_str()))
+            (true, format!("{} responds and can move the address", ip.provider.as_str()))
         }
         None => (true, "no provider is needed to move it".to_owned()),
     }

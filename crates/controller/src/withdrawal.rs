@@ -74,7 +74,7 @@ fn begin(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, wanted: RequiredCh
         RequiredChange::Gone => placeholder_target(view, owner),
     };
     let Some((target, target_incarnation)) = target else {
-        return NextAction::wait(None, "a node that lives");
+        return NextAction::wait(None, "a running node to become available");
     };
     let reason = if view.state.format >= Format::AVAILABILITY {
         Reason::Reconfigured

@@ -48,8 +48,7 @@ pub enum CertificateProblem {
     Ended(WallTime),
     /// The certificate is not valid yet.
     #[error(
-        "the certificate is valid from {begins} on, and the clock of this host is at {now}: set the clock \
-         (`timedatectl set-ntp true`)"
+        "the certificate is not valid before {begins}, but this host's clock shows {now}: set the clock (`timedatectl set-ntp true`)"
     )]
     NotYetValid {
         /// Start of the validity period.
@@ -151,7 +150,7 @@ pub fn preflight_check(
         problems.push(problem.to_string());
     } else if let Some(end) = status.renewal_due(now) {
         warnings.push(format!(
-            "the certificate ends on {}: `twinsite certificates renew`, where the cluster's folder is, makes a new one",
+            "the certificate ends on {}: run `twinsite certificates renew` on the host that has the cluster's folder",
             day(end)
         ));
     }

@@ -44,11 +44,11 @@ pub fn read(directory: &Path, name: &str) -> Result<Option<String>, ChecksumFile
         Err(error) => return Err(error.into()),
     };
     let damaged = |what: &str| ChecksumFileError::Damaged(format!("{name}: {what}"));
-    let text = String::from_utf8(bytes).map_err(|_| damaged("it is no text"))?;
+    let text = String::from_utf8(bytes).map_err(|_| damaged("the file is not valid UTF-8"))?;
     let parts = text.strip_suffix('\n').and_then(|text| text.split_once('\n'));
     let (content, sum) = parts.ok_or_else(|| damaged("its checksum is missing"))?;
     if sum != checksum(content) {
-        return Err(damaged("its checksum does not fit"));
+        return Err(damaged("its checksum does not match"));
     }
     Ok(Some(content.to_owned()))
 }

@@ -291,19 +291,19 @@ pub fn load(path: &Path) -> Result<HostConfig, HostConfigError> {
         let known = spec.floating_ips.iter().find(|ip| ip.name == *name);
         if known.is_none_or(|ip| ip.provider == ProviderKind::Loopback) {
             let problem = format!(
-                "there is no floating IP `{name}` in {} that is put on an interface",
+                "there is no floating IP `{name}` in {} that uses an interface",
                 cluster_path.display()
             );
             return Err(contradiction("interfaces", problem));
         }
     }
     if let Some(announce) = node.announce.as_ref().filter(|announce| !announce.listen.ip().is_loopback()) {
-        let problem = format!("{} can be reached from elsewhere; write 127.0.0.1 or [::1]", announce.listen);
+        let problem = format!("{} is reachable from other hosts; use 127.0.0.1 or [::1]", announce.listen);
         return Err(contradiction("announce.listen", problem));
     }
     if let Some(redis) = &node.redis {
         if !redis.listen.ip().is_loopback() {
-            let problem = format!("{} can be reached from elsewhere; write 127.0.0.1 or [::1]", redis.listen);
+            let problem = format!("{} is reachable from other hosts; use 127.0.0.1 or [::1]", redis.listen);
             return Err(contradiction("redis.listen", problem));
         }
         if spec.redis.url.is_none() && spec.redis.sentinel.is_none() && spec.redis.servers.is_empty() {
@@ -322,7 +322,7 @@ pub fn load(path: &Path) -> Result<HostConfig, HostConfigError> {
         })?;
         if upstream.site != me.site {
             let problem = format!(
-                "`{}` is at site `{}`, this node at `{}`; let a node of its own site deliver to it",
+                "`{}` is at site `{}`, but this node is at `{}`; configure the instance on a node at its own site",
                 upstream.name, upstream.site, me.site
             );
             return Err(contradiction("instance.upstream", problem));

@@ -97,7 +97,7 @@ impl TlsCredentials {
         if names.contains(&expected) {
             Ok(())
         } else {
-            let found = if names.is_empty() { "nobody (no URI name)".to_owned() } else { names.join(", ") };
+            let found = if names.is_empty() { "no node (no URI name)".to_owned() } else { names.join(", ") };
             Err(CredentialsError::Other { path: path.to_owned(), found, expected })
         }
     }
@@ -174,7 +174,7 @@ pub fn uri_names(certificate: &CertificateDer<'_>) -> Vec<String> {
 pub fn caller(cluster: &ClusterName, certificates: &[CertificateDer<'_>]) -> Result<Principal, ApiError> {
     let names = certificates.first().map(uri_names).unwrap_or_default();
     names.iter().find_map(|name| Principal::of_uri(cluster, name)).ok_or_else(|| {
-        let problem = format!("the certificate names no node and nobody of cluster {cluster}");
+        let problem = format!("the certificate names no node or user of cluster {cluster}");
         ApiError::new(ErrorReason::PermissionDenied, problem)
     })
 }

@@ -33,7 +33,7 @@ const CLIENTS_PER_TURN: usize = 8;
 pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let loaded = config::load(config_file)?;
     let Some(RedisEndpointConfig { listen, socket }) = loaded.node.redis.clone() else {
-        let problem = "there is no [redis] section; write `listen = \"127.0.0.1:6379\"` into one";
+        let problem = "there is no [redis] section; add one with `listen = \"127.0.0.1:6379\"`";
         return Err(NodeError::Usage(format!("{}: {problem}", config_file.display())));
     };
     telemetry::start(log);
@@ -72,7 +72,7 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
     let invalid = |problem: String| NodeError::Usage(format!("{}: {problem}", file.display()));
     let settings = EndpointSettings::read(&loaded.node.data).or_else(|| EndpointSettings::of(&loaded.spec));
     let settings =
-        settings.ok_or_else(|| invalid("it names no Redis; write a [redis] section".to_owned()))?;
+        settings.ok_or_else(|| invalid("no Redis is configured; add a [redis] section".to_owned()))?;
     let peers = connect_peers(&loaded, stop);
     if let (Err(error), PrimarySource::Cluster) = (&peers, &settings.source) {
         tracing::warn!(%error, "no certificate: commands will wait while the node of this host restarts");
@@ -114,7 +114,7 @@ fn acquire_instance_lock(data: &Path) -> Result<File, NodeError> {
     let lock = File::create(data.join("redis-endpoint.lock")).map_err(failed)?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
         rustix::io::Errno::WOULDBLOCK => {
-            NodeError::Usage(format!("{}: another endpoint runs for this node; end it first", data.display()))
+            NodeError::Usage(format!("{}: another endpoint is running for this node; stop it first", data.display()))
         }
         error => failed(error.into()),
     })?;

@@ -27,7 +27,7 @@ static CONNECTOR: LazyLock<Connector> = LazyLock::new(Connector::persistent);
 /// Parses an HTTP or HTTPS URL.
 pub(crate) fn parse_url(url: &str) -> Result<Url, DeliveryError> {
     let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-    url.ok_or_else(|| DeliveryError::Config("that is no address: write https://HOST/PATH".to_owned()))
+    url.ok_or_else(|| DeliveryError::Config("invalid URL: use the form https://HOST/PATH".to_owned()))
 }
 
 /// Sends a request, and classifies the final status.

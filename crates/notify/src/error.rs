@@ -18,7 +18,7 @@ pub enum DeliveryError {
     #[error("refused: {0}")]
     Refused(String),
     /// The failure is temporary.
-    #[error("not taken: {0}")]
+    #[error("not delivered: {0}")]
     Later(String),
 }
 

@@ -44,7 +44,7 @@ pub(crate) fn prepare(
     for reader in &config.to {
         mail = mail.to(mailbox("to", reader)?);
     }
-    let text = format!("{}\n\n{}\n\nsaid by {}\n", message.title, message.text, message.node);
+    let text = format!("{}\n\n{}\n\nsent by {}\n", message.title, message.text, message.node);
     let mail = mail.body(text).map_err(|error| wrong("to", error.to_string()))?;
     let server = SmtpTransport::from_url(&config.server).map_err(|error| {
         wrong("server", format!("{error}; write `smtps://HOST`, or `smtp://HOST:587?tls=required`"))

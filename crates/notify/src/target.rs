@@ -93,7 +93,7 @@ pub(crate) fn secret(path: &Path) -> Result<String, DeliveryError> {
     let text = read().map_err(|error| told(error.to_string()))?;
     let secret = text.trim();
     if secret.is_empty() || text.len() as u64 > SECRET_BYTES_MAX || secret.contains(char::is_whitespace) {
-        return Err(told("write one address or secret there, on a line of its own".to_owned()));
+        return Err(told("the file must contain exactly one URL or secret, on one line".to_owned()));
     }
     Ok(secret.to_owned())
 }

@@ -14,7 +14,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         let left = pending_recovery(note, self.raft.generation(), &self.raft.state());
         if let Some((generation, statement)) = left.generation {
             self.propose(Command::RaiseGeneration { generation, statement: statement.clone() }).await?;
-            tracing::warn!(%generation, %statement, "a forced recovery took place");
+            tracing::warn!(%generation, %statement, "forced recovery completed");
         }
         let left = pending_recovery(note, self.raft.generation(), &self.raft.state());
         for ip in left.moves {

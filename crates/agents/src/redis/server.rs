@@ -120,7 +120,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
     async fn reconcile(&self, state: &State, at: SocketAddr) {
         let seen = self.inspect(at).await;
         let Some(order) = seen.and_then(|seen| wanted(state, self.me, &seen)) else { return };
-        tracing::info!(?order, "this node changes the role of its Redis");
+        tracing::info!(?order, "this node is changing the role of its local Redis");
         if M::timeout(2 * ANSWER_WITHIN, self.control.change_role(at, order)).await.is_err() {
             return; // The next inspection follows soon.
         }

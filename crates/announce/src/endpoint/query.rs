@@ -23,13 +23,13 @@ pub(super) struct AnnounceQuery {
 /// Why a query is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum QueryError {
-    #[error("`upstream` is missing: write the name that the instance has in cluster.toml")]
+    #[error("`upstream` is missing: use the instance's name from cluster.toml")]
     Missing,
     #[error("`upstream` is not the name of an upstream")]
     Name,
-    #[error("`wait` is not a time: write it as in `30s`, at most 60s")]
+    #[error("`wait` is not a duration: use a value such as `30s`, at most 60s")]
     Wait,
-    #[error("`announces` is neither an address nor the name of a host")]
+    #[error("`announces` is neither an address nor a host name")]
     Announces,
 }
 

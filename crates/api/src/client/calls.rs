@@ -67,7 +67,7 @@ impl Client {
         let request = v1::ExplainRequest { floating_ip: ip.unwrap_or_default().to_owned(), consistency };
         let answer = call!(self, ClusterServiceClient, explain, request);
         let explanation = answer.await?.explanation;
-        explanation.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the answer holds no explanation"))
+        explanation.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the response contains no explanation"))
     }
 
     /// Moves a floating IP, or plans it.
@@ -111,7 +111,7 @@ impl Client {
         let request = v1::GetOperationRequest { operation: id.0, consistency: self.inner.consistency.into() };
         let answer = call!(self, OperationServiceClient, get_operation, request);
         let operation = answer.await?.operation;
-        operation.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the answer holds no operation"))
+        operation.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the response contains no operation"))
     }
 
     /// Returns all retained moves, the newest last.
@@ -257,7 +257,7 @@ impl Client {
         let request = v1::GetDrillRequest { drill: id.map_or(0, |id| id.0) };
         let answer = call!(self, DrillServiceClient, get_drill, request);
         let drill = answer.await?.drill;
-        drill.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the answer holds no drill"))
+        drill.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the response contains no drill"))
     }
 
     /// Returns all rooms that a node knows, reading every page.

@@ -20,7 +20,7 @@ impl Client {
         if next == 0 {
             return Err(ApiError::new(
                 ErrorReason::Unavailable,
-                "the node that answers is of an older version",
+                "the responding node runs an older version",
             ));
         }
         Ok(NodeId(next))

@@ -47,7 +47,7 @@ impl Client {
                 Ok(Err(status)) => ApiError::from(status),
                 Err(_) => {
                     let message = format!(
-                        "{} did not answer in time; `twinsite drill history --live` says whether the drill began",
+                        "{} did not respond in time; `twinsite drill history --live` shows whether the drill started",
                         node.address
                     );
                     // The drill may have started there, so a retry at another node could start a second one.

@@ -87,7 +87,7 @@ impl DrillService for Service {
         let state = self.0.backend.linearizable().await?;
         let drill = find_drill(&state, id).ok_or_else(|| {
             let what = if id == NEWEST {
-                "no drill is remembered".to_owned()
+                "the history contains no drill".to_owned()
             } else {
                 format!("drill {id} is not remembered")
             };

@@ -120,7 +120,7 @@ impl RedbDisk {
         // redb promises errors, not panics, but has `unreachable!` in places that only damage can reach.
         let opened = catch_unwind(AssertUnwindSafe(|| place.open(identity, backend)));
         let (database, watermark, contents, commit) =
-            opened.unwrap_or_else(|_| Err(place.damaged("its structure makes no sense")))?;
+            opened.unwrap_or_else(|_| Err(place.damaged("invalid database structure")))?;
 
         let (jobs, waiting) = channel();
         let mut committer = Committer { place, database, watermark, commit, failure: None };
@@ -199,7 +199,7 @@ impl DirectoryPath {
         let mut database = builder.create_with_backend(backend).map_err(|error| self.error(&error.into()))?;
         let intact = database.check_integrity().map_err(|error| self.error(&error.into()))?;
         if !intact {
-            return Err(self.damaged("a page of consensus.redb is not what was written"));
+            return Err(self.damaged("a page of consensus.redb is corrupt"));
         }
         if is_new {
             Self::format(&database, identity).map_err(|error| self.error(&error))?;
@@ -219,7 +219,7 @@ impl DirectoryPath {
         }
         let (watermark, newest) =
             Watermark::open(&watermark_file).map_err(|error| self.error(&error.into()))?;
-        let newest = newest.ok_or_else(|| self.damaged("consensus.commits holds no number"))?;
+        let newest = newest.ok_or_else(|| self.damaged("consensus.commits contains no commit number"))?;
         let (contents, commit) = self.read(&database, identity)?;
         if commit < newest {
             return Err(self.damaged("the newest commits are missing"));
@@ -290,11 +290,11 @@ impl DirectoryPath {
 
         // The format comes first: the rest may look different in a newer one.
         let path = self.0.display().to_string();
-        let found = number(key::FORMAT, "its format")?;
+        let found = number(key::FORMAT, "format version")?;
         if found > FORMAT {
             return Err(DiskError::NewerFormat { path, found, newest: FORMAT });
         }
-        let found = get(key::CLUSTER, "its cluster")?.unwrap_or_default();
+        let found = get(key::CLUSTER, "cluster name")?.unwrap_or_default();
         if found != identity.cluster.as_str().as_bytes() {
             let found = String::from_utf8_lossy(&found).into_owned();
             let expected = identity.cluster.to_string();
@@ -317,25 +317,25 @@ impl DirectoryPath {
                 unseal(index, sealed.value()).ok_or_else(|| self.damaged(&format!("log entry {index}")))?;
             log.push((index, entry.to_vec()));
         }
-        if number(key::LOG_LENGTH, "the length of its log")? != log.len() as u64 {
-            return Err(self.damaged("the log has another length"));
+        if number(key::LOG_LENGTH, "log length")? != log.len() as u64 {
+            return Err(self.damaged("the log length does not match the recorded length"));
         }
         let contents = DiskContents {
-            disk: number(key::DISK, "its number")?,
+            disk: number(key::DISK, "disk id")?,
             generation: Generation(number(key::GENERATION, "its generation")?),
             superseded_by: match get(key::SUPERSEDED_BY, "the newer generation")? {
                 Some(_) => Some(Generation(number(key::SUPERSEDED_BY, "the newer generation")?)),
                 None => None,
             },
             vote: get(key::VOTE, "the vote")?,
-            committed: get(key::COMMITTED, "the committed place")?,
-            purged: get(key::PURGED, "the purged place")?,
+            committed: get(key::COMMITTED, "committed log position")?,
+            purged: get(key::PURGED, "purged log position")?,
             peers: get(key::PEERS, "the peers")?,
             log,
             snapshot: self.read_snapshot(&reading)?,
         };
         let commit = if meta.get(key::COMMIT).map_err(|error| self.error(&error.into()))?.is_some() {
-            number(key::COMMIT, "the number of its commit")?
+            number(key::COMMIT, "commit number")?
         } else {
             0
         };

@@ -123,7 +123,7 @@ impl Connection {
     fn usable_channel(&mut self) -> Result<Option<Channel>, TransportError> {
         let now = Instant::now();
         if self.not_before.is_some_and(|not_before| now < not_before) {
-            return Err(TransportError::Unreachable("waiting to dial again".to_owned()));
+            return Err(TransportError::Unreachable("waiting to reconnect".to_owned()));
         }
         let since = *self.unanswered_since.get_or_insert(now);
         if now - since > STALE_AFTER {

@@ -15,7 +15,7 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity, ServerT
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// The authority's certificate cannot be read.
-    #[error("the authority's certificate cannot be read: {0}")]
+    #[error("the CA certificate cannot be read: {0}")]
     Authority(String),
     /// The node's own certificate or key is unusable.
     #[error("the certificate or key cannot be used: {0}")]

@@ -74,7 +74,7 @@ fn a_running_move_reports_its_awaited_condition() {
     let explanation = cluster.explain();
     let moving = explanation.moving.unwrap();
     assert_eq!((moving.target, moving.step), (SBG_1, Some(Step::Drain)));
-    assert_eq!(moving.waiting_for, "gra-1 to finish what runs");
+    assert_eq!(moving.waiting_for, "gra-1 to finish its running requests");
     assert_eq!(explanation.quiet, []);
 }
 

@@ -231,7 +231,7 @@ impl IncidentRecorder {
         let subject = match notice {
             Notice::NearlyMoved { ip, owner, silent_for, lease, .. } => {
                 let name = self.names.name(*owner);
-                let line = format!("{ip}: {name} was silent for {} ms, and is back", silent_for.as_millis());
+                let line = format!("{ip}: {name} was silent for {} ms and recovered", silent_for.as_millis());
                 self.push_line(at, "cluster", line, LineKind::Other);
                 if self.near_failover.get(ip).is_some_and(|last| at.since(*last) < NEARLY_EVERY) {
                     return;

@@ -24,7 +24,7 @@ pub(super) fn build(
         IncidentSubject::Nearly { ip, owner, silent_for, lease } => IncidentText {
             title: "near-failover",
             description: format!(
-                "{ip}: {} was silent for {} ms and is back; after {} ms it would have been replaced",
+                "{ip}: {} was silent for {} ms and recovered; after {} ms it would have been replaced",
                 names.name(*owner),
                 silent_for.as_millis(),
                 lease.as_millis()
@@ -33,7 +33,7 @@ pub(super) fn build(
         },
         IncidentSubject::Blocked { ip, reason, why } => IncidentText {
             title: "blocked-failover",
-            description: format!("{ip} should move ({reason}), and something forbids it"),
+            description: format!("{ip} should move ({reason}), but the move is blocked"),
             broken: why.clone(),
             ..IncidentText::default()
         },
@@ -93,9 +93,9 @@ fn moved(operation: &Operation, names: &NodeNames) -> IncidentText {
     );
     let broken = match operation.ended {
         Some((_, Outcome::Verified)) => None,
-        Some((_, Outcome::Unverified)) => Some("nobody saw the address answer under its new token"),
-        Some((_, Outcome::Aborted)) => Some("it was called off"),
-        None => Some("it has not ended"),
+        Some((_, Outcome::Unverified)) => Some("no probe reached the address with its new token"),
+        Some((_, Outcome::Aborted)) => Some("the move was aborted"),
+        None => Some("the move has not ended"),
     };
     let details = operation.steps.iter().filter(|record| !record.detail.is_empty());
     let details = details.map(|record| format!("{}: {}", record.step, record.detail));

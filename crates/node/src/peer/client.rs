@@ -58,7 +58,7 @@ pub enum PeerError {
     #[error("node {0} is not known")]
     Unknown(NodeId),
     /// The node did not respond.
-    #[error("node {0} does not answer")]
+    #[error("node {0} does not respond")]
     Unreachable(NodeId),
     /// The node refused the call, temporarily or permanently.
     #[error("node {node}: {why}")]

@@ -22,7 +22,7 @@ pub(super) fn drill_request_to_pb(wish: &DrillStartRequest, dry_run: bool) -> pb
 
 pub(super) fn drill_request(wire: pb::BeginDrillRequest) -> Result<DrillStartRequest, MalformedMessage> {
     if wire.name.len().max(wire.person.len()) > DRILL_TEXT_BYTES_MAX {
-        return Err(MalformedMessage("a text about a drill is too long"));
+        return Err(MalformedMessage("the drill's name or operator is too long"));
     }
     Ok(DrillStartRequest {
         name: wire.name,
@@ -56,7 +56,7 @@ pub(super) fn drill_ended(wire: pb::EndDrillRequest) -> Result<EndedDrill, Malfo
         pb::DrillEnd::Failed => DrillOutcome::Failed,
         pb::DrillEnd::Aborted => DrillOutcome::Aborted,
         pb::DrillEnd::Abandoned => DrillOutcome::Abandoned,
-        pb::DrillEnd::Unspecified => return Err(MalformedMessage("the end of a drill is missing")),
+        pb::DrillEnd::Unspecified => return Err(MalformedMessage("the outcome of a drill is missing")),
     };
     if wire.summary.len() > SUMMARY_BYTES_MAX {
         return Err(MalformedMessage("the summary of a drill is too long"));

@@ -81,7 +81,7 @@ impl NodePeerService {
 /// Checks the membership, because a certificate stays valid after its node is removed.
 fn check_member(node: NodeId, is_retired: bool, is_known: bool) -> Result<(), Status> {
     if is_retired {
-        let mut status = Status::permission_denied(format!("node {node} was removed for good"));
+        let mut status = Status::permission_denied(format!("node {node} was removed permanently"));
         status.metadata_mut().insert(REMOVED, node.0.into());
         return Err(status);
     }
@@ -95,7 +95,7 @@ fn check_claim(caller: NodeId, claimed: u64) -> Result<(), Status> {
     if caller == NodeId(claimed) {
         Ok(())
     } else {
-        Err(Status::permission_denied("the certificate is another node's"))
+        Err(Status::permission_denied("the certificate belongs to another node"))
     }
 }
 

@@ -197,19 +197,19 @@ async fn only_members_may_call_and_only_as_themselves() {
         holding: true,
     };
     let borrowed = served.peers_of(second).renew(first, renewal, WITHIN).await;
-    assert!(is_refused(&borrowed, "another node's"), "{:?}", borrowed.err());
+    assert!(is_refused(&borrowed, "belongs to another node"), "{:?}", borrowed.err());
 
     served.peers_of(third).ping(first, WITHIN).await.unwrap();
     served.commit(Command::ApplySpec { spec: Arc::new(served.spec.clone()) }).await;
     served.commit(Command::RetireNode { node: third }).await;
     let retired = served.peers_of(third).ping(first, WITHIN).await;
-    assert!(is_refused(&retired, "removed for good"), "{retired:?}");
+    assert!(is_refused(&retired, "removed permanently"), "{retired:?}");
     // Its releases are still accepted, because other nodes may be waiting for them.
     let (incarnation, token) = (Incarnation(1), Token::new(1, 1));
     let release = Release { ip, node: third, incarnation, token, by: ReleaseSource::Holder };
     assert!(served.peers_of(third).release(first, &release, WITHIN).await.unwrap().leads);
     let borrowed = served.peers_of(second).release(first, &release, WITHIN).await;
-    assert!(is_refused(&borrowed, "another node's"), "{borrowed:?}");
+    assert!(is_refused(&borrowed, "belongs to another node"), "{borrowed:?}");
 }
 
 /// Replicates one node's client connections to another over real gRPC.
@@ -233,7 +233,7 @@ async fn connection_logs_replicate_only_for_known_addresses() {
     let wrong_sum = SyncChunk::Changes { from: 7, changes: vec![(v4, false)], sum: 1 };
     assert_eq!(tell(served.id(1), call(&ip, wrong_sum)).await, Ok(0), "it must be told anew");
     let borrowed = tell(served.id(2), call(&ip, all(vec![v4]))).await;
-    assert!(is_refused(&borrowed, "another node's"), "{borrowed:?}");
+    assert!(is_refused(&borrowed, "belongs to another node"), "{borrowed:?}");
     let too_long = tell(served.id(1), call(&ip, all(vec![v4; PIECE_MAX + 1]))).await;
     assert!(is_refused(&too_long, "too long"), "{too_long:?}");
 }

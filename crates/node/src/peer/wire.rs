@@ -225,7 +225,7 @@ pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
 pub(super) fn sync_message(m: pb::CallRollRequest) -> Result<SyncMessage, MalformedMessage> {
     use pb::call_roll_request::Piece as Pb;
     let too_long = |length: usize| length > PIECE_MAX;
-    let piece = match m.piece.ok_or(MalformedMessage("nothing is said of a roll"))? {
+    let piece = match m.piece.ok_or(MalformedMessage("the connection update is missing"))? {
         Pb::Changes(m) if too_long(m.changes.len()) => return Err(MalformedMessage("a list is too long")),
         Pb::Part(m) if too_long(m.connections.len()) => return Err(MalformedMessage("a list is too long")),
         Pb::Changes(m) => {

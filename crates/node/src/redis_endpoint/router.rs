@@ -147,15 +147,15 @@ impl PermitClient for Router {
         if self.is_managed() && holder.permit() != before {
             let route = holder.permit().and_then(|permit| self.route_of(permit, before));
             self.route
-                .send_replace(route.unwrap_or_else(|| nowhere("which Redis is primary is being decided")));
+                .send_replace(route.unwrap_or_else(|| nowhere("the primary Redis is being selected")));
         }
     }
 }
 
 fn first_route(loaded: &HostConfig, source: &PrimarySource) -> Result<Route, RedisConfigError> {
     match source {
-        PrimarySource::Cluster => Ok(nowhere("no node has said yet which Redis is primary")),
-        PrimarySource::Sentinels { .. } => Ok(nowhere("no Sentinel has said yet which Redis is primary")),
+        PrimarySource::Cluster => Ok(nowhere("no node has reported the primary Redis yet")),
+        PrimarySource::Sentinels { .. } => Ok(nowhere("no Sentinel has reported the primary Redis yet")),
         PrimarySource::Url(url) => unmanaged(loaded, url),
     }
 }

@@ -424,7 +424,7 @@ impl ApiBackend for NodeBackend {
     ) -> Result<UpstreamName, ApiError> {
         let state = self.shared.raft.state();
         if state.verdict(&to) != Verdict::Healthy {
-            let why = format!("{to} is {}, so no room goes there", state.verdict(&to).as_str());
+            let why = format!("{to} is {}, so no room can move there", state.verdict(&to).as_str());
             return Err(ApiError::new(ErrorReason::RuleForbids, why));
         }
         tracing::info!(%room, %from, %to, caller, "moving room");

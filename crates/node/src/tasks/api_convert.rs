@@ -74,7 +74,7 @@ fn owner_explanation(owner: &OwnerExplanation, wire: v1::Owner) -> v1::OwnerExpl
 fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
     let (code, text, rules): (_, _, &[RuleResult]) = match reason {
         NoMoveReason::NotLeader => {
-            ("not-leader", "this node does not lead: it decides nothing".to_owned(), &[])
+            ("not-leader", "this node is not the leader and makes no decisions".to_owned(), &[])
         }
         NoMoveReason::OwnerWell => {
             ("owner-well", "the owner renews its lease, and its site has healthy upstreams".to_owned(), &[])
@@ -115,21 +115,21 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
         ),
         NoMoveReason::RulesForbid { reason, rules } => (
             "rules-forbid",
-            format!("there is a reason to move ({}), and a rule forbids it", reason.as_str()),
+            format!("a move is needed ({}), but a rule forbids it", reason.as_str()),
             rules,
         ),
         NoMoveReason::NoCandidate { reason } => (
             "no-candidate",
-            format!("there is a reason to move ({}), and nobody to move to", reason.as_str()),
+            format!("a move is needed ({}), but no target is available", reason.as_str()),
             &[],
         ),
         NoMoveReason::ObserveOnly => {
             ("observe-only", "observe_only is set: moves are only logged".to_owned(), &[])
         }
         NoMoveReason::AbortedByHand => {
-            ("aborted-by-hand", "a person called the last move off a short while ago".to_owned(), &[])
+            ("aborted-by-hand", "a person aborted the last move recently".to_owned(), &[])
         }
-        NoMoveReason::Proposing => ("proposing", "a decision is on its way to the log".to_owned(), &[]),
+        NoMoveReason::Proposing => ("proposing", "a decision is being committed".to_owned(), &[]),
     };
     v1::QuietReason { code: code.to_owned(), text, rules: rules.iter().map(rule).collect() }
 }

@@ -95,7 +95,7 @@ pub(super) async fn run_until_stopped(
     };
     let follower = here.follow(shared.quorum.clone());
     let mut following =
-        tokio::spawn(supervisor.transient("what follows the state", follower.run(follow_stop.clone())));
+        tokio::spawn(supervisor.transient("the state reconciler", follower.run(follow_stop.clone())));
     let redis = start_redis(&loaded, &shared, &mut tasks, &stop);
     let routes = Routes::default();
     let announcing = AnnouncementTask {
@@ -111,7 +111,7 @@ pub(super) async fn run_until_stopped(
         again: Arc::clone(&announced.again),
     };
     tasks.spawn(supervisor.permanent("the delivery of announced addresses", announcing.run(stop.clone())));
-    tasks.spawn(supervisor.permanent("the rules for media", media.clone().run(stop.clone())));
+    tasks.spawn(supervisor.permanent("the task that writes the rules for media", media.clone().run(stop.clone())));
     let restarting = InstanceRestarter::new(
         shared.me,
         shared.raft.clone(),
@@ -120,7 +120,7 @@ pub(super) async fn run_until_stopped(
         dial,
         &loaded.node.instances,
     );
-    tasks.spawn(supervisor.permanent("the restarts of meeting instances", restarting.run(stop.clone())));
+    tasks.spawn(supervisor.permanent("the task for the restart of meeting instances", restarting.run(stop.clone())));
     notifications::start(
         &loaded.node.notify,
         shared.name.clone(),
@@ -171,16 +171,16 @@ pub(super) async fn run_until_stopped(
         controller_task: shared.controller_task.clone(),
         bootstrap_input: BootstrapInput { spec: loaded.spec.clone(), recovery },
     };
-    tasks.spawn(supervisor.permanent("the keeper of the membership", keeper.run(stop.clone())));
+    tasks.spawn(supervisor.permanent("the membership reconciler", keeper.run(stop.clone())));
     let rotating = super::ticket_keys::rotate(shared.raft.clone(), stop.clone());
-    tasks.spawn(supervisor.permanent("the keys of session tickets", rotating));
+    tasks.spawn(supervisor.permanent("the rotation of session ticket keys", rotating));
     if let Some(proxy) = shared.proxy.clone() {
         let spreading = connections::replicator(&shared, proxy).run::<TokioRuntime>(stop.clone());
-        tasks.spawn(supervisor.permanent("the roll of connections", spreading));
+        tasks.spawn(supervisor.permanent("the replication of connections", spreading));
     }
     if let (Some(proxy), Some(probes)) = (shared.proxy.clone(), upstreams.clone()) {
         let passive = super::passive::run(proxy, probes, shared.sessions.clone(), stop.clone());
-        tasks.spawn(supervisor.permanent("the evidence of real traffic", passive));
+        tasks.spawn(supervisor.permanent("the passive health check", passive));
     }
     let (unguarded, ending) = (CancellationToken::new(), CancellationToken::new());
     if let Some(guard) = shared.guard.clone() {
@@ -195,7 +195,7 @@ pub(super) async fn run_until_stopped(
             }
         };
         let keeping = guard.maintain(data, shared.incarnation, patience, missing, unguarded.clone());
-        tasks.spawn_on(supervisor.transient("the line to the guardian", keeping), &urgent_runtime());
+        tasks.spawn_on(supervisor.transient("the connection to the guardian", keeping), &urgent_runtime());
     }
     let readiness = Readiness::default();
     servers::start(&mut tasks, listeners, &loaded, &shared, hub, &readiness, announced.endpoint, &stop)
@@ -217,7 +217,7 @@ pub(super) async fn run_until_stopped(
         () = unguarded.cancelled() => Err(NodeError::NoGuardian),
         reason = shared.raft.stopped() => Err(NodeError::Stopped(reason)),
         task = supervisor.failed() => Err(NodeError::Task(task)),
-        _ = &mut following => Err(NodeError::Stopped(RaftStopReason::Internal("the follower ended".to_owned()))),
+        _ = &mut following => Err(NodeError::Stopped(RaftStopReason::Internal("the state reconciler ended".to_owned()))),
     };
     ending.cancel();
     draining.store(true, Ordering::Relaxed);
@@ -227,7 +227,7 @@ pub(super) async fn run_until_stopped(
     let end = shut_down(&shared, follow_stop, following);
     let within = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_WITHIN } else { END_WITHIN };
     if tokio::time::timeout(within, end).await.is_err() {
-        tracing::warn!("the end of the node took too long; the guardian reports the held addresses");
+        tracing::warn!("node shutdown took too long; the guardian reports the held addresses");
     }
     stop.cancel();
     media.end().await;

@@ -65,7 +65,7 @@ fn not_withdrawn(state: &State, certificates: &[CertificateDer<'_>]) -> Result<(
     let Some(serial) = certificates.first().and_then(serial) else { return Ok(()) };
     let Some(withdrawal) = state.withdrawn_certificates.get(&serial) else { return Ok(()) };
     let problem = format!(
-        "certificate {serial} was withdrawn by {}: `twinsite certify`, where the cluster's folder is, makes a new one",
+        "certificate {serial} was withdrawn by {}: run `twinsite certify` on the host that has the cluster's folder to issue a new one",
         withdrawal.by
     );
     Err(ApiError::new(ErrorReason::PermissionDenied, problem))
@@ -75,7 +75,7 @@ fn not_removed(holder: &Principal, is_removed: impl Fn(NodeId) -> bool) -> Resul
     match holder {
         Principal::Node(node) if is_removed(*node) => {
             let problem =
-                format!("node {node} was removed from the cluster: its certificate may do nothing any more");
+                format!("node {node} was removed from the cluster: its certificate is no longer accepted");
             Err(ApiError::new(ErrorReason::PermissionDenied, problem))
         }
         _ => Ok(()),

@@ -52,7 +52,7 @@ impl DrillCoordinator {
         match self.operate(runner, request, action).await? {
             OperatorAnswer::Done { revision } | OperatorAnswer::Repeated { revision } => Ok(revision.0),
             OperatorAnswer::Unchanged { .. } | OperatorAnswer::Began { .. } => {
-                Err(ApiError::new(ErrorReason::Refused, "the drill was not begun"))
+                Err(ApiError::new(ErrorReason::Refused, "the drill was not started"))
             }
         }
     }

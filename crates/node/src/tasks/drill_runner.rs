@@ -74,7 +74,7 @@ impl DrillRunner {
     pub(super) async fn run(&self, caller: &str, call: DrillCall) -> Result<DrillMessages, ApiError> {
         if call.mutation.expected_revision.is_some() {
             let problem =
-                "mutation.expected_revision: a drill begins when its guards hold, at whatever revision";
+                "mutation.expected_revision: not supported, because a drill starts at any revision at which its guards hold";
             return Err(ApiError::new(ErrorReason::InvalidArgument, problem));
         }
         let mut prepared = self.prepare(&call).await?;
@@ -100,11 +100,11 @@ impl DrillRunner {
         }
         prepared.preview.guards.push(cluster_allows(&Ok(None)));
         let begun = to_leader.begin(&wish, false, BEGIN_MAX).await?;
-        let drill = begun.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the leader gave no id"))?;
+        let drill = begun.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the leader returned no drill id"))?;
         let before = self.newest.lock().unwrap_or_else(PoisonError::into_inner).replace(drill);
         if before == Some(drill) {
             let problem =
-                format!("this request has begun drill {drill}; `twinsite drill history --live` shows it");
+                format!("this request has already started drill {drill}; `twinsite drill history --live` shows it");
             return Err(ApiError::new(ErrorReason::DrillRunning, problem));
         }
         let until = TokioRuntime::wall_now().plus(wish.within);
@@ -277,7 +277,7 @@ fn progress_to_pb(progress: LiveDrillProgress) -> v1::DrillProgress {
 
 fn cluster_allows(allowed: &Result<Option<DrillId>, ApiError>) -> Guard {
     let (holds, detail) = match allowed {
-        Ok(_) => (true, "no window, pause, move, alarm or other drill is in the way".to_owned()),
+        Ok(_) => (true, "no window, pause, move, alarm or other drill blocks it".to_owned()),
         Err(error) => (false, error.message.clone()),
     };
     Guard { name: "cluster-allows".to_owned(), holds, detail }
@@ -287,7 +287,7 @@ fn cluster_allows(allowed: &Result<Option<DrillId>, ApiError>) -> Guard {
 fn failed_guards(preview: &Preview) -> Option<String> {
     let failing: Vec<_> =
         preview.failing().map(|guard| format!("{}: {}", guard.name, guard.detail)).collect();
-    (!failing.is_empty()).then(|| format!("the drill was not begun: {}", failing.join("; ")))
+    (!failing.is_empty()).then(|| format!("the drill was not started: {}", failing.join("; ")))
 }
 
 fn floating_ip<'a>(
@@ -323,5 +323,5 @@ fn from_engine_error(error: twinsite_drill::engine::ClusterApiError) -> ApiError
 
 fn random_request() -> Result<RequestId, ApiError> {
     let drawn = getrandom::u64().ok().and_then(|number| RequestId::new(format!("drill-{number:016x}")));
-    drawn.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the system gives no random numbers"))
+    drawn.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the system's random number generator failed"))
 }

@@ -14,12 +14,12 @@ const FILE: &str = "lives";
 pub(super) fn begin(data: &Path, used: bool) -> Result<Incarnation, ChecksumFileError> {
     let before: u32 = match checksum_file::read(data, FILE)? {
         Some(text) => {
-            text.parse().map_err(|_| ChecksumFileError::Damaged(format!("{FILE}: it holds no number")))?
+            text.parse().map_err(|_| ChecksumFileError::Damaged(format!("{FILE}: the file contains no number")))?
         }
         None if used => return Err(ChecksumFileError::Damaged(format!("{FILE} is missing"))),
         None => 0,
     };
-    let count = before.checked_add(1).ok_or_else(|| io::Error::other("too many lives"))?;
+    let count = before.checked_add(1).ok_or_else(|| io::Error::other("too many incarnations"))?;
     checksum_file::write(data, FILE, &count.to_string())?;
     let random = getrandom::u32().map_err(io::Error::other)?;
     Ok(Incarnation(u64::from(count) << 32 | u64::from(random)))

@@ -127,7 +127,7 @@ impl DesiredMediaRules {
                     metrics::counter!("twinsite_media_rules_written_total").increment(1);
                 }
                 let setting = self.rules.iter().find_map(|rules| packets_are_not_forwarded(rules.address));
-                setting.map(|key| format!("packets are not let through to other hosts; set {key} = 1"))
+                setting.map(|key| format!("packet forwarding is disabled; set {key} = 1"))
             }
             // Without permission to create rules, there are none to remove.
             Err(ForwardingError::NotAllowed) if self.rules.is_empty() => {

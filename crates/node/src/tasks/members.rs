@@ -113,11 +113,11 @@ impl NodeBackend {
         match obstacle {
             Obstacle::Changing => ApiError::new(
                 ErrorReason::Busy,
-                "an earlier change of the members is not done yet; try again in a moment",
+                "an earlier membership change is not done yet; try again in a moment",
             ),
             Obstacle::LastVoter => ApiError::new(
                 ErrorReason::Refused,
-                format!("{node} cannot be removed: it is the last node with a vote"),
+                format!("{node} cannot be removed: it is the last node that votes"),
             ),
             Obstacle::NoQuorum { heard, silent, needed } => {
                 let of = heard.len() + silent.len();

@@ -54,7 +54,7 @@ pub fn test_message(cluster: ClusterName, me: NodeName) -> Message {
         urgency: NotificationUrgency::Note,
         about: "test".to_owned(),
         title: "This is a test".to_owned(),
-        text: "Somebody typed `twinsite notify test`. Nothing has happened.".to_owned(),
+        text: "An operator ran `twinsite notify test`. No action is needed.".to_owned(),
     }
 }
 

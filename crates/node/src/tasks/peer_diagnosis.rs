@@ -143,7 +143,7 @@ fn reason(
         _ => None,
     });
     Some(format!(
-        "no other node is reached: {}; `twinsite check --network` looks at the ways to them",
+        "no other node is reached: {}; `twinsite check --network` tests the network paths",
         each.collect::<Vec<_>>().join(", ")
     ))
 }
@@ -154,11 +154,10 @@ pub fn refused(me: &str, other: &str, why: &str) -> String {
         another_disk(me, other)
     } else if why.contains("removed") {
         format!(
-            "this node was removed from the cluster, says {other}: stop its services, or move its data directory away \
-             and add this host under a new node id"
+            "this node was removed from the cluster, according to {other}: stop its services, or move its data directory away and add this host under a new node id"
         )
     } else if why.contains("not in the specification") {
-        format!("the cluster does not know this node, says {other}: `twinsite members add` adds it")
+        format!("the cluster does not know this node, according to {other}: add it with `twinsite members add`")
     } else {
         format!("{other} refuses this node: {why}")
     }
@@ -167,8 +166,7 @@ pub fn refused(me: &str, other: &str, why: &str) -> String {
 /// Returns the remedy for a node whose data directory was emptied or replaced.
 pub fn another_disk(me: &str, other: &str) -> String {
     format!(
-        "{other} knows this node with another disk, so what it had agreed to is lost here: stop it, move the data \
-         directory away, and give it a new node id with `twinsite members replace {me}`"
+        "{other} knows this node with another disk, so this node has lost its Raft state: stop it, move the data directory away, and give it a new node id with `twinsite members replace {me}`"
     )
 }
 
@@ -205,7 +203,7 @@ mod tests {
     #[test]
     fn a_refusal_text_maps_to_its_remedy() {
         let removed =
-            [MessageRejection::Retired(NodeId(1)).to_string(), "node 1 was removed for good".to_owned()];
+            [MessageRejection::Retired(NodeId(1)).to_string(), "node 1 was removed permanently".to_owned()];
         for why in removed {
             let said = found(&[PeerProbeResult::Refused(why)], None).unwrap();
             assert!(said.contains("this node was removed") && said.contains("new node id"), "{said}");

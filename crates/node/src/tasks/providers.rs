@@ -90,13 +90,13 @@ fn spawn_tasks(
         errands: shared.errands.clone(),
         changed: Arc::clone(&shared.report_soon),
     };
-    tokio::spawn(shared.supervisor.permanent("errands at a provider", runner.run(stop.clone())).boxed());
+    tokio::spawn(shared.supervisor.permanent("the provider call runner", runner.run(stop.clone())).boxed());
     let (way, errands, soon) = (Arc::clone(way), shared.errands.clone(), Arc::clone(&shared.report_soon));
     let stop = stop.clone();
     let examining = async move {
         loop {
             if let Some(api) = way.api() {
-                let late = || vec!["the provider does not answer what it is asked".to_owned()];
+                let late = || vec!["the provider does not respond to queries".to_owned()];
                 let findings =
                     timeout(EXAMINE_WITHIN, api.preflight_check()).await.unwrap_or_else(|_| late());
                 for finding in &findings {
@@ -113,7 +113,7 @@ fn spawn_tasks(
             }
         }
     };
-    tokio::spawn(shared.supervisor.permanent("the examination of a provider", examining).boxed());
+    tokio::spawn(shared.supervisor.permanent("the provider preflight check", examining).boxed());
 }
 
 /// The current provider API of one address. The API is swapped under a single runner, because two runners

@@ -35,9 +35,9 @@ pub(super) fn redis_problems(state: &State, reports: &[NodeReport]) -> Vec<Strin
     let problems = spec.redis.servers.iter().filter_map(|server| {
         let node = spec.node_named(&server.node)?.id;
         let why = match reports.iter().find(|report| report.node == node) {
-            None => "its node is not heard; start `twinsite-node` there",
+            None => "its node does not report; start `twinsite-node` there",
             Some(report) if report.redis.server.is_some() => return None,
-            Some(report) => report.redis.server_error.as_deref().unwrap_or("it does not answer"),
+            Some(report) => report.redis.server_error.as_deref().unwrap_or("it does not respond"),
         };
         Some(format!("the Redis beside {} ({}): {why}", server.node, server.address))
     });

@@ -97,7 +97,7 @@ pub(super) async fn start(
         .add_service(peer::serve(local));
     let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials)?;
     let stopped = stop.clone().cancelled_owned();
-    let serving = supervisor.permanent("the peers' server", async move {
+    let serving = supervisor.permanent("the peer server", async move {
         if let Err(error) = peers.serve_with_incoming_shutdown(accepted, stopped).await {
             tracing::error!(%error, "peer server failed");
         }
@@ -135,7 +135,7 @@ pub(super) async fn start(
 
     if let Some(listener) = listeners.announce {
         let answering = announced.serve(listener, stop.clone());
-        tasks.spawn(supervisor.permanent("the endpoint of meeting instances", answering));
+        tasks.spawn(supervisor.permanent("the endpoint for meeting instances", answering));
     }
     if let Some((listener, handle)) = listeners.metrics {
         let (shared, readiness, stop) = (Arc::clone(shared), readiness.clone(), stop.clone());

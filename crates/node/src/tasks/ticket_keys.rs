@@ -28,7 +28,7 @@ pub(super) async fn rotate(raft: Raft, stop: CancellationToken) {
         match raft.propose(&Proposal::by_controller(now, command)).await {
             Ok(_) => tracing::info!("session ticket key rotated"),
             Err(error) => {
-                tracing::debug!(%error, "session ticket key rotation failed; it is tried again");
+                tracing::debug!(%error, "session ticket key rotation failed; retrying");
             }
         }
     }

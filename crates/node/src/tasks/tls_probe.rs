@@ -50,24 +50,20 @@ impl TlsProbeError {
     pub fn describe(&self, other: &str, now: WallTime) -> String {
         match self {
             Self::TheirsBeginsLater => format!(
-                "the certificate of {other} begins only after {now}, the time of this host's clock: set the clock \
-                 (`timedatectl set-ntp true`)"
+                "the certificate of {other} is not valid yet at {now}, according to this host's clock: set the clock (`timedatectl set-ntp true`)"
             ),
             Self::TheirsHasEnded => format!(
-                "the certificate of {other} had ended by {now}, the time of this host's clock: set the clock \
-                 (`timedatectl set-ntp true`); if it is right, renew the certificates of all nodes"
+                "the certificate of {other} had ended by {now}, according to this host's clock: set the clock (`timedatectl set-ntp true`); if the clock is correct, renew the certificates of all nodes"
             ),
             Self::OursOutOfTime => format!(
-                "{other} refuses this node's certificate, which is not valid by the clock there: compare the clocks \
-                 of both hosts (`timedatectl`)"
+                "{other} refuses this node's certificate, which is not valid according to its clock: compare the clocks of both hosts (`timedatectl`)"
             ),
             Self::OtherAuthority => format!(
-                "{other} has a certificate of another authority than this node: bring this host's files again from \
-                 the folder of the cluster"
+                "{other} has a certificate from a different authority than this node: copy this host's files again from the cluster's folder"
             ),
             Self::LargePacketsLost => format!("{other} cannot be reached by TLS: {LARGE_PACKETS_LOST}"),
-            Self::Unreachable(why) => format!("{other} is not reached: {why}"),
-            Self::Other(why) => format!("{other} and this node cannot speak with each other: {why}"),
+            Self::Unreachable(why) => format!("{other} is unreachable: {why}"),
+            Self::Other(why) => format!("{other} and this node cannot communicate: {why}"),
         }
     }
 }

@@ -54,7 +54,7 @@ pub(super) async fn find_guardian(
 /// Opens the data directory. The disk writer thread inherits the priority of the thread that opens it.
 pub(super) async fn open_disk(loaded: &HostConfig) -> Result<Arc<RedbDisk>, NodeError> {
     let new_disk = getrandom::u64().map_err(|error| NodeError::System {
-        what: "draw a random number",
+        what: "generate a random number",
         source: std::io::Error::other(error),
     })?;
     let (cluster, node) = (loaded.spec.cluster.clone(), loaded.me.id);

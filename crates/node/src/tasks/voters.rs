@@ -45,13 +45,13 @@ impl Voters {
     fn describe(&self, me: &str, name: &dyn Fn(NodeId) -> String) -> String {
         let missing: Vec<_> = self.all.difference(&self.heard).map(|node| name(*node)).collect();
         if self.all.is_empty() {
-            return format!("no quorum: {me} is no member of the cluster yet");
+            return format!("no quorum: {me} is not a member of the cluster yet");
         }
         if missing.is_empty() {
-            return "no quorum answered in time".to_owned();
+            return "no quorum responded in time".to_owned();
         }
         format!(
-            "no quorum: {me} does not hear {}, and {} of {} voters are needed; start them again, or mend their network",
+            "no quorum: {me} does not hear {}, and {} of {} voters are needed; restart them, or repair their network",
             missing.join(", "),
             self.needed(),
             self.all.len()

@@ -143,7 +143,7 @@ fn only_unsuccessful_switchovers_are_reported() {
     let aborted = planned(Outcome::Aborted).unwrap();
     assert_eq!(
         (aborted.verdict, &*aborted.broken),
-        (DrillVerdict::Fail, &["it was called off".to_owned()][..])
+        (DrillVerdict::Fail, &["the move was aborted".to_owned()][..])
     );
     assert_eq!(planned(Outcome::Unverified).unwrap().verdict, DrillVerdict::Fail);
 }

@@ -63,7 +63,7 @@ impl NotificationHistory {
                 "would-have-moved",
                 format!("{} would have moved to {}", decision.ip, name(decision.target)),
                 format!(
-                    "The reason: {}. `observe_only` is set, so nothing was done.\n{}",
+                    "Reason: {}. The move was not done because `observe_only` is set.\n{}",
                     decision.reason.as_str(),
                     decision.evidence.join("\n")
                 ),
@@ -71,14 +71,14 @@ impl NotificationHistory {
             Notice::Blocked { ip, reason, rules, unfit } => Some(Notification::new(
                 NotificationUrgency::Alarm,
                 "blocked-failover",
-                format!("{ip} should move and cannot: {}", reason.as_str()),
+                format!("{ip} should move, but the move is blocked: {}", reason.as_str()),
                 rules
                     .iter()
                     .filter(|rule| !rule.satisfied && !rule.overridden)
                     .map(|rule| &rule.detail)
                     .chain(unfit)
                     .map(|line| format!("{line}\n"))
-                    .chain(["`twinsite explain` says what could be done.".to_owned()])
+                    .chain(["`twinsite explain` shows what can be done.".to_owned()])
                     .collect::<String>(),
             )),
             Notice::AlarmRaised(alarm) => self.raised(now, alarm, name),
@@ -129,18 +129,18 @@ pub fn ended(
             NotificationUrgency::Over,
             "failover-ended",
             format!("{ip} is at {to} after {took}"),
-            "It answers there, seen from outside. `twinsite events` has each step.",
+            "External probes reach the address there. `twinsite events` shows each step.",
         )),
         Outcome::Unverified => Some(Notification::new(
             NotificationUrgency::Alarm,
             "not-verified",
-            format!("{ip} was moved to {to}, and does not answer from outside"),
-            "`twinsite status`, line `outside`, says what was seen.",
+            format!("{ip} was moved to {to}, but does not respond to external probes"),
+            "See the line `outside` in `twinsite status` for the probe results.",
         )),
         Outcome::Aborted if is_automatic(operation.kind) => Some(Notification::new(
             NotificationUrgency::Alarm,
             "aborted",
-            format!("The move of {ip} to {to} was called off"),
+            format!("The move of {ip} to {to} was aborted"),
             "",
         )),
         Outcome::Verified | Outcome::Aborted => None,
@@ -157,55 +157,55 @@ fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'static 
                 1 => "one more failure is tolerated".to_owned(),
                 more => format!("{more} more failures are tolerated"),
             };
-            (format!("{} missing; {left}", missing.join(", ")), "Bring them back before anything else.")
+            (format!("{} missing; {left}", missing.join(", ")), "Restore the missing nodes first.")
         }
         Alarm::NoStandby { ip } => {
-            (format!("Nobody could take {ip} over now"), "`twinsite explain` lists why.")
+            (format!("No standby can take over {ip}"), "`twinsite explain` lists why.")
         }
         Alarm::NotServed { ip, obstacle } => not_served(ip, *obstacle),
         Alarm::BreakerOpen { .. } => (
-            "Too many automatic failovers: an address leaves no living owner by itself any more".to_owned(),
-            "Find the cause; then `twinsite breaker reset`, or wait.",
+            "Too many automatic failovers: addresses no longer move away from a running owner automatically".to_owned(),
+            "Find the cause, then run `twinsite breaker reset` or wait.",
         ),
         Alarm::NotVerified { ip, .. } => (
-            format!("{ip} does not answer from outside since its last move"),
-            "`twinsite status`, line `outside`.",
+            format!("{ip} has not responded to external probes since its last move"),
+            "See the line `outside` in `twinsite status`.",
         ),
-        Alarm::Drift { ip, what } => (drift(ip, what, name), "`twinsite status`, lines `DIFFERS`."),
+        Alarm::Drift { ip, what } => (drift(ip, what, name), "See the `DIFFERS` lines in `twinsite status`."),
         Alarm::AddressConflict { ip, hardware } => (
             format!("A host that is no node answers for {ip}: {hardware}"),
-            "Take the address off that host.",
+            "Remove the address from that host.",
         ),
         Alarm::FailoverPending { ip } => (
             format!("The provider does not route {ip} to its owner yet"),
-            "`twinsite status`, line `PENDING`, says why. The former owner serves on if it lives.",
+            "See the line `PENDING` in `twinsite status` for the reason. The former owner keeps serving if it is running.",
         ),
         Alarm::ProviderUnable { ip, node } => (
             format!("{} could not move {ip} at its provider", name(*node)),
-            "`twinsite status`, line `PROVIDER`, says why and what to do.",
+            "See the line `PROVIDER` in `twinsite status` for the reason and the remedy.",
         ),
         Alarm::NodeUnable { ip, node, why } => (
             format!("{} could not serve {ip}: {why}", name(*node)),
-            "`twinsite status`, line `UNABLE`, says so as long as it lasts.",
+            "`twinsite status` shows the line `UNABLE` while the problem lasts.",
         ),
         Alarm::MediaLost { ip, upstreams } => (
             format!("Media through {ip} does not reach {} meeting instances", upstreams.len()),
-            "`twinsite status`, line `media`, names them.",
+            "The line `media` in `twinsite status` lists them.",
         ),
         Alarm::SiteUnhealthy { site } => {
-            (format!("No meeting instance at {site} is well"), "`twinsite upstream list` has the evidence.")
+            (format!("No meeting instance at {site} is well"), "`twinsite upstream list` shows the evidence.")
         }
         Alarm::RedisMissing => (
-            "No Redis can be used: people cannot log in".to_owned(),
-            "`twinsite redis show` says which servers are seen. Start one.",
+            "No Redis is usable: users cannot log in".to_owned(),
+            "`twinsite redis show` lists the reachable servers. Start one.",
         ),
         Alarm::CertificateEnds { day } => (
-            format!("Certificates of the cluster end on {}", twinsite_host::certificate_status::day(*day)),
-            "`twinsite certificates renew`, where the cluster's folder is.",
+            format!("Certificates of the cluster expire on {}", twinsite_host::certificate_status::day(*day)),
+            "Run `twinsite certificates renew` on the host that has the cluster's folder.",
         ),
         Alarm::RedisAlone { node } => (
-            format!("The Redis beside {} has no replica: what it is told is lost with it", name(*node)),
-            "`twinsite redis show`. Start the other server.",
+            format!("The local Redis of {} has no replica: its data is lost if it fails", name(*node)),
+            "See `twinsite redis show`, and start the other server.",
         ),
     }
 }
@@ -213,23 +213,23 @@ fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'static 
 fn not_served(ip: &FloatingIpName, obstacle: Obstacle) -> (String, &'static str) {
     match obstacle {
         Obstacle::Paused => (
-            format!("{ip} has no living owner, and automatic moves are paused"),
+            format!("{ip} has no running owner, and automatic moves are paused"),
             "`twinsite resume` lets another node take over.",
         ),
         Obstacle::Policy => (
-            format!("{ip} has no living owner, and the policy leaves failovers to people"),
+            format!("{ip} has no running owner, and the policy allows only manual failovers"),
             "`twinsite failover` moves it.",
         ),
         Obstacle::NoCandidate => {
-            (format!("{ip} has no living owner, and no node can take it"), "`twinsite explain` lists why.")
+            (format!("{ip} has no running owner, and no node can take over"), "`twinsite explain` lists why.")
         }
         Obstacle::OwnersFailed { applied: Some(revision) } => (
-            format!("No node serves {ip} since the specification of revision {revision} was applied"),
-            "`twinsite spec rollback` takes it back. `twinsite explain` lists what failed.",
+            format!("No node has served {ip} since specification revision {revision} was applied"),
+            "`twinsite spec rollback` reverts the change. `twinsite explain` lists the failures.",
         ),
         Obstacle::OwnersFailed { applied: None } => (
-            format!("Every node that was given {ip} did not serve it"),
-            "`twinsite explain` lists why. They are tried again.",
+            format!("Every assigned node failed to serve {ip}"),
+            "`twinsite explain` lists why. The nodes are tried again.",
         ),
     }
 }
@@ -238,8 +238,8 @@ fn drift(ip: &FloatingIpName, what: &Drift, name: NodeNameLookup<'_>) -> String 
     match what {
         Drift::OwnerDoesNotHold { owner } => format!("{} owns {ip} and does not hold it", name(*owner)),
         Drift::HeldByOther { node, .. } => format!("{} holds {ip} and does not own it", name(*node)),
-        Drift::OutsideSeesOther { node, .. } => format!("From outside {} answers for {ip}", name(*node)),
-        Drift::OutsideSilent => format!("From outside nobody answers for {ip}"),
+        Drift::OutsideSeesOther { node, .. } => format!("External probes show that {} responds at {ip}", name(*node)),
+        Drift::OutsideSilent => format!("{ip} does not respond to external probes"),
         Drift::AnnouncedDiffers { instances } => {
             format!("{instances} meeting instances announce a wrong address for media")
         }
