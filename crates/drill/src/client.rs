@@ -221,7 +221,7 @@ impl LiveCluster for DrillApi {
                 plan_only: true,
             };
             let plan = self.client.move_ip(MoveKind::Switchover, wanted).await.map_err(refused)?.plan;
-            let plan = plan.ok_or_else(|| permanent_error("the answer holds no plan".to_owned()))?;
+            let plan = plan.ok_or_else(|| permanent_error("the response contains no plan".to_owned()))?;
             Ok(PlannedMove {
                 target: NodeName::new(plan.target_name.as_str()).ok(),
                 refusal: (!plan.refusal.is_empty()).then_some(plan.refusal),

@@ -75,7 +75,7 @@ impl LabProvider {
             servers.push(server(name, node));
         }
         let Some(first) = servers.first().map(|server| server.name.clone()) else {
-            return Err(LabProviderError::Name("nobody may own the address".to_owned()));
+            return Err(LabProviderError::Name("no node may own the address".to_owned()));
         };
         let block = layout.floating.ip().to_string().parse().map_err(|error| wrong(&error))?;
         let config = Config {

@@ -27,7 +27,7 @@ impl TryFrom<String> for ProviderFaultSpec {
     type Error = String;
     fn try_from(text: String) -> Result<Self, String> {
         let mut words = text.split_whitespace().map(str::to_owned);
-        let kind = words.next().ok_or("say what is wrong, as in `down for=10m`")?;
+        let kind = words.next().ok_or("name a fault, as in `down for=10m`")?;
         ScheduledApiFault::from_words(&kind, &words.collect::<Vec<_>>()).map(Self)
     }
 }

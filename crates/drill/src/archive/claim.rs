@@ -98,7 +98,7 @@ impl Drop for DrillClaim {
         // Keep the file. If it were removed, two processes could lock different files with the same name.
         let forgotten = self.lock.seek(SeekFrom::Start(0)).and_then(|_| self.lock.set_len(0));
         if let Err(error) = forgotten {
-            tracing::warn!(%error, "the end of the drill cannot be noted in its archive");
+            tracing::warn!(%error, "cannot record the end of the drill in its archive");
         }
         fs::remove_file(&self.abort).ok();
     }

@@ -49,7 +49,7 @@ const LAST_MS: u64 = 253_402_300_799_000;
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// A file operation failed.
-    #[error("archive of drills: {}: {source}; --reports DIR or TWINSITE_REPORTS names another folder", path.display())]
+    #[error("drill archive: {}: {source}; choose another folder with --reports DIR or TWINSITE_REPORTS", path.display())]
     Io {
         /// The affected path.
         path: PathBuf,
@@ -65,7 +65,7 @@ pub enum ArchiveError {
         root: PathBuf,
     },
     /// The archive has no reports.
-    #[error("there is no report in {} yet; `twinsite drill run` makes one", root.display())]
+    #[error("there is no report in {} yet; create one with `twinsite drill run`", root.display())]
     Empty {
         /// The archive's folder.
         root: PathBuf,
@@ -80,7 +80,7 @@ pub enum ArchiveError {
     },
     /// Another drill is running.
     #[error(
-        "a drill runs already: `{}`, process {}; wait for its end, or end it with `twinsite drill abort`",
+        "a drill runs already: `{}`, process {}; wait until it ends, or stop it with `twinsite drill abort`",
         running.scenario,
         running.life.pid
     )]
@@ -254,9 +254,9 @@ pub fn read(path: &Path) -> Result<DrillReport, ArchiveError> {
     let file = File::open(path).map_err(|error| unreadable(error.to_string()))?;
     file.take(REPORT_BYTES_MAX + 1).read_to_end(&mut json).map_err(|error| unreadable(error.to_string()))?;
     if json.len() as u64 > REPORT_BYTES_MAX {
-        return Err(unreadable(format!("longer than {REPORT_BYTES_MAX} bytes: that is no report")));
+        return Err(unreadable(format!("longer than {REPORT_BYTES_MAX} bytes, which is the limit for a report")));
     }
-    let is_none = |error: serde_json::Error| unreadable(format!("it is no report of a drill: {error}"));
+    let is_none = |error: serde_json::Error| unreadable(format!("not a drill report: {error}"));
     let Head { version } = serde_json::from_slice(&json).map_err(is_none)?;
     if version != REPORT_VERSION {
         let problem = format!(

@@ -101,8 +101,8 @@ fn cards(html: &mut String, report: &DrillReport) {
     let asked =
         report.runs.iter().filter_map(|run| run.answering.as_ref()).map(|found| found.probed_every_us);
     let asked = asked.max().map_or_else(
-        || "by clients' answers".to_owned(),
-        |us| format!("each host asked every {:.1} ms", us as f64 / 1_000.0),
+        || "measured from the answers to clients".to_owned(),
+        |us| format!("each host probed every {:.1} ms", us as f64 / 1_000.0),
     );
     let all = [
         gap("HTTP gap", |run| run.gap_ms.http),
@@ -110,16 +110,16 @@ fn cards(html: &mut String, report: &DrillReport) {
         (
             "failed requests".to_owned(),
             failed.to_string(),
-            format!("of {requests} by patient clients"),
+            format!("of {requests} from retrying clients"),
             false,
         ),
         (
             "WebSockets lost".to_owned(),
             lost.to_string(),
-            format!("{back} back, after at most {}", duration(longest)),
+            format!("{back} reconnected within {}", duration(longest)),
             back < lost,
         ),
-        ("two answering at once".to_owned(), duration(two), asked, two > 0),
+        ("two owners responding".to_owned(), duration(two), asked, two > 0),
     ];
     for (what, number, more, bad) in all {
         let class = if bad { "card bad" } else { "card" };
@@ -136,7 +136,7 @@ fn broken(html: &mut String, report: &DrillReport) {
     if report.broken.is_empty() {
         return;
     }
-    html.push_str("<section class=\"broken\">\n<h2>What did not hold</h2>\n<ul>\n");
+    html.push_str("<section class=\"broken\">\n<h2>Failed checks</h2>\n<ul>\n");
     for line in &report.broken {
         let _ = writeln!(html, "<li>{}</li>", EscapedText(line));
     }
@@ -147,7 +147,7 @@ fn broken(html: &mut String, report: &DrillReport) {
 fn drawn(html: &mut String, report: &DrillReport) {
     let Some(first) = chosen(report) else {
         if report.verdict == DrillVerdict::Aborted {
-            html.push_str("<section><p>It was aborted before its first step.</p></section>\n");
+            html.push_str("<section><p>The drill was aborted before its first step.</p></section>\n");
         }
         return;
     };
@@ -164,14 +164,14 @@ fn drawn(html: &mut String, report: &DrillReport) {
 }
 
 fn picture(html: &mut String, report: &DrillReport, run: &RunReport) {
-    let zero = if report.is_audited() { "the first step" } else { "the decision, or what was noticed" };
+    let zero = if report.is_audited() { "the first step" } else { "the decision or the detection" };
     let (whole, close) = windows(run);
     let nobody = || "nobody".to_owned();
     let owner = |owner: &Option<String>| owner.clone().unwrap_or_else(nobody);
     let _ = writeln!(
         html,
-        "<h2>Run {} of {}, to scale</h2>\n<p class=\"note\">Time 0 is {zero}. The address was <b>{}</b>'s before, \
-         and <b>{}</b>'s when all had settled. The band is the longest time without an answer to HTTP.</p>",
+        "<h2>Run {} of {}, to scale</h2>\n<p class=\"note\">Time 0 is {zero}. Owner before: <b>{}</b>. Owner \
+         after settling: <b>{}</b>. The band is the longest time without an answer to HTTP.</p>",
         run.run,
         report.runs.len(),
         EscapedText(owner(&run.owner_before)),
@@ -257,7 +257,7 @@ fn audit(html: &mut String, report: &DrillReport) {
     }
     html.push_str("</table>\n");
     if !report.audit.evidence.is_empty() {
-        html.push_str("<details open><summary>What was seen</summary>\n<ul>\n");
+        html.push_str("<details open><summary>Observations</summary>\n<ul>\n");
         for line in report.audit.evidence.iter().take(100) {
             let _ = writeln!(html, "<li class=\"mono\">{}</li>", EscapedText(line));
         }
@@ -318,15 +318,15 @@ fn clients(html: &mut String, run: &RunReport) {
     }
     let _ = writeln!(
         html,
-        "</table>\n<p class=\"note\">Attempts of HTTP clients, whether or not another one hid it: {} found nobody, {} got no \
-         good answer. New connections are never tried again.</p>\n</section>",
+        "</table>\n<p class=\"note\">Attempts of HTTP clients, including retried ones: {} could not connect, {} \
+         got no valid response. New connections are never retried.</p>\n</section>",
         run.attempts.refused, run.attempts.broken
     );
 }
 
 fn events(html: &mut String, run: &RunReport, several: bool) {
     let of = if several { format!(" in run {}", run.run) } else { String::new() };
-    let _ = writeln!(html, "<section class=\"long\">\n<h2>What happened{of}</h2>\n<table class=\"events\">");
+    let _ = writeln!(html, "<section class=\"long\">\n<h2>Timeline{of}</h2>\n<table class=\"events\">");
     for entry in run.timeline.iter().take(LINES_MAX) {
         let class = if entry.source == "drill" { " class=\"drill\"" } else { "" };
         let _ = writeln!(

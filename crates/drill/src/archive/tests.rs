@@ -131,7 +131,7 @@ fn unreadable_reports_are_named_and_the_rest_is_read() {
     let problems: Vec<_> =
         entries.iter().filter_map(|entry| Some(entry.report.as_ref().err()?.to_string())).collect();
     let wanted = [
-        "20260101T000000Z-damaged/report.json: it is no report of a drill: ",
+        "20260101T000000Z-damaged/report.json: not a drill report: ",
         "20260102T000000Z-newer/report.json: a report of version 2, and this program reads version 1",
         "20260103T000000Z-empty/report.json: No such file",
     ];
@@ -199,7 +199,7 @@ fn junit_fails_if_and_only_if_the_drill_did_not_pass() {
         junit(&report)
     };
     let fails: [(ReportMutation, &str); 6] = [
-        (|report| report.audit.dual_answer_ms = 3, "two owners answered at once for 3 ms"),
+        (|report| report.audit.dual_answer_ms = 3, "two owners responded concurrently for 3 ms"),
         (|report| report.limits[0].median_ms = Some(501), "http_gap: median 501 ms, limit 500 ms"),
         (|report| report.counts[0].highest = 2, "failed_requests: 2, at most 0 allowed"),
         (|report| report.runs[0].expectations[0].holds = false, "the owner is sbg-1 (1.2)"),

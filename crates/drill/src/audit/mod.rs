@@ -74,7 +74,7 @@ impl Audit {
         self.two_hosts_ms = Some(ceil_ms(answering.two_hosts.total).max(u64::from(answering.unproven)));
         self.dark_frames = Some(answering.dark_frames);
         if answering.unproven {
-            let line = "probes to the hosts were not answered, or there was too much to keep";
+            let line = "probes to the hosts got no response, or the recording overflowed";
             self.evidence.push(line.to_owned());
         }
         self.evidence.extend(answering.evidence.iter().map(|evidence| dated(evidence, zero)));
@@ -87,7 +87,7 @@ impl Audit {
             |LivenessViolation { since: at, lasted, allowed, quorum, candidate }| {
                 let quorum: Vec<_> = quorum.iter().map(ToString::to_string).collect();
                 let line = format!(
-                    "no answer for {} ms, {} are allowed: {} were well, and {candidate} could have served",
+                    "no answer for {} ms, {} are allowed: {} were healthy, and {candidate} could have served",
                     lasted.as_millis(),
                     allowed.as_millis(),
                     quorum.join(", ")
@@ -105,7 +105,7 @@ impl Audit {
             none(
                 "dual-answer",
                 self.dual_answer_ms,
-                format!("two owners answered at once for {} ms", self.dual_answer_ms),
+                format!("two owners responded concurrently for {} ms", self.dual_answer_ms),
             ),
             none(
                 "stale-writes",
@@ -120,7 +120,7 @@ impl Audit {
             none(
                 "rooms-unsplit",
                 self.split_rooms,
-                format!("{} rooms were on two instances at once", self.split_rooms),
+                format!("{} rooms were split across two instances", self.split_rooms),
             ),
             none(
                 ANNOUNCED,
@@ -130,14 +130,14 @@ impl Audit {
         ];
         checks.extend(
             self.two_hosts_ms
-                .map(|ms| none("two-hosts", ms, format!("two hosts answered probes at once for {ms} ms"))),
+                .map(|ms| none("two-hosts", ms, format!("two hosts answered probes concurrently for {ms} ms"))),
         );
         checks.extend(self.dark_frames.map(|times| {
-            let line = format!("{times} times a dark host sent something with the floating address");
+            let line = format!("a blocked host sent frames with the floating address {times} times");
             none("dark-frames", times, line)
         }));
         checks.extend(self.unserved_ms.map(|ms| {
-            let line = format!("nobody was served for {ms} ms longer than allowed, although it was possible");
+            let line = format!("the address was unserved for {ms} ms longer than allowed, although a node could serve it");
             none(SERVED, ms, line)
         }));
         checks
@@ -171,10 +171,10 @@ pub fn audit(
     let (held, lines) = holders::doubly_answered(&recording.holders);
     evidence.extend(lines.iter().take(8).map(|evidence| dated(evidence, zero)));
     if dual.traced == 0 {
-        evidence.push("no answer said who gave it, so nothing is proven".to_owned());
+        evidence.push("no answer identified its node, so the audit is inconclusive".to_owned());
     }
     if recording.overflow {
-        evidence.push("the recording was too long to be kept whole, so nothing is proven".to_owned());
+        evidence.push("the recording was too long and is incomplete, so the audit is inconclusive".to_owned());
     }
     // An unproven result counts as a visible failure.
     let unproven = u64::from(dual.traced == 0 || recording.overflow);
@@ -185,7 +185,7 @@ pub fn audit(
     let epochs_monotonic = owners.windows(2).all(|pair| pair[0] < pair[1]);
     if !epochs_monotonic {
         let tokens: Vec<_> = owners.iter().map(Token::to_string).collect();
-        evidence.push(format!("tokens in their order: {}", tokens.join(", ")));
+        evidence.push(format!("tokens in order of appearance: {}", tokens.join(", ")));
     }
 
     let splits = rooms::splits(&recording.tunnels, slack);

@@ -99,7 +99,7 @@ impl<'a> Run<'a> {
                 }
                 let done = self.perform_and_look(&step.action).await;
                 done.map_err(|StepError(why)| {
-                    StepError(format!("time {number} of {}: {why}", repeat.times))
+                    StepError(format!("repetition {number} of {}: {why}", repeat.times))
                 })?;
             }
             if number < repeat.times {
@@ -159,11 +159,11 @@ impl<'a> Run<'a> {
             Action::Redis(action) => self.redis(*action).await?,
             Action::Upstream(upstream) => self.upstream(upstream)?,
             Action::Provider(trouble) => {
-                self.record_action(format!("trouble at the provider: {trouble}"));
+                self.record_action(format!("provider fault: {trouble}"));
                 self.provider()?.trouble(trouble).map_err(|error| StepError(error.to_string()))?;
             }
             Action::HealProvider => {
-                self.record_action("the provider is well again".to_owned());
+                self.record_action("provider faults cleared".to_owned());
                 self.provider()?.mend();
             }
             Action::CutHost(hosts) => self.cut_hosts(hosts).await?,
@@ -193,7 +193,7 @@ impl<'a> Run<'a> {
                 self.backend.set_link(&from, &to, shape)?;
             }
             Action::HealLinks => {
-                self.record_action("all links whole".to_owned());
+                self.record_action("all links restored".to_owned());
                 self.backend.heal_links()?;
             }
             Action::Switchover(destination) => {
@@ -229,11 +229,11 @@ impl<'a> Run<'a> {
                 let within = wait.within.in_timing(&self.timing);
                 self.report_progress(&format!("waiting until {}", wait.until.as_str()));
                 if !self.wait(wait.until, within).await {
-                    return Err(StepError(format!("not so within {within:?}: {}", wait.until.as_str())));
+                    return Err(StepError(format!("condition not met within {within:?}: {}", wait.until.as_str())));
                 }
             }
             // The scenario's validation has already rejected this.
-            Action::Repeat(_) => return Err(StepError("it repeats within itself".to_owned())),
+            Action::Repeat(_) => return Err(StepError("a repeat step cannot be nested".to_owned())),
         }
         Ok(())
     }
@@ -249,7 +249,7 @@ impl<'a> Run<'a> {
         begun: Result<(), ClusterApiError>,
     ) -> Result<(), StepError> {
         match begun {
-            Ok(()) if destination.refused => Err(StepError("it was not refused".to_owned())),
+            Ok(()) if destination.refused => Err(StepError("the move was accepted, but a refusal was expected".to_owned())),
             Err(error) if destination.refused && error.forbidden => {
                 self.record_action(format!("refused: {error}"));
                 Ok(())
@@ -265,7 +265,7 @@ impl<'a> Run<'a> {
         let votes = |name: &&NodeName| self.layout.node(name).is_some_and(|node| node.kind.votes());
         let next = others.iter().filter(votes).find(|name| Some(*name) != leader.as_ref()).cloned();
         let Some(next) = next else {
-            self.record_action(format!("{to} leads already"));
+            self.record_action(format!("{to} already leads"));
             return Ok(());
         };
         self.record_action(format!("leadership to {next}"));
@@ -282,7 +282,7 @@ impl<'a> Run<'a> {
 
     /// Changes the specification as an operator would: reads it, edits it and applies it.
     async fn apply(&mut self, change: &SpecChange) -> Result<(), StepError> {
-        self.record_action("a changed specification".to_owned());
+        self.record_action("apply a changed specification".to_owned());
         let before = self.call_with_retry(|api| api.spec()).await?;
         let spec = change.applied_to(&before);
         self.call_with_retry(|api| api.apply(&spec)).await?;
@@ -293,9 +293,9 @@ impl<'a> Run<'a> {
 
     /// Reverts the last change of the specification, as an operator would.
     async fn roll_back(&mut self) -> Result<(), StepError> {
-        self.record_action("the specification from before the last change".to_owned());
+        self.record_action("roll back the specification".to_owned());
         let before = self.spec_of_rollback.take();
-        let before = before.ok_or_else(|| StepError("no specification was applied before".to_owned()))?;
+        let before = before.ok_or_else(|| StepError("cannot roll back: no specification was applied before".to_owned()))?;
         self.call_with_retry(|api| api.apply(&before)).await?;
         Ok(())
     }
@@ -334,7 +334,7 @@ impl<'a> Run<'a> {
         let candidates = self.roles.nodes(&recover.on);
         let may_own = |name: &&NodeName| self.layout.node(name).is_some_and(|node| node.kind.may_own());
         let survivor = candidates.iter().find(may_own).cloned();
-        let survivor = survivor.ok_or_else(|| StepError(format!("{}: nobody there may own", recover.on)))?;
+        let survivor = survivor.ok_or_else(|| StepError(format!("{}: none of these nodes may own the address", recover.on)))?;
         for node in candidates {
             self.backend.terminate(&ProcessName::Node(node)).await?;
         }
@@ -365,7 +365,7 @@ impl<'a> Run<'a> {
             }
             if !self.wait(Condition::Healthy, RESTART_PATIENCE).await {
                 return Err(StepError(format!(
-                    "not healthy within {RESTART_PATIENCE:?} after {node} came back"
+                    "not healthy within {RESTART_PATIENCE:?} after the restart of {node}"
                 )));
             }
         }

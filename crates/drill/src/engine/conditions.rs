@@ -109,7 +109,7 @@ fn unhealthy(status: &ClusterStatus, layout: &Layout) -> Option<String> {
         return Some("there is no leader".to_owned());
     }
     if status.owner.is_none() {
-        return Some("nobody owns the floating address".to_owned());
+        return Some("no node owns the floating address".to_owned());
     }
     if status.moving {
         return Some("the floating address is moving".to_owned());

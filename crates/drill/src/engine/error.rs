@@ -8,7 +8,7 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// The cluster does not meet the scenario's guards and cannot be made to.
-    #[error("the drill was not begun: {0}")]
+    #[error("the drill was not started: {0}")]
     Guard(String),
     /// The cluster did not become healthy before or after a run.
     #[error("the cluster did not become healthy within {}: {why}", humantime::format_duration(*within))]
@@ -25,15 +25,15 @@ pub enum EngineError {
     #[error("the request to the cluster failed: {0}")]
     Api(#[from] ClusterApiError),
     /// The session store's write log could not be read.
-    #[error("the session store's record of writes could not be read: {0}")]
+    #[error("cannot read the write log of the session store: {0}")]
     Store(#[from] redis::RedisError),
     /// A system call failed.
     #[error("{0}")]
     Io(#[from] std::io::Error),
     /// An operation timed out, but the measuring machine stalled meanwhile.
     #[error(
-        "{problem}; but this machine itself stood still for {} meanwhile, so that says nothing: run it again when nothing \
-         else is done here",
+        "{problem}; this machine stalled for {}, so the result is inconclusive: run the drill again when \
+         nothing else is done here",
         humantime::format_duration(*stalled)
     )]
     Disturbed {

@@ -26,7 +26,7 @@ impl Run<'_> {
     /// Freezes the guardians first, because a running guardian would kill its frozen node.
     pub(super) async fn freeze_hosts(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.record_action(format!("SIGSTOP of everything on the hosts of {}", list(&nodes)));
+        self.record_action(format!("SIGSTOP of all processes on the hosts of {}", list(&nodes)));
         let guardians = nodes.iter().cloned().map(ProcessName::Guardian);
         for process in guardians.chain(nodes.iter().cloned().map(ProcessName::Node)) {
             self.backend.freeze(&process)?;
@@ -45,7 +45,7 @@ impl Run<'_> {
 
     pub(super) async fn close_ports(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.record_action(format!("dropped: what clients send to the hosts of {}", list(&nodes)));
+        self.record_action(format!("drop client traffic to the hosts of {}", list(&nodes)));
         for node in &nodes {
             self.backend.set_port_closed(node, true)?;
         }
@@ -55,7 +55,7 @@ impl Run<'_> {
     pub(super) async fn open_ports(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         self.status().await;
         let nodes = self.roles.nodes(&hosts.nodes);
-        self.record_action(format!("let through: what clients send to the hosts of {}", list(&nodes)));
+        self.record_action(format!("allow client traffic to the hosts of {}", list(&nodes)));
         for node in &nodes {
             self.backend.set_port_closed(node, false)?;
         }
@@ -64,7 +64,7 @@ impl Run<'_> {
 
     pub(super) async fn end_certificates(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.record_action(format!("ended: the certificate for clients on the hosts of {}", list(&nodes)));
+        self.record_action(format!("expire the client-facing certificate on the hosts of {}", list(&nodes)));
         for node in &nodes {
             self.backend.end_certificate(node)?;
         }
@@ -73,7 +73,7 @@ impl Run<'_> {
 
     pub(super) async fn fill_disks(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.record_action(format!("full: the disks of {}", list(&nodes)));
+        self.record_action(format!("fill the disks of {}", list(&nodes)));
         for node in &nodes {
             self.backend.set_disk_full(node, true)?;
         }
@@ -83,7 +83,7 @@ impl Run<'_> {
     pub(super) async fn free_disks(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         self.status().await;
         let nodes = self.roles.nodes(&hosts.nodes);
-        self.record_action(format!("room on the disks of {}", list(&nodes)));
+        self.record_action(format!("free space on the disks of {}", list(&nodes)));
         for node in &nodes {
             self.backend.set_disk_full(node, false)?;
         }
@@ -93,7 +93,7 @@ impl Run<'_> {
     pub(super) fn upstream(&mut self, upstream: &Upstream) -> Result<(), StepError> {
         let instances = self.roles.instances(&upstream.instances, &self.recorder.tunnels());
         self.roles.instances_hit.extend(instances.iter().cloned());
-        self.record_action(format!("answers of {}: {}", list(&instances), upstream.answer));
+        self.record_action(format!("response mode of {}: {}", list(&instances), upstream.answer));
         for instance in &instances {
             self.backend.set_answers(instance, upstream.answer)?;
         }
@@ -121,11 +121,11 @@ impl Run<'_> {
                 self.backend.thaw(&redis)?;
             }
             RedisAction::Flush => {
-                self.record_action("redis forgets everything".to_owned());
+                self.record_action("flush redis".to_owned());
                 self.backend.flush_redis().await?;
             }
             RedisAction::Replica => {
-                self.record_action("redis becomes a replica of nobody".to_owned());
+                self.record_action("redis becomes a replica without a primary".to_owned());
                 self.backend.set_redis_replica(true).await?;
                 self.redis_refuses = true;
             }

@@ -73,11 +73,11 @@ pub struct DrillProgress {
 /// Checks that the scenario can run on a cluster with this store and network mode.
 pub fn suits(scenario: &Scenario, ground: NetworkMode, store: &StoreChoice) -> Result<(), EngineError> {
     if scenario.guards.store == StoreRequirement::OwnRedis && *store != StoreChoice::OwnRedis {
-        let problem = "it breaks Redis, so it needs one of its own; run it without --redis and --embedded";
+        let problem = "the scenario breaks Redis, so it needs its own; run it without --redis and --embedded";
         return Err(EngineError::Guard(problem.to_owned()));
     }
     if scenario.guards.network == NetworkRequirement::Lab && ground != NetworkMode::Lab {
-        let problem = "it is about packets on a network; run it with --lab, as root";
+        let problem = "the scenario needs a lab network; run it with --lab, as root";
         return Err(EngineError::Guard(problem.to_owned()));
     }
     Ok(())

@@ -83,7 +83,7 @@ impl Run<'_> {
         self.perform_steps().await;
 
         if !self.is_aborted() {
-            self.report_progress("watching it settle");
+            self.report_progress("waiting for the cluster to settle");
         }
         let settle = self.scenario.observe.settle.in_timing(&self.timing);
         self.wait_settled(settle).await;
@@ -179,7 +179,7 @@ impl Run<'_> {
             let left = deadline.saturating_duration_since(Instant::now());
             if !self.wait(condition, left).await && !self.is_aborted() {
                 self.broken
-                    .push(format!("not so within {within:?} after the last step: {}", condition.as_str()));
+                    .push(format!("condition not met within {within:?} after the last step: {}", condition.as_str()));
             }
         }
         self.wait_announced(deadline.saturating_duration_since(Instant::now())).await;
@@ -248,7 +248,7 @@ impl Run<'_> {
 
     /// Restores the cluster. Returns the time since which it is healthy, or `None` if it was rebuilt.
     pub(super) async fn way_back(&mut self) -> Result<Option<Instant>, EngineError> {
-        self.report_progress("the way back");
+        self.report_progress("returning to the initial state");
         let within = self.scenario.way_back.within.in_timing(&self.timing);
         if self.scenario.way_back.by == ReturnMethod::Rebuild {
             self.rebuild().await?;
@@ -265,12 +265,12 @@ impl Run<'_> {
         };
         if let Err(error) = healed {
             // Report this as a failure of the run, and give the next run a new cluster.
-            self.broken.push(format!("the cluster did not heal: {error}"));
+            self.broken.push(format!("the cluster did not recover: {error}"));
             self.rebuild().await?;
             return Ok(None);
         }
         if !self.wait(Condition::ParticipantsBack, within).await {
-            self.broken.push("not all participants came back after the way back".to_owned());
+            self.broken.push("not all participants reconnected after the return".to_owned());
         }
         self.wait_announced(within).await;
         Ok(Some(Instant::now()))
@@ -312,7 +312,7 @@ impl Run<'_> {
 
     fn check_outcome(&mut self, after: Option<&ClusterStatus>) -> Vec<Check> {
         let Some(after) = after else {
-            self.broken.push("the cluster could not be asked for its state afterwards".to_owned());
+            self.broken.push("cannot query the cluster for its final state".to_owned());
             return Vec::new();
         };
         let moves = super::verdict::moves(&self.journal.items());

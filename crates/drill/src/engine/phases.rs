@@ -75,7 +75,7 @@ pub(crate) fn describe_event(event: &Event, name: impl Fn(NodeId) -> String) -> 
         Event::OperationBegan { kind, reason, target, .. } => {
             format!("{} to {} begins: {}", kind.as_str(), name(*target), reason.as_str())
         }
-        Event::Retargeted { target, .. } => format!("another target: {}", name(*target)),
+        Event::Retargeted { target, .. } => format!("new target: {}", name(*target)),
         Event::StepStarted { .. } | Event::RoomPinned { .. } | Event::RoomsExpired { .. } => return None,
         Event::StepFinished { step, result, detail, .. } if detail.is_empty() => {
             format!("{step}: {}", result.as_str())
@@ -83,32 +83,32 @@ pub(crate) fn describe_event(event: &Event, name: impl Fn(NodeId) -> String) -> 
         Event::StepFinished { step, result, detail, .. } => format!("{step}: {} ({detail})", result.as_str()),
         Event::Fenced { token: Some(token), fence, .. } => format!("{token} is fenced: {}", fence.as_str()),
         Event::Fenced { token: None, fence, .. } => format!("fenced: {}", fence.as_str()),
-        Event::OwnerChanged { owner, .. } => format!("{} owns under {}", name(owner.node), owner.token),
+        Event::OwnerChanged { owner, .. } => format!("{} owns the address with token {}", name(owner.node), owner.token),
         Event::OperationEnded { outcome, .. } => format!("the move ends: {}", outcome.as_str()),
         Event::VerdictChanged { upstream, from, to, .. } => {
             format!("{upstream}: {} -> {}", from.as_str(), to.as_str())
         }
         Event::AnnouncedChanged { upstream, address, .. } => format!("{upstream} announces {address}"),
-        Event::NodeStarted { node, .. } => format!("{} lives anew", name(*node)),
+        Event::NodeStarted { node, .. } => format!("{} starts a new incarnation", name(*node)),
         Event::GenerationRaised { generation, .. } => format!("generation {generation}"),
         Event::Paused { by, .. } => format!("automatic moves paused by {by}"),
         Event::Resumed { .. } => "automatic moves resumed".to_owned(),
         Event::BreakerReset { by } => format!("breaker closed by {by}"),
         Event::NodeRetired(node) => format!("{} is retired", name(*node)),
         Event::NodePut(node) => format!("{} is a member", name(*node)),
-        Event::SpecApplied => "a new specification".to_owned(),
+        Event::SpecApplied => "specification applied".to_owned(),
         Event::RedisGivenUp { .. }
         | Event::RedisFenced { .. }
         | Event::RedisAppointed { .. }
         | Event::RedisModeSet { .. } => event::describe_redis(event, name)?,
-        Event::TicketKeyRotated => "another key of session tickets".to_owned(),
+        Event::TicketKeyRotated => "session ticket key rotated".to_owned(),
         Event::CertificateWithdrawn { serial, .. } => format!("certificate {serial} is withdrawn"),
-        Event::FormatRaised(_) => "a newer format".to_owned(),
+        Event::FormatRaised(_) => "format version raised".to_owned(),
         Event::ErrandSent { errand, .. } => format!("{} calls the provider", name(errand.by)),
-        Event::ErrandRecalled { .. } => "the call at the provider is recalled".to_owned(),
-        Event::ErrandEnded { end, .. } => format!("the call at the provider: {}", end.as_str()),
+        Event::ErrandRecalled { .. } => "the provider call is recalled".to_owned(),
+        Event::ErrandEnded { end, .. } => format!("the provider call ends: {}", end.as_str()),
         Event::DrillBegan { name, by, .. } => format!("{by} begins the drill {name}"),
-        Event::DrillStopped { by, .. } => format!("{by} wants the drill to end"),
+        Event::DrillStopped { by, .. } => format!("{by} requests that the drill stop"),
         Event::DrillEnded { outcome, .. } => format!("the drill is over: {}", outcome.as_str()),
     })
 }

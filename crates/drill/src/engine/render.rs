@@ -36,13 +36,13 @@ impl DrillReport {
             } else if let Some(gap) = run.gap_ms.http {
                 writeln!(
                     out,
-                    "  no answer from the address: {gap} ms, by probes of the node that writes this"
+                    "  no answer from the address: {gap} ms, measured by probes from the node that wrote this report"
                 )?;
             }
         }
         for limit in &self.limits {
             let median =
-                limit.median_ms.map_or_else(|| "nothing measured".to_owned(), |ms| format!("{ms} ms"));
+                limit.median_ms.map_or_else(|| "no measurement".to_owned(), |ms| format!("{ms} ms"));
             let (style, mark) = match (limit.holds(), self.verdict.unjudged()) {
                 (true, _) => (GOOD, "held"),
                 (false, Some(_)) => (DIM, "not judged"),
@@ -80,7 +80,7 @@ impl DrillReport {
             DrillVerdict::Disturbed => {
                 writeln!(
                     out,
-                    ": this machine itself stood still; run it again when nothing else is done here"
+                    ": this machine stalled; run the drill again when nothing else is done here"
                 )?;
             }
             _ => writeln!(out)?,
@@ -113,7 +113,7 @@ fn write_phases(run: &RunReport, out: &mut dyn Write) -> io::Result<()> {
         ("verify", phases.verify),
     ];
     let known: Vec<_> = named.iter().filter_map(|(name, ms)| Some(format!("{name} {} ms", (*ms)?))).collect();
-    let phases = if known.is_empty() { "nothing moved".to_owned() } else { known.join(", ") };
+    let phases = if known.is_empty() { "no move".to_owned() } else { known.join(", ") };
     writeln!(out, "  phases: {phases}")
 }
 
@@ -122,7 +122,7 @@ fn write_numbers(run: &RunReport, out: &mut dyn Write) -> io::Result<()> {
     if let Some(hosts) = &run.answering {
         writeln!(
             out,
-            "  hosts: two answered at once {} ms, nobody {} ms; each asked every {:.1} ms, at most {} ms apart",
+            "  hosts: two responding {} ms, none responding {} ms; each probed every {:.1} ms, at most {} ms apart",
             hosts.two_hosts_ms,
             hosts.nobody_ms,
             hosts.probed_every_us as f64 / 1_000.0,
@@ -130,7 +130,7 @@ fn write_numbers(run: &RunReport, out: &mut dyn Write) -> io::Result<()> {
         )?;
     }
     if let Some(stalled) = run.machine_stalled_ms.filter(|ms| *ms > 0) {
-        writeln!(out, "  machine: stood still for up to {stalled} ms of half a second")?;
+        writeln!(out, "  machine: stalled for up to {stalled} ms per half second")?;
     }
     for (reason, count) in &run.requests.failures {
         writeln!(out, "    {count} requests: {reason}")?;

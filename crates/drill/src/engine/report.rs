@@ -45,7 +45,7 @@ impl DrillVerdict {
         match self {
             Self::Pass | Self::Fail => None,
             Self::Aborted => Some("the drill was aborted"),
-            Self::Disturbed => Some("the machine that measured stood still meanwhile"),
+            Self::Disturbed => Some("the measuring machine stalled during the run"),
         }
     }
 }
@@ -196,7 +196,7 @@ pub struct RunReport {
     pub logs: Vec<Log>,
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
 fn is_false(value: &bool) -> bool {
     !value
 }

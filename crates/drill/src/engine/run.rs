@@ -75,22 +75,22 @@ impl<'a> Run<'a> {
     ) -> Result<Self, EngineError> {
         let layout = backend.layout().clone();
         let timing = Timing::of(layout.profile);
-        tell("waiting until all is healthy", None);
+        tell("waiting until the cluster is healthy", None);
         let within = scenario.way_back.within.in_timing(&timing);
         backend.wait_healthy(within).await?;
         let healthy = super::conditions::wait_healthy(backend, api, within).await?;
-        tell("looking at the guards", None);
+        tell("checking the guards", None);
         let before = arrange_leader(scenario.guards.leader, api, &layout, healthy).await?;
         // Failovers of an earlier run must not count against the breaker.
         api.reset_breaker().await?;
         let roles = Roles::new(&layout, &before)
-            .ok_or_else(|| EngineError::Guard("nobody owns the floating address".to_owned()))?;
+            .ok_or_else(|| EngineError::Guard("no node owns the floating address".to_owned()))?;
         let journal = Journal::start(api).await?;
         let store = match layout.redis_url() {
             Some(url) => Some(StoreFollower::start(&url, &layout.cluster).await?),
             None => None,
         };
-        tell("clients begin", None);
+        tell("starting the clients", None);
         let load = LoadGenerator::start(&scenario.load.plan(), &layout);
         let recorder = Arc::clone(load.recorder());
         let prober = backend.prober()?;
@@ -128,7 +128,7 @@ impl<'a> Run<'a> {
         sleep(scenario.load.warm_up.0).await;
         for condition in [Condition::Answering, Condition::ParticipantsBack] {
             if !run.wait(condition, WARM_UP_MAX).await {
-                let why = format!("{} was not so within {WARM_UP_MAX:?}", condition.as_str());
+                let why = format!("condition `{}` not met within {WARM_UP_MAX:?}", condition.as_str());
                 return Err(EngineError::Guard(why));
             }
         }
@@ -203,7 +203,7 @@ pub(super) async fn arrange_leader(
             let leader = status.leader.as_ref().map_or_else(|| "nobody".to_owned(), ToString::to_string);
             let why = refused.map(|why| format!(" ({why})")).unwrap_or_default();
             return Err(EngineError::Guard(format!(
-                "guards.leader: {leader} leads, and it could not be changed{why}"
+                "guards.leader: {leader} leads, and the leadership could not be transferred{why}"
             )));
         }
     }

@@ -37,7 +37,7 @@ pub(crate) fn expectations<'a>(
         owner.map_or_else(|| "nobody".to_owned(), |(node, token)| format!("{node} ({token})"))
     };
     let as_expected = if right { "as expected" } else { "not as expected" };
-    let owner = format!("the owner is {} after {}, {as_expected}", word(new), word(old));
+    let owner = format!("the owner is {} and was {}, {as_expected}", word(new), word(old));
     let mut checks = vec![Check { name: "owner".into(), holds: right, line: owner }];
     if let Some(max) = expect.moves_max {
         let line = format!("the owner changed {moves} times, at most {max} expected");
@@ -124,7 +124,7 @@ pub(crate) fn judge_on(
                 broken.note(median_means_nothing, line);
             }
             Some(_) => {}
-            None => broken.note(median_means_nothing, format!("{}: nothing was measured", limit.name)),
+            None => broken.note(median_means_nothing, format!("{}: no measurement", limit.name)),
         }
     }
     DrillReport {
@@ -192,10 +192,10 @@ fn counts(limits: &Limits, runs: &[RunReport]) -> Vec<CountReport> {
 fn too_many(limits: &Limits, run: &RunReport) -> Vec<String> {
     let lost = u64::try_from(run.tunnels.lost).unwrap_or(u64::MAX);
     let by = run.attempts.broken_by.iter().map(|(by, count)| format!("{count} {by}"));
-    let broken = format!("attempts got no good answer ({})", by.collect::<Vec<_>>().join(", "));
+    let broken = format!("attempts got no valid response ({})", by.collect::<Vec<_>>().join(", "));
     let counts = [
         (limits.failed_requests, run.requests.failed, "requests failed"),
-        (limits.refused_attempts, run.attempts.refused, "attempts found nobody"),
+        (limits.refused_attempts, run.attempts.refused, "attempts could not connect"),
         (limits.broken_attempts, run.attempts.broken, broken.as_str()),
         (limits.tunnels_lost, lost, "WebSockets lost"),
         (limits.logins_lost, run.logins_lost, "participants had to log in again"),

@@ -86,12 +86,12 @@ impl AbortMonitor {
                 }
                 self.began += 1;
                 if self.began > self.asked {
-                    return real("somebody else moves the address".to_owned());
+                    return real("someone else is moving the address".to_owned());
                 }
                 Ok(())
             }
             Event::GenerationRaised { generation, .. } => {
-                real(format!("a forced recovery made generation {generation}"))
+                real(format!("a forced recovery started generation {generation}"))
             }
             _ => Ok(()),
         }
@@ -104,7 +104,7 @@ impl AbortMonitor {
         look: &Result<LiveStatus, ClusterApiError>,
     ) -> Result<(), Abort> {
         let problem = match look {
-            Err(error) => Some(format!("the cluster could not be asked ({error})")),
+            Err(error) => Some(format!("cannot query the cluster ({error})")),
             Ok(status) => {
                 self.check_immediate(status)?;
                 self.health_problem(status)
@@ -118,7 +118,7 @@ impl AbortMonitor {
         if now.saturating_duration_since(since) < self.patience {
             return Ok(());
         }
-        Err(Abort::because(format!("the cluster is not well: {problem}")))
+        Err(Abort::because(format!("the cluster is unhealthy: {problem}")))
     }
 
     /// Checks the conditions that abort the drill without a grace period.
@@ -129,11 +129,11 @@ impl AbortMonitor {
                 let why = format!("drill {other} runs instead");
                 return Err(Abort { why, may_move: false });
             }
-            None => return Err(Abort::because("it was ended without its runner")),
+            None => return Err(Abort::because("the drill was ended without its runner")),
         }
         if let Some((by, reason)) = &status.stop {
             let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-            return Err(Abort::because(format!("{by} wanted it to end{reason}")));
+            return Err(Abort::because(format!("{by} requested a stop{reason}")));
         }
         match status.paused_by.as_ref().filter(|by| **by != self.me) {
             Some(by) => Err(Abort::because(format!("{by} paused automatic moves"))),
@@ -144,7 +144,7 @@ impl AbortMonitor {
     fn health_problem(&self, status: &LiveStatus) -> Option<String> {
         let cluster = &status.cluster;
         if cluster.leader.is_none() {
-            return Some("nobody leads".to_owned());
+            return Some("there is no leader".to_owned());
         }
         if let Some(node) = self.heard.iter().find(|node| !cluster.heard.contains(*node)) {
             return Some(format!("{node} is not heard"));

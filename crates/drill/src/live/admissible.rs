@@ -12,24 +12,23 @@ pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioEr
     let mut findings = Findings { file, text, errors: Vec::new() };
     let guards = &scenario.guards;
     if guards.store == StoreRequirement::OwnRedis {
-        findings.add(None, "guards.store", "a live cluster's Redis is not the drill's own; run it in a lab");
+        findings.add(None, "guards.store", "a drill may not break the Redis of a live cluster; run it in a lab");
     }
     if guards.network == NetworkRequirement::Lab {
-        findings.add(None, "guards.network", "it is about a lab's network; run it in a lab");
+        findings.add(None, "guards.network", "the scenario needs a lab network; run it in a lab");
     }
     if matches!(guards.leader, LeaderRequirement::Owner | LeaderRequirement::AtOwnerSite) {
-        let problem = "on a live cluster the leader is not put where a failure would cost most; use any or \
-                       away-from-owner-site";
+        let problem = "on a live cluster the leader may not be at the owner's site, where a failure costs most; use any or away-from-owner-site";
         findings.add(None, "guards.leader", problem);
     }
     if scenario.way_back.by == ReturnMethod::Rebuild {
-        findings.add(None, "return.by", "a live cluster is never built anew; run it in a lab");
+        findings.add(None, "return.by", "a drill may not rebuild a live cluster; run it in a lab");
     }
     if scenario.expect.forced_recoveries > 0 {
         findings.add(
             None,
             "expect.forced_recoveries",
-            "a live cluster is never recovered by force in a drill",
+            "a drill may not force the recovery of a live cluster",
         );
     }
     for (number, step) in scenario.steps.iter().enumerate() {
@@ -68,11 +67,11 @@ impl Findings<'_> {
 /// Checks whether an action is allowed. The error holds its key and the reason.
 fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
     const PROCESS: &str =
-        "a live cluster's processes are not touched; run it in a lab, or with `twinsite demo`";
-    const NETWORK: &str = "a live cluster's network is not touched; run it in a lab, or with `twinsite demo`";
-    const HOST: &str = "a live cluster's hosts are not touched; run it in a lab";
-    const PROVIDER: &str = "the provider of a live cluster is the real one; run it in a lab";
-    const SPECIFICATION: &str = "the specification of a live cluster is not changed by a drill";
+        "a drill may not touch a live cluster's processes; run it in a lab, or with `twinsite demo`";
+    const NETWORK: &str = "a drill may not touch a live cluster's network; run it in a lab, or with `twinsite demo`";
+    const HOST: &str = "a drill may not touch a live cluster's hosts; run it in a lab";
+    const PROVIDER: &str = "a drill may not inject faults at a live cluster's provider; run it in a lab";
+    const SPECIFICATION: &str = "a drill may not change the specification of a live cluster";
     match action {
         Action::Switchover(MoveDestination { refused: false, .. })
         | Action::Pause(_)
@@ -80,9 +79,9 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
         | Action::Lead(_)
         | Action::Repeat(_) => Ok(()),
         Action::Wait(wait) => match wait.until {
-            Condition::Silent => Err(("wait.until", "on a live cluster nobody waits for an outage")),
+            Condition::Silent => Err(("wait.until", "a drill may not wait for an outage on a live cluster")),
             Condition::VictimsUnhealthy | Condition::VictimsEnded => {
-                Err(("wait.until", "on a live cluster nothing is hit"))
+                Err(("wait.until", "a drill on a live cluster injects no faults, so it has no victims"))
             }
             Condition::OwnerChanged
             | Condition::OwnerAtOtherSite
@@ -97,10 +96,10 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
         },
         Action::Switchover(_) => Err((
             "switchover.refused",
-            "if the rule did not hold, people would be moved; `twinsite switchover --plan` asks without risk",
+            "if the move were accepted, it would affect real users; check it safely with `twinsite switchover --plan`",
         )),
         Action::Failover(_) => {
-            Err(("failover", "it drains nobody, so people would see it; use switchover, or run it in a lab"))
+            Err(("failover", "a failover drains no connections, so users would notice it; use switchover, or run it in a lab"))
         }
         Action::Kill(_) => Err(("kill", PROCESS)),
         Action::Freeze(_) => Err(("freeze", PROCESS)),
@@ -126,11 +125,11 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
         Action::FreeDisk(_) => Err(("free-disk", HOST)),
         Action::ResetBreaker => Err((
             "reset-breaker",
-            "the breaker of a live cluster is closed by a person who knows why it opened",
+            "the breaker of a live cluster must be closed by an operator who knows why it opened",
         )),
         Action::Apply(_) => Err(("apply", SPECIFICATION)),
         Action::Rollback => Err(("rollback", SPECIFICATION)),
-        Action::Recover(_) => Err(("recover", "a live cluster is never recovered by force in a drill")),
+        Action::Recover(_) => Err(("recover", "a drill may not force the recovery of a live cluster")),
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) fn exceeded(limits: &Limits, timing: &Timing, seen: &ClientObservatio
         && seen.gap > limit
     {
         let (gap, limit) = (seen.gap.as_millis(), limit.as_millis());
-        return Some(format!("nobody answered for {gap} ms, and limits.http_gap is {limit} ms"));
+        return Some(format!("no request was answered for {gap} ms, and limits.http_gap is {limit} ms"));
     }
     let counts = [
         ("failed_requests", limits.failed_requests, seen.given_up),

@@ -25,7 +25,7 @@ pub enum PreviewError {
     Cluster(String),
     /// The drill could last too long.
     #[error(
-        "it could last {0}, and at most {limit} are allowed: repeat less often, or wait for a shorter time",
+        "the drill could last {0}, and at most {limit} are allowed: use fewer repetitions or shorter waits",
         limit = HumanDuration(DRILL_LENGTH_MAX)
     )]
     TooLong(HumanDuration),
@@ -153,7 +153,7 @@ fn planned(scenario: &Scenario, places: &LiveRoles) -> Result<Vec<PreviewStep>, 
     let at_end = steps.iter().rev().find_map(|step| step.moves_to.as_ref());
     if at_end.is_some_and(|site| *site != places.owner_site) {
         steps.push(PreviewStep {
-            what: format!("the way back: switchover to {}", places.owner_site),
+            what: format!("return: switchover to {}", places.owner_site),
             moves_to: Some(places.owner_site.clone()),
         });
     }
@@ -186,7 +186,7 @@ fn add(steps: &mut Vec<PreviewStep>, step: &ScenarioStep, places: &LiveRoles) ->
             return Ok(());
         }
         // `admissible` has already rejected this.
-        _ => return Err("it is not done on a live cluster".to_owned()),
+        _ => return Err("this action cannot be done on a live cluster".to_owned()),
     };
     steps.push(PreviewStep { what, moves_to });
     Ok(())
@@ -202,7 +202,7 @@ fn about_cluster(
     let mut guards = Vec::new();
     let wanted = scenario.topology.profile;
     if let Some(wanted) = wanted {
-        let detail = format!("the scenario is about {wanted}, and the cluster uses {}", spec.profile);
+        let detail = format!("the scenario requires {wanted}, and the cluster uses {}", spec.profile);
         guards.push(guard("profile", wanted == spec.profile, detail));
     }
     let leader = status.cluster.leader.as_ref();
@@ -218,14 +218,14 @@ fn about_cluster(
         _ => (leader.is_some(), ""),
     };
     let name = leader.map_or("nobody", |leader| leader.as_str());
-    let remedy = if holds { "" } else { "; `twinsite members lead` changes that" };
-    guards.push(guard("leader", holds, format!("{name} leads; wanted: a leader{wish}{remedy}")));
-    let moving = if status.cluster.moving { "it is being moved" } else { "nothing moves it" };
+    let remedy = if holds { "" } else { "; transfer the leadership with `twinsite members lead`" };
+    guards.push(guard("leader", holds, format!("{name} leads; required: a leader{wish}{remedy}")));
+    let moving = if status.cluster.moving { "a move is in progress" } else { "no move is in progress" };
     guards.push(guard("address-rests", !status.cluster.moving, moving.to_owned()));
     let unheard: Vec<_> = places.nodes().filter(|node| !status.cluster.heard.contains(*node)).collect();
     let names: Vec<_> = unheard.iter().map(|node| node.as_str()).collect();
     let detail = if unheard.is_empty() {
-        "every node is heard".to_owned()
+        "every node is reporting".to_owned()
     } else {
         format!("not heard: {}", names.join(", "))
     };
@@ -241,9 +241,9 @@ fn about_move(site: &SiteName, plan: &PlannedMove) -> Guard {
         (Some(_), _) => failing.join("; "),
         (None, Some(target)) => {
             let rules: Vec<_> = plan.rules.iter().map(|rule| rule.name.as_str()).collect();
-            format!("to {target}; {} hold", rules.join(", "))
+            format!("to {target}; rules met: {}", rules.join(", "))
         }
-        (None, None) => "no node there can take it".to_owned(),
+        (None, None) => "no node at that site can take the address".to_owned(),
     };
     let holds = plan.refusal.is_none() && plan.target.is_some();
     Guard { name: format!("switchover-to-{site}"), holds, detail }

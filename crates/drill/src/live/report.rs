@@ -134,7 +134,7 @@ pub(super) fn not_begun(
 ) -> super::LiveDrillResult {
     let mut report =
         judge_on(scenario, &measured_on(spec, Limits::default()), began, Vec::new(), Audit::clean());
-    report.broken.insert(0, format!("broken off: {why}"));
+    report.broken.insert(0, format!("aborted: {why}"));
     report.verdict = DrillVerdict::Aborted;
     super::LiveDrillResult { outcome: twinsite_model::DrillOutcome::Aborted, report }
 }

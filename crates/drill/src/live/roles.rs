@@ -22,12 +22,12 @@ impl LiveRoles {
         status: &ClusterStatus,
     ) -> Result<Self, String> {
         let owner = status.owner.as_ref().map(|(owner, _)| owner.clone());
-        let owner = owner.ok_or_else(|| "nobody owns the floating address".to_owned())?;
+        let owner = owner.ok_or_else(|| "no node owns the floating address".to_owned())?;
         let owner_site = spec.node_named(&owner).map(|node| node.site.clone());
-        let owner_site = owner_site.ok_or_else(|| format!("the owner, {owner}, is no member any more"))?;
+        let owner_site = owner_site.ok_or_else(|| format!("the owner, {owner}, is no longer a member"))?;
         let other = spec.owner_sites(ip).into_iter().find(|site| **site != owner_site);
         let other_site =
-            other.cloned().ok_or_else(|| format!("no other site than {owner_site} may own the address"))?;
+            other.cloned().ok_or_else(|| format!("only site {owner_site} may own the address"))?;
         Ok(Self { spec: spec.clone(), owner, owner_site, other_site })
     }
 

@@ -160,7 +160,7 @@ impl<'a> Run<'a> {
             newest: before.clone(),
             before,
             phase: Phase::Before,
-            what: "looking at the cluster in peace".to_owned(),
+            what: "observing the cluster before the first step".to_owned(),
             told: None,
             looked: None,
             deadline: now + steps_at_most(scenario, &timing),
@@ -178,7 +178,7 @@ impl<'a> Run<'a> {
     async fn perform(&mut self) -> Result<(), Abort> {
         self.pass(BEFORE).await?;
         if !self.wait(ANSWER_MAX, Self::answering).await? {
-            return Err(Abort::because("the floating address does not answer at this node"));
+            return Err(Abort::because("the floating address does not answer requests from this node"));
         }
         self.fault = (Instant::now(), wall_now());
         self.probes.begin();
@@ -187,10 +187,10 @@ impl<'a> Run<'a> {
             self.broken.push(why);
         }
         self.phase = Phase::Settling;
-        self.set_activity("watching it settle");
+        self.set_activity("waiting for the cluster to settle");
         let settle = self.scenario.observe.settle.in_timing(&self.timing);
         if !self.wait(settle, |run| run.answering() && !run.newest.cluster.moving).await? {
-            self.broken.push(format!("it did not settle within {settle:?} after the last step"));
+            self.broken.push(format!("the cluster did not settle within {settle:?} after the last step"));
         }
         self.pass(self.scenario.observe.hold.0).await?;
         let moves = verdict::moves(&self.journal);
@@ -213,15 +213,15 @@ impl<'a> Run<'a> {
         let may_move = aborted.as_ref().is_none_or(|abort| abort.may_move);
         if let Some(abort) = &aborted {
             self.aborted = Some(abort.why.clone());
-            self.record_action(format!("broken off: {}", abort.why));
-            self.broken.insert(0, format!("broken off: {}", abort.why));
+            self.record_action(format!("aborted: {}", abort.why));
+            self.broken.insert(0, format!("aborted: {}", abort.why));
         }
         self.phase = Phase::WayBack;
         let within = self.scenario.way_back.within.in_timing(&self.timing);
         let why = aborted.as_ref().map(|abort| abort.why.as_str());
         let back = self.way_back(why, may_move, Instant::now() + within.max(limits::ASK_MAX)).await;
         if let Err(problem) = back {
-            self.broken.push(format!("the way back: {problem}"));
+            self.broken.push(format!("the return failed: {problem}"));
         }
         self.take_changes().ok();
         let measured = ReportInput {
@@ -323,7 +323,7 @@ impl<'a> Run<'a> {
             return Err(Abort::because(why));
         }
         if now >= self.deadline {
-            return Err(Abort::because("its time is over"));
+            return Err(Abort::because("the drill exceeded its time limit"));
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ impl Run<'_> {
             for step in &repeat.steps {
                 self.pass(step.after.in_timing(&self.timing)).await?;
                 if let Err(why) = self.perform_action(&step.action).await? {
-                    return Ok(Err(format!("time {number} of {}: {why}", repeat.times)));
+                    return Ok(Err(format!("repetition {number} of {}: {why}", repeat.times)));
                 }
             }
             if number < repeat.times {
@@ -74,14 +74,14 @@ impl Run<'_> {
             }
             Action::Wait(wait) => self.wait_for(wait).await,
             // `admissible` has already rejected this.
-            _ => Ok(Err("it is not done on a live cluster".to_owned())),
+            _ => Ok(Err("this action cannot be done on a live cluster".to_owned())),
         }
     }
 
     /// Requests a plan first, and starts the switchover only if the safety rules allow it.
     async fn switch(&mut self, site: &SiteName) -> Result<StepOutcome, Abort> {
         let live = self.live;
-        self.set_activity(&format!("asking the rules about {site}"));
+        self.set_activity(&format!("checking the rules for a move to {site}"));
         let deadline = Instant::now() + ASK_MAX;
         loop {
             match live.plan(site).await {
@@ -114,7 +114,7 @@ impl Run<'_> {
         let leader = self.newest.cluster.leader.clone();
         let voters = self.places.voters(to, owner.as_ref());
         let Some(next) = voters.into_iter().find(|voter| Some(voter) != leader.as_ref()) else {
-            self.record_action(format!("leadership to {to}: nobody there who does not lead already"));
+            self.record_action(format!("leadership to {to}: skipped, no voter there other than the leader"));
             return Ok(Ok(()));
         };
         self.record_action(format!("leadership to {next}"));
@@ -132,7 +132,7 @@ impl Run<'_> {
         let until = wait.until;
         self.set_activity(&format!("until {}", until.as_str()));
         let so = self.wait(within, |run| run.holds(until)).await?;
-        Ok(if so { Ok(()) } else { Err(format!("not so within {within:?}: {}", until.as_str())) })
+        Ok(if so { Ok(()) } else { Err(format!("condition not met within {within:?}: {}", until.as_str())) })
     }
 
     fn holds(&self, condition: Condition) -> bool {
@@ -197,7 +197,7 @@ impl Run<'_> {
         may_move: bool,
         deadline: Instant,
     ) -> Result<(), String> {
-        self.set_activity("the way back");
+        self.set_activity("returning to the initial state");
         let mut problem = Ok(());
         if self.paused {
             problem = self.lift_pause(deadline).await;
@@ -218,7 +218,7 @@ impl Run<'_> {
                     return Ok(());
                 }
                 Err(error) if Instant::now() >= deadline => {
-                    return Err(format!("the pause could not be ended ({error}); it ends by itself"));
+                    return Err(format!("cannot end the pause ({error}); it expires automatically"));
                 }
                 Err(_) => sleep(ASK_AGAIN).await,
             }
@@ -239,13 +239,13 @@ impl Run<'_> {
                 Ok(()) if self.newest.cluster.moving => {
                     if !called_off {
                         called_off = true;
-                        self.record_action("calling the move off".to_owned());
+                        self.record_action("cancelling the move".to_owned());
                         let off = timeout(ASK_MAX, self.live.cancel_move(why.unwrap_or_default())).await;
                         if let Ok(Err(error)) = off {
-                            self.record_action(format!("it can only go forward: {error}"));
+                            self.record_action(format!("cannot cancel the move: {error}"));
                         }
                     }
-                    "a move is under way".clone_into(&mut last);
+                    "a move is in progress".clone_into(&mut last);
                 }
                 Ok(()) if self.owner_site() == Some(&home) => return Ok(()),
                 Ok(()) => match self.live.plan(&home).await {

@@ -118,7 +118,7 @@ impl LinkChange {
             }
         }
         if self.rate == Some(0) {
-            return Err("rate: at least one byte a second; to let nothing pass, cut the link".to_owned());
+            return Err("rate: at least one byte per second; to pass no traffic, cut the link".to_owned());
         }
         Ok(LinkShape {
             cut: before.cut || self.cut,
@@ -166,7 +166,7 @@ struct ResponseEnvelope {
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
     /// The supervisor does not listen or does not respond.
-    #[error("{}: {source}; the process that keeps the lab does not answer", path.display())]
+    #[error("{}: {source}; the lab's supervisor process does not answer", path.display())]
     Silent {
         /// The socket.
         path: PathBuf,
@@ -174,7 +174,7 @@ pub enum ControlError {
         source: io::Error,
     },
     /// The response cannot be parsed, or has another version.
-    #[error("{}: {problem}; the lab is of another version of twinsite", path.display())]
+    #[error("{}: {problem}; the lab was started by another version of twinsite", path.display())]
     Strange {
         /// The socket.
         path: PathBuf,
@@ -271,7 +271,7 @@ async fn handle_connection(stream: UnixStream, queue: &mpsc::Sender<QueuedReques
     let mut line = Vec::new();
     let mut reading = tokio::io::BufReader::new(reading.take(QUESTION_MAX));
     let answer = match timeout(ASKING_MAX, reading.read_until(b'\n', &mut line)).await {
-        Err(_) => LabResponse::Refused(format!("no whole line within {ASKING_MAX:?}")),
+        Err(_) => LabResponse::Refused(format!("no complete line within {ASKING_MAX:?}")),
         Ok(read) => {
             read?;
             match parse_request(&line) {
@@ -288,7 +288,7 @@ async fn handle_connection(stream: UnixStream, queue: &mpsc::Sender<QueuedReques
 /// Parses a request line.
 fn parse_request(line: &[u8]) -> Result<LabRequest, String> {
     let Some(line) = line.strip_suffix(b"\n") else {
-        return Err(format!("no line: it ends with a newline, within {QUESTION_MAX} bytes"));
+        return Err(format!("incomplete request: it must end with a newline within {QUESTION_MAX} bytes"));
     };
     let VersionHeader { version } = serde_json::from_slice(line).map_err(|error| {
         format!("not understood: {error}; a line is {{\"version\":{VERSION},\"wish\":...}}")
@@ -309,8 +309,8 @@ async fn dispatch(wish: LabRequest, queue: &mpsc::Sender<QueuedRequest>) -> LabR
     };
     match timeout(ANSWERING_MAX, carried_out).await {
         Ok(Some(answer)) => answer,
-        Ok(None) => LabResponse::Refused("the lab is going down".to_owned()),
-        Err(_) => LabResponse::Refused(format!("not done within {ANSWERING_MAX:?}; it may be yet")),
+        Ok(None) => LabResponse::Refused("the lab is shutting down".to_owned()),
+        Err(_) => LabResponse::Refused(format!("not done within {ANSWERING_MAX:?}; the request may still complete")),
     }
 }
 

@@ -33,8 +33,8 @@ const RECORD_BYTES_MAX: u64 = 256 * 1024;
 pub enum LabRegistryError {
     /// The name is taken.
     #[error(
-        "a lab called `{name}` is up already, kept by process {pid}: end it with `twinsite lab down --name {name}`, or choose \
-         another --name"
+        "a lab called `{name}` is up already, run by process {pid}: stop it with `twinsite lab down --name \
+         {name}`, or choose another --name"
     )]
     Taken {
         /// The name.
@@ -52,8 +52,8 @@ pub enum LabRegistryError {
     },
     /// A record cannot be parsed.
     #[error(
-        "{}: {problem}; it is damaged, or of another version of twinsite: take that lab down with the program that made it, \
-         or end its process and remove the folder",
+        "{}: {problem}; it is damaged, or from another version of twinsite: take that lab down with the program \
+         that created it, or stop its process and remove the folder",
         path.display()
     )]
     Damaged {

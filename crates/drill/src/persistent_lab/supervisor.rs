@@ -67,7 +67,7 @@ impl LabSupervisor {
             LabRequest::HealAll => self.heal_all(),
             LabRequest::Host { name, cut } => self.set_host(&name, cut),
             LabRequest::Process { name, act } => self.act(&name, act).await,
-            LabRequest::Down => unreachable!("whoever keeps it has ended before"),
+            LabRequest::Down => unreachable!("the serve loop handles this request"),
         };
         done.map_or_else(LabResponse::Refused, LabResponse::Done)
     }
@@ -87,7 +87,7 @@ impl LabSupervisor {
 
     fn heal_all(&self) -> Result<String, String> {
         self.cluster.heal_links().map_err(|error| error.to_string())?;
-        Ok("all links are whole".to_owned())
+        Ok("all links are restored".to_owned())
     }
 
     fn set_host(&self, name: &str, cut: bool) -> Result<String, String> {

@@ -138,7 +138,7 @@ impl Findings<'_> {
             && name.len() <= 64
             && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
         if !well_formed {
-            self.add(Some(scenario.name.span()), "name", "use 1 to 64 of a-z, 0-9 and `-`");
+            self.add(Some(scenario.name.span()), "name", "use 1 to 64 characters from a-z, 0-9 and `-`");
         }
         self.check_numbers(scenario);
         self.check_steps(scenario);
@@ -173,7 +173,7 @@ impl Findings<'_> {
             ("participants_lost", limits.participants_lost.or(in_lab.participants_lost)),
         ] {
             if limit.is_some() && !load.logins {
-                self.add(self.find(key), key, "nobody logs in; set load.logins = true");
+                self.add(self.find(key), key, "participants do not log in; set load.logins = true");
             }
         }
         if load.participants > 0 && load.rooms == 0 {
@@ -191,7 +191,7 @@ impl Findings<'_> {
             }
         }
         if scenario.topology.family == Family::Ipv6 && scenario.guards.network != NetworkRequirement::Lab {
-            let problem = "loopback addresses are of IPv4; set guards.network = \"lab\"";
+            let problem = "loopback addresses are IPv4 only; set guards.network = \"lab\"";
             self.add(self.find("family"), "family", problem);
         }
         if scenario.topology.provider.is_some() {
@@ -199,7 +199,7 @@ impl Findings<'_> {
                 (NetworkRequirement::Any, _) => {
                     Some("packets are routed in a lab only; set guards.network = \"lab\"")
                 }
-                (_, Family::Ipv6) => Some("it routes an address of IPv4; leave out topology.family"),
+                (_, Family::Ipv6) => Some("the provider routes only IPv4 addresses; remove topology.family"),
                 _ => None,
             };
             if let Some(problem) = problem {
@@ -239,7 +239,7 @@ impl Findings<'_> {
 
     fn check_steps(&mut self, scenario: &Scenario) {
         if scenario.steps.is_empty() {
-            self.add(None, "step", "there is none; write at least one [[step]]");
+            self.add(None, "step", "missing; write at least one [[step]]");
         }
         let mut hit = VictimKinds::default();
         for (number, step) in scenario.steps.iter().enumerate() {
@@ -267,7 +267,7 @@ impl Findings<'_> {
             Action::Redis(_) if scenario.guards.store != StoreRequirement::OwnRedis => {
                 problem(
                     ".do.redis",
-                    "this needs a Redis of the drill's own; set guards.store = \"own-redis\"",
+                    "this step needs a dedicated Redis for the drill; set guards.store = \"own-redis\"",
                 );
             }
             Action::Cut(cut) if cut.from == cut.to => {
@@ -314,13 +314,13 @@ impl Findings<'_> {
                 problem(
                     ".do.lead.to",
                     &format!(
-                        "`{}` says nobody in particular; write owner, owner-site, standby, other-site, witness or a name",
+                        "`{}` does not select a leader; write owner, owner-site, standby, other-site, witness or a name",
                         leadership.to
                     ),
                 );
             }
             Action::Apply(change) if *change == SpecChange::default() => {
-                problem(".do.apply", "changes nothing; write as in { policy = { failovers_max = 1 } }");
+                problem(".do.apply", "the change is empty; write one as in { policy = { failovers_max = 1 } }");
             }
             Action::Repeat(repeat) => self.check_repeat(scenario, span, key, repeat, hit),
             _ => {}
@@ -345,12 +345,12 @@ impl Findings<'_> {
             self.add(Some(span.clone()), &format!("{key}.every"), "use at most 1h");
         }
         if repeat.steps.is_empty() {
-            self.add(Some(span.clone()), &format!("{key}.steps"), "there is none; write at least one");
+            self.add(Some(span.clone()), &format!("{key}.steps"), "missing; write at least one");
         }
         for (number, step) in repeat.steps.iter().enumerate() {
             let key = format!("{key}.steps {}", number + 1);
             if let Action::Repeat(_) = step.action {
-                self.add(Some(span.clone()), &key, "repeats within itself; write the steps out");
+                self.add(Some(span.clone()), &key, "a repeat step cannot be nested; write the steps out");
             } else {
                 self.check_step(scenario, span, &key, step, hit);
             }
@@ -368,7 +368,7 @@ impl Findings<'_> {
         | Action::Start(processes) = action
             && *processes == Processes::default()
         {
-            self.add(Some(span.clone()), &key, "names nobody; write nodes, guardians or instances");
+            self.add(Some(span.clone()), &key, "selects no process; write nodes, guardians or instances");
         }
         if nodes.contains(&&NodeTarget::Victims) && !hit.nodes {
             self.add(Some(span.clone()), &key, "no earlier step has hit a node");

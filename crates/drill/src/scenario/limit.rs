@@ -51,8 +51,8 @@ const TERMS_MAX: usize = 8;
 /// A text is not a valid limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is no limit: write durations and timings with `+` between them, as in \"lease + 200ms\" or \"2*renew\" \
-     (timings: heartbeat, election_min, election_max, renew, lease, slack, wait)"
+    "`{0}` is not a valid limit: write durations and timings with `+` between them, as in \"lease + 200ms\" or \
+     \"2*renew\" (timings: heartbeat, election_min, election_max, renew, lease, slack, wait)"
 )]
 pub struct LimitError(String);
 

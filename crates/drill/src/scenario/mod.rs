@@ -402,7 +402,7 @@ impl Scenario {
         let size = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?.len();
         if size > FILE_BYTES_MAX {
             return Err(unreadable(format!(
-                "larger than {FILE_BYTES_MAX} bytes; a scenario is a page of text"
+                "larger than {FILE_BYTES_MAX} bytes, which is the limit for a scenario"
             )));
         }
         std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string()))

@@ -91,7 +91,7 @@ fn errors_name_file_line_key_and_remedy() {
     assert!(duration[0].starts_with("x.toml:10:14: "), "{duration:?}");
     let limit = errors(&with("[limits]\nhttp_gap = \"leese + 1ms\""));
     assert!(
-        limit[0].starts_with("x.toml:10:12: limits.http_gap: `leese + 1ms` is no limit: write"),
+        limit[0].starts_with("x.toml:10:12: limits.http_gap: `leese + 1ms` is not a valid limit: write"),
         "{limit:?}"
     );
     let target = errors(&MINIMAL.replace("\"owner\"", "\"Owner!\""));
@@ -110,7 +110,7 @@ fn contradictions_between_steps_are_found() {
     let victims = errors(&MINIMAL.replace("\"owner\"", "\"victims\""));
     assert_eq!(victims, ["x.toml:6:1: step 1.do: no earlier step has hit a node"]);
     let nobody = errors(&MINIMAL.replace("nodes = \"owner\"", ""));
-    assert!(nobody[0].contains("names nobody"), "{nobody:?}");
+    assert!(nobody[0].contains("selects no process"), "{nobody:?}");
     let redis = errors(&with("[[step]]\ndo.redis = \"flush\""));
     assert!(redis[0].contains("guards.store = \"own-redis\""), "{redis:?}");
     let cut = errors(&with("[[step]]\ndo.cut = { from = \"gra\", to = \"gra\" }"));
@@ -133,9 +133,9 @@ fn contradictions_between_steps_are_found() {
     let small = errors(&with("[topology]\ndisk_mib = 1\n[guards]\nnetwork = \"lab\""));
     assert_eq!(small, ["x.toml:10:1: disk_mib: 1: use 8 to 256"]);
     let nothing = errors(&with("[[step]]\ndo.apply = { policy = {} }"));
-    assert!(nothing[0].contains("step 2.do.apply: changes nothing"), "{nothing:?}");
+    assert!(nothing[0].contains("step 2.do.apply: the change is empty"), "{nothing:?}");
     let none = errors("version = 1\nname = \"x\"\ndescription = \"x\"\n");
-    assert_eq!(none, ["x.toml: step: there is none; write at least one [[step]]"]);
+    assert_eq!(none, ["x.toml: step: missing; write at least one [[step]]"]);
 }
 
 #[test]
@@ -151,12 +151,12 @@ fn repeated_steps_are_checked_like_any_step() {
     let Some(Action::Repeat(repeated)) = scenario.steps().nth(1).map(|step| &step.action) else { panic!() };
     assert_eq!((repeated.times, repeated.steps.len()), (3, 2));
     let cases = [
-        ("", "step 2.do.repeat.steps: there is none"),
-        ("{ do.redis = \"flush\" }", "step 2.do.repeat.steps 1.do.redis: this needs a Redis"),
+        ("", "step 2.do.repeat.steps: missing"),
+        ("{ do.redis = \"flush\" }", "step 2.do.repeat.steps 1.do.redis: this step needs a dedicated Redis"),
         ("{ do.thaw = { instances = \"victims\" } }", "step 2.do.repeat.steps 1.do: no earlier step has hit"),
         (
             "{ do.repeat = { times = 1, every = \"1s\", steps = [{ do = \"resume\" }] } }",
-            "step 2.do.repeat.steps 1: repeats within itself",
+            "step 2.do.repeat.steps 1: a repeat step cannot be nested",
         ),
     ];
     for (steps, problem) in cases {

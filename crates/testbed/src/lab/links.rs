@@ -68,7 +68,7 @@ impl Links {
         };
         let thread = std::thread::Builder::new().name("lab-links".to_owned()).spawn(run);
         let thread = thread.map_err(|error| LabError::Link(error.to_string()))?;
-        told.recv().unwrap_or_else(|_| Err(LabError::Link("its thread ended".to_owned())))?;
+        told.recv().unwrap_or_else(|_| Err(LabError::Link("the link thread exited".to_owned())))?;
         Ok(Self { directions, ended, stop: Some(stop), thread: Some(thread) })
     }
 
@@ -109,7 +109,7 @@ fn open(
     let taps = (0..ways.len()).map(|place| {
         let made = Tun::builder().name(&tap(place)).tap().build();
         let made = made.map_err(|error| LabError::Link(error.to_string()))?;
-        made.into_iter().next().map(Arc::new).ok_or_else(|| LabError::Link("no queue".to_owned()))
+        made.into_iter().next().map(Arc::new).ok_or_else(|| LabError::Link("the TAP device has no queue".to_owned()))
     });
     let taps = taps.collect::<Result<Vec<_>, _>>()?;
     drop(entered);

@@ -65,13 +65,13 @@ pub const INTERFACE: &str = "eth0";
 pub enum LabError {
     /// The process does not run as root.
     #[error(
-        "a lab makes network namespaces, which needs root: run it with sudo, or without a lab, on loopback addresses \
-         (`twinsite demo`, `twinsite drill run --no-lab`)"
+        "a lab creates network namespaces, which needs root: run it with sudo, or without a lab, on loopback \
+         addresses (`twinsite demo`, `twinsite drill run --no-lab`)"
     )]
     NotRoot,
     /// A program is missing.
     #[error(
-        "a lab needs `{program}`: install the package `{package}`, or do without a lab, on loopback addresses \
+        "a lab needs `{program}`: install the package `{package}`, or run without a lab, on loopback addresses \
          (`twinsite demo`, `twinsite drill run --no-lab`)"
     )]
     Missing {
@@ -82,8 +82,8 @@ pub enum LabError {
     },
     /// TAP devices are not available.
     #[error(
-        "a lab carries packets over TAPs, and {TUN}: {0}; load the module `tun`, or do without a lab, on loopback addresses \
-         (`twinsite demo`, `twinsite drill run --no-lab`)"
+        "a lab needs TAP devices, but cannot use {TUN}: {0}; load the module `tun`, or run without a lab, on \
+         loopback addresses (`twinsite demo`, `twinsite drill run --no-lab`)"
     )]
     NoTaps(io::Error),
     /// A command failed.
@@ -379,7 +379,7 @@ fn set(namespace: &str, settings: &[(&str, &str)]) -> Result<(), LabError> {
     };
     // Use a separate thread, because a thread stays in the namespace that it has entered.
     std::thread::scope(|scope| scope.spawn(change).join()).unwrap_or_else(|_| {
-        let source = io::Error::other("who visited it panicked");
+        let source = io::Error::other("the thread in the host's namespace panicked");
         Err(LabError::Enter { path: Path::new(NAMES).join(namespace), source })
     })
 }

@@ -92,7 +92,7 @@ impl Prober {
         };
         let thread = thread::Builder::new().name("lab-prober".to_owned()).spawn(run);
         let thread = thread.map_err(|error| failed(error.to_string()))?;
-        told.recv().unwrap_or_else(|_| Err(failed("its thread ended".to_owned())))?;
+        told.recv().unwrap_or_else(|_| Err(failed("the prober thread exited".to_owned())))?;
         Ok(Self { began, heard, stop, thread: Some(thread) })
     }
 
@@ -116,7 +116,7 @@ impl Prober {
         match ended {
             Some(Ok(Ok(probing))) => Ok(probing),
             Some(Ok(Err(error))) => Err(LabError::Prober(error.to_string())),
-            Some(Err(_)) | None => Err(LabError::Prober("its thread ended".to_owned())),
+            Some(Err(_)) | None => Err(LabError::Prober("the prober thread exited".to_owned())),
         }
     }
 }

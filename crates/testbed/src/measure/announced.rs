@@ -39,7 +39,7 @@ pub fn mismatch(samples: &[AnnouncedSample], settled: &[SettledPeriod]) -> (Dura
             total += until.duration_since(sample.at).max(Duration::from_millis(1));
             evidence = Some(match sample.address {
                 Some(wrong) => format!("{instance} announced {wrong}, not {expected}"),
-                None => format!("{instance} announced nothing, not {expected}"),
+                None => format!("{instance} announced no address, expected {expected}"),
             });
         }
         if total > worst.0 {

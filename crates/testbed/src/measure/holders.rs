@@ -41,7 +41,7 @@ pub fn doubly_answered(periods: &[HolderPeriod]) -> (Duration, Vec<Evidence>) {
         let names: Vec<_> = period.answering().map(NodeName::as_str).collect();
         let names = names.join(" and ");
         let line = format!(
-            "the floating address was on {names} at once, and dark on none, for {:?}",
+            "the floating address was unblocked on {names} concurrently for {:?}",
             lasted(period)
         );
         Evidence { at: period.from, line }

@@ -402,7 +402,7 @@ fn frames_while_blocked(asked: &HostProbeLog, late: Duration) -> (u64, Option<Ev
         evidence.get_or_insert_with(|| {
             let dark = at.duration_since(span.sent.0);
             let line =
-                format!("{} sent {frame} with the address when it had been dark for {dark:?}", asked.host);
+                format!("{} sent {frame} with the address after being blocked for {dark:?}", asked.host);
             Evidence { at, line }
         });
     }

@@ -57,7 +57,7 @@ impl fmt::Display for ProcessName {
             Self::Guardian(name) => write!(f, "guardian of {name}"),
             Self::Instance(name) => write!(f, "meeting instance {name}"),
             Self::Redis => f.write_str("redis"),
-            Self::ManagedRedis(name) => write!(f, "redis beside {name}"),
+            Self::ManagedRedis(name) => write!(f, "local redis of {name}"),
             Self::Endpoint(name) => write!(f, "redis endpoint of {name}"),
         }
     }
@@ -127,7 +127,7 @@ impl Children {
         let mut child = command.spawn()?;
         let stdin = child.stdin.take();
         let reaper = RunningChild { child, log: PathBuf::new(), stdin, since: None };
-        let group = reaper.pid().ok_or_else(|| io::Error::other("the reaper ended at once"))?;
+        let group = reaper.pid().ok_or_else(|| io::Error::other("the reaper exited immediately"))?;
         Ok(Self { reaper, group, running: BTreeMap::new(), pids: PidTable::default() })
     }
 

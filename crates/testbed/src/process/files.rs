@@ -27,7 +27,7 @@ pub enum FilesError {
         source: io::Error,
     },
     /// The folder is not empty.
-    #[error("{}: not empty; name a new or empty folder, so that no old data is taken for this cluster's", path.display())]
+    #[error("{}: not empty; name a new or empty folder, so that the cluster does not use old data", path.display())]
     NotEmpty {
         /// The folder.
         path: PathBuf,

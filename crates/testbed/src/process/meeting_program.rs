@@ -33,7 +33,7 @@ pub enum ProgramCommandError {
     #[error("name a program, as in 'node server.js'")]
     Empty,
     /// A quote is not closed.
-    #[error("a quote or a backslash at its end leaves it open")]
+    #[error("unclosed quote or trailing backslash")]
     Open,
 }
 

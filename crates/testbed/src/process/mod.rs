@@ -84,7 +84,7 @@ pub enum ProcessError {
         tail: String,
     },
     /// The cluster did not become ready in time.
-    #[error("not ready after {}: {waiting_for}; see the logs below {}", humantime::format_duration(*after), logs.display())]
+    #[error("not ready after {}: {waiting_for}; see the logs in {}", humantime::format_duration(*after), logs.display())]
     NotReady {
         /// The timeout.
         after: Duration,
@@ -111,7 +111,7 @@ pub enum ProcessError {
     #[error("redis: {0}")]
     Redis(#[from] redis::RedisError),
     /// The offline recovery failed.
-    #[error("recover on {node} failed ({status}):\n{output}")]
+    #[error("recovery on {node} failed ({status}):\n{output}")]
     Recover {
         /// The survivor.
         node: twinsite_model::NodeName,

@@ -36,8 +36,8 @@ enum ReadinessCheck {
 impl fmt::Display for ReadinessCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Listens(address) => write!(f, "nothing listens on {address}"),
-            Self::Answers(address, path) => write!(f, "no good answer from http://{address}{path}"),
+            Self::Listens(address) => write!(f, "no process listens on {address}"),
+            Self::Answers(address, path) => write!(f, "no valid response from http://{address}{path}"),
         }
     }
 }

@@ -74,7 +74,7 @@ impl fmt::Display for LinkShape {
             self.cut.then(|| "cut".to_owned()),
             duration("later by", self.delay),
             duration("and up to", self.jitter),
-            self.rate.map(|rate| format!("{rate} bytes a second")),
+            self.rate.map(|rate| format!("{rate} bytes per second")),
             (self.loss != LossPercent::ZERO).then(|| format!("{} lost", self.loss)),
         ];
         let parts: Vec<_> = parts.into_iter().flatten().collect();

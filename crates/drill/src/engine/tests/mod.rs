@@ -41,7 +41,7 @@ async fn a_failover_is_measured_and_passes() {
     assert!(run.logs.is_empty(), "nobody asks for them");
     assert!(run.requests.ok > 20 && run.connects.failed > 0, "{:?} {:?}", run.requests, run.connects);
     let what: Vec<_> = run.timeline.iter().map(|entry| entry.what.as_str()).collect();
-    for line in ["kill -9: node gra-1", "sbg-1 owns under 1.2", "first answer from sbg-1 (1.2)"] {
+    for line in ["kill -9: node gra-1", "sbg-1 owns the address with token 1.2", "first answer from sbg-1 (1.2)"] {
         assert!(what.contains(&line), "{line} is not in {what:?}");
     }
 
@@ -100,7 +100,7 @@ async fn expected_refusals_pass_and_repeats_run_the_given_times() {
     let timeline = &report.runs[0].timeline;
     let count = |what: &str| timeline.iter().filter(|entry| entry.what == what).count();
     assert_eq!(count("refused: target-healthy: no healthy upstream"), 1);
-    assert_eq!((count("cut: gra from all other sites"), count("all links whole")), (3, 3));
+    assert_eq!((count("cut: gra from all other sites"), count("all links restored")), (3, 3));
     let begun: Vec<_> =
         timeline.iter().filter(|entry| entry.what.starts_with("cut:")).map(|entry| entry.at_ms).collect();
     assert!(begun.windows(2).all(|pair| pair[1] - pair[0] >= 19), "{begun:?}");

@@ -131,7 +131,7 @@ async fn a_foreign_move_or_pause_aborts_the_drill() {
     let waiting = "[[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
     fake.after("begin", |fake| fake.move_to(OperationKind::Switchover, "gra-2"));
     let done = drill(&fake, &scenario(waiting)).await;
-    assert!(done.report.broken[0].contains("somebody else moves"), "{:?}", done.report.broken);
+    assert!(done.report.broken[0].contains("someone else is moving"), "{:?}", done.report.broken);
     assert_eq!(switchovers(&fake), Vec::<String>::new());
 
     let fake = FakeLiveCluster::new();
@@ -218,7 +218,7 @@ async fn a_preview_lists_the_steps_without_side_effects() {
     let steps: Vec<_> = preview.steps.iter().map(|step| step.what.as_str()).collect();
     assert_eq!(
         steps,
-        ["switchover to sbg", "wait until the other site answers", "the way back: switchover to gra"]
+        ["switchover to sbg", "wait until the other site answers", "return: switchover to gra"]
     );
     assert_eq!(preview.predicted_outage, Duration::from_millis(80), "two moves");
     assert_eq!((preview.rooms, preview.tunnels), (Some(3), Some(12)));

@@ -63,7 +63,7 @@ impl Validator {
                     "additionalProperties" => {
                         value.as_object().is_none_or(|object| self.others(keywords, wanted, object))
                     }
-                    unknown => panic!("the schema says `{unknown}`, of which this knows nothing"),
+                    unknown => panic!("the schema uses the unsupported keyword `{unknown}`"),
                 }
             },
         )
@@ -85,6 +85,6 @@ fn is_a(kind: &str, value: &Value) -> bool {
         "string" => value.is_string(),
         "array" => value.is_array(),
         "object" => value.is_object(),
-        unknown => panic!("the schema says `{unknown}`, which is no type that this knows"),
+        unknown => panic!("the schema uses the unsupported type `{unknown}`"),
     }
 }

@@ -155,7 +155,7 @@ fn frames_of_a_blocked_host_count_unless_merely_delayed() {
     assert_eq!(with(Frame::Packet, &every_4_ms(0, 130)).dark_frames, 1);
     let found = with(Frame::ArpRequest, &[0, 250]);
     assert_eq!(found.dark_frames, 1);
-    let line = "gra-1 sent an ARP request with the address when it had been dark for 150ms";
+    let line = "gra-1 sent an ARP request with the address after being blocked for 150ms";
     assert_eq!(found.evidence[0].line, line);
     assert_eq!(found.evidence.len(), 1);
 }
