@@ -87,7 +87,9 @@ fn cause(obstacle: Obstacle) -> String {
         Obstacle::OwnersFailed { applied: Some(revision) } => {
             format!("no node has served the address since specification revision {revision} was applied")
         }
-        Obstacle::OwnersFailed { applied: None } => "every assigned node failed to serve the address".to_owned(),
+        Obstacle::OwnersFailed { applied: None } => {
+            "every assigned node failed to serve the address".to_owned()
+        }
     }
 }
 

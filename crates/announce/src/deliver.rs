@@ -30,7 +30,9 @@ pub enum AnnounceError {
         source: io::Error,
     },
     /// The stored announcement has a newer token.
-    #[error("cannot write {path}: {why}; if an earlier cluster on this host wrote the file, remove {path}.token")]
+    #[error(
+        "cannot write {path}: {why}; if an earlier cluster on this host wrote the file, remove {path}.token"
+    )]
     Stale {
         /// The file.
         path: PathBuf,

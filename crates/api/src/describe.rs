@@ -98,7 +98,9 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
             errand.token
         ),
         Event::ErrandRecalled { ip, errand } => format!("{ip}: provider call {errand} was cancelled"),
-        Event::ErrandEnded { ip, errand, end } => format!("{ip}: provider call {errand} ended: {}", end.as_str()),
+        Event::ErrandEnded { ip, errand, end } => {
+            format!("{ip}: provider call {errand} ended: {}", end.as_str())
+        }
         Event::DrillBegan { drill, name, by, runner, until } => {
             format!(
                 "drill {drill} ({name}) begins on {} for {by}, until {until} at most",

@@ -129,7 +129,9 @@ impl ApiError {
     /// Creates the error of a node that is not the leader.
     pub fn not_leader(leader: Option<LeaderHint>) -> Self {
         let message = match &leader {
-            Some(leader) => format!("node {} ({}) is the leader; send the request there", leader.name, leader.api),
+            Some(leader) => {
+                format!("node {} ({}) is the leader; send the request there", leader.name, leader.api)
+            }
             None => "this node is not the leader, and the leader is unknown".to_owned(),
         };
         Self { leader, ..Self::new(ErrorReason::NotLeader, message) }

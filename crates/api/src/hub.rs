@@ -138,8 +138,9 @@ impl WatchSubscription {
                         )));
                     }
                     Err(broadcast::error::RecvError::Lagged(missed)) => {
-                        let message =
-                            format!("{missed} changes were not read in time; resume from the last revision received");
+                        let message = format!(
+                            "{missed} changes were not read in time; resume from the last revision received"
+                        );
                         return Some(Err(ApiError::new(ErrorReason::SlowReader, message)));
                     }
                     Err(broadcast::error::RecvError::Closed) => return None,

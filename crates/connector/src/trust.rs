@@ -28,8 +28,8 @@ impl TlsConfigCache {
         target: &ConnectTarget,
     ) -> Result<(Arc<ClientConfig>, ServerName<'static>), String> {
         let host = target.tls.name.as_deref().unwrap_or(target.host());
-        let name =
-            ServerName::try_from(host.to_owned()).map_err(|_| format!("`{host}` is not a valid server name"))?;
+        let name = ServerName::try_from(host.to_owned())
+            .map_err(|_| format!("`{host}` is not a valid server name"))?;
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if let Some((since, config)) = known.get(&target.tls)

@@ -178,7 +178,10 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, content: Bytes) -> io::Result<()> {
         let undecodable = |why: String| {
             let index = meta.last_log_id.map_or(0, |id| id.index);
-            let reason = RaftStopReason::Undecodable { index, why: format!("in the snapshot up to this entry: {why}") };
+            let reason = RaftStopReason::Undecodable {
+                index,
+                why: format!("in the snapshot up to this entry: {why}"),
+            };
             self.published.stop(reason.clone());
             io::Error::other(reason)
         };

@@ -210,7 +210,9 @@ pub enum OperatorRefusal {
     #[error("the command was not applied; try again")]
     NotDone,
     /// The command may or may not have been applied. Check the state, or retry with the same request ID.
-    #[error("it is unknown whether the command was applied: check the state, or repeat the command with the same request id")]
+    #[error(
+        "it is unknown whether the command was applied: check the state, or repeat the command with the same request id"
+    )]
     OutcomeUnknown,
 }
 

@@ -458,7 +458,8 @@ fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
 fn misses_grants(view: &View<'_>, owner: Option<&Owner>, reason: Reason, node: &NodeSpec) -> Option<String> {
     let owner = owner.filter(|owner| owner.node == node.id && reason == Reason::OwnerSilent)?;
     let report = view.fresh_report(node.id)?;
-    (report.incarnation == owner.incarnation).then(|| format!("{} receives no lease grants from the leader", node.name))
+    (report.incarnation == owner.incarnation)
+        .then(|| format!("{} receives no lease grants from the leader", node.name))
 }
 
 fn kind_of(reason: Reason, same_node: bool) -> OperationKind {

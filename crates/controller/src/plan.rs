@@ -120,10 +120,15 @@ fn steps(
 ) -> Vec<MovePlanStep> {
     let observe = journal::observe_limit(view, ip.provider.is_routed());
     let step = |step, what: &str, at_most| MovePlanStep { step, what: what.to_owned(), at_most };
-    let mut steps = vec![step(Step::Decide, "the rules are checked again, and the decision is committed", commit)];
+    let mut steps =
+        vec![step(Step::Decide, "the rules are checked again, and the decision is committed", commit)];
     if kind.drains() {
         let limit = view.spec.policy.drain_timeout.0;
-        steps.push(step(Step::Drain, "the owner accepts no new requests and finishes the running ones", limit));
+        steps.push(step(
+            Step::Drain,
+            "the owner accepts no new requests and finishes the running ones",
+            limit,
+        ));
     }
     steps.push(fence.clone());
     steps.push(step(Step::Move, "the target gets the next token and the address", commit));

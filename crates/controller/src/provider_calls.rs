@@ -189,10 +189,7 @@ fn compare(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, last: ProviderCa
         Route::To(node) if node == owner.node => return NextAction::default(),
         Route::To(_) | Route::Elsewhere => {}
         Route::Unsettled => {
-            return NextAction::wait(
-                None,
-                "the provider to report that its previous call is done",
-            );
+            return NextAction::wait(None, "the provider to report that its previous call is done");
         }
     }
     let may_ask =

@@ -189,7 +189,9 @@ fn breaker_closed(
 /// is exempt: its move is committed, and completes as soon as the provider responds.
 fn provider_ready(view: &View<'_>, ip: &FloatingIpSpec, urgency: MoveUrgency) -> (bool, String) {
     match provider_calls::unmovable(view, ip) {
-        Some(why) if urgency.dark => (true, format!("{why}; allowed because the address is currently unserved")),
+        Some(why) if urgency.dark => {
+            (true, format!("{why}; allowed because the address is currently unserved"))
+        }
         Some(why) => (false, why),
         None if ip.provider.is_routed() => {
             (true, format!("{} responds and can move the address", ip.provider.as_str()))

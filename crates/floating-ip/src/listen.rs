@@ -113,7 +113,9 @@ impl ActiveListener {
 }
 
 /// A listener that ignores new connections until it is dropped.
-pub(crate) struct InactiveListener(#[expect(dead_code, reason = "only keeps the socket open")] Arc<TcpListener>);
+pub(crate) struct InactiveListener(
+    #[expect(dead_code, reason = "only keeps the socket open")] Arc<TcpListener>,
+);
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };

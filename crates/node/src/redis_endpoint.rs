@@ -113,9 +113,10 @@ fn acquire_instance_lock(data: &Path) -> Result<File, NodeError> {
     std::fs::create_dir_all(data).map_err(failed)?;
     let lock = File::create(data.join("redis-endpoint.lock")).map_err(failed)?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
-        rustix::io::Errno::WOULDBLOCK => {
-            NodeError::Usage(format!("{}: another endpoint is running for this node; stop it first", data.display()))
-        }
+        rustix::io::Errno::WOULDBLOCK => NodeError::Usage(format!(
+            "{}: another endpoint is running for this node; stop it first",
+            data.display()
+        )),
         error => failed(error.into()),
     })?;
     Ok(lock)

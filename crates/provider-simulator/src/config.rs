@@ -328,7 +328,8 @@ impl Config {
             return Err(SimulatorConfigError::new(format!("{key}: more than {EACH_MAX}")));
         }
         if self.servers.is_empty() || self.addresses.is_empty() {
-            let problem = "no server or no address to simulate: add at least one [[server]] and one [[address]]";
+            let problem =
+                "no server or no address to simulate: add at least one [[server]] and one [[address]]";
             return Err(SimulatorConfigError::new(problem));
         }
         for (at, server) in self.servers.iter().enumerate() {

@@ -243,10 +243,10 @@ impl ApiFault {
             Self::Errors { status, .. } if !STATUSES.contains(status) => {
                 Err(format!("status: {status} is not simulated; write one of {STATUSES:?}"))
             }
-            Self::RateLimit { most, per } if *most == 0 || per.is_zero() => {
-                Err("most, per: allow at least one call in a period above zero, as in most = 10, per = \"1m\""
-                    .to_owned())
-            }
+            Self::RateLimit { most, per } if *most == 0 || per.is_zero() => Err(
+                "most, per: allow at least one call in a period above zero, as in most = 10, per = \"1m\""
+                    .to_owned(),
+            ),
             Self::Clock { ahead, behind } if ahead.is_some() == behind.is_some() => {
                 Err("set either `ahead` or `behind`".to_owned())
             }

@@ -67,7 +67,8 @@ impl Client {
         let request = v1::ExplainRequest { floating_ip: ip.unwrap_or_default().to_owned(), consistency };
         let answer = call!(self, ClusterServiceClient, explain, request);
         let explanation = answer.await?.explanation;
-        explanation.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the response contains no explanation"))
+        explanation
+            .ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the response contains no explanation"))
     }
 
     /// Moves a floating IP, or plans it.

@@ -18,10 +18,7 @@ impl Client {
         };
         let next = self.call_with_retries(ask).await?.next_id;
         if next == 0 {
-            return Err(ApiError::new(
-                ErrorReason::Unavailable,
-                "the responding node runs an older version",
-            ));
+            return Err(ApiError::new(ErrorReason::Unavailable, "the responding node runs an older version"));
         }
         Ok(NodeId(next))
     }

@@ -27,7 +27,8 @@ pub(super) fn no_arguments(line: &Directive, notes: &mut Diagnostics) -> Option<
 
 /// Records an error that shows the correct syntax of a line.
 pub(super) fn usage_error<T>(line: &Directive, form: &str, notes: &mut Diagnostics) -> Option<T> {
-    let what = format!("`{}` has the wrong number of arguments, or an unexpected block", shown(&line.name.text));
+    let what =
+        format!("`{}` has the wrong number of arguments, or an unexpected block", shown(&line.name.text));
     notes.error(&line.name.place, what, format!("write `{form}`"))
 }
 

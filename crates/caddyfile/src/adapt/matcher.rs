@@ -119,7 +119,10 @@ fn read(definition: &Directive, notes: &mut Diagnostics) -> Option<Matcher> {
         // `not { ... }` and similar matchers.
         ([name, ..], Some(_)) if !is_known(&name.text) => said.add(name, &[], notes),
         _ => {
-            let what = format!("the matcher `{}` is empty, or has both arguments and a block", shown(&definition.name.text));
+            let what = format!(
+                "the matcher `{}` is empty, or has both arguments and a block",
+                shown(&definition.name.text)
+            );
             let remedy = "write `@name path /a /b`, or a block of such lines";
             return notes.error(&definition.name.place, what, remedy);
         }
@@ -198,9 +201,12 @@ impl ParsedMatcher {
             return;
         };
         if name.text.starts_with('!') {
-            let what =
-                format!("`{}` tests for an absent header, which a route cannot do", shown(&name.text));
-            notes.error::<()>(&name.place, what, "match the requests that have the header in an earlier `handle`");
+            let what = format!("`{}` tests for an absent header, which a route cannot do", shown(&name.text));
+            notes.error::<()>(
+                &name.place,
+                what,
+                "match the requests that have the header in an earlier `handle`",
+            );
             return;
         }
         match Pattern::try_from(value.text.clone()) {
@@ -290,17 +296,16 @@ fn product(
 
 fn path(value: &Word, notes: &mut Diagnostics) -> Option<Paths> {
     if value.text.contains('{') {
-        let what = format!("`{}` has a placeholder, but a route matches only a fixed path", shown(&value.text));
+        let what =
+            format!("`{}` has a placeholder, but a route matches only a fixed path", shown(&value.text));
         return notes.error(&value.place, what, "write the literal path");
     }
     let paths = Paths::new(&value.text);
     if let Ok(paths) = &paths
         && paths.to_string().bytes().any(|byte| byte.is_ascii_uppercase())
     {
-        let what = format!(
-            "`{}`: Caddy ignores upper and lower case in paths, but twinsite does not",
-            value.text
-        );
+        let what =
+            format!("`{}`: Caddy ignores upper and lower case in paths, but twinsite does not", value.text);
         notes.warn(&value.place, what, "write the path exactly as clients request it");
     }
     paths

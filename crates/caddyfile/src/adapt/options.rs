@@ -34,8 +34,9 @@ impl Options {
             "email" | "acme_ca" | "acme_ca_root" | "acme_eab" | "acme_dns" | "cert_issuer"
             | "local_certs" | "skip_install_trust" | "key_type" | "ocsp_stapling" | "ocsp_interval"
             | "renew_interval" | "on_demand_tls" | "cert_lifetime" => {
-                let what =
-                    format!("`{name}` has no meaning here: twinsite does not obtain certificates automatically yet");
+                let what = format!(
+                    "`{name}` has no meaning here: twinsite does not obtain certificates automatically yet"
+                );
                 notes.warn(place, what, "name the certificate files in a [[certificate]]");
             }
             "debug"

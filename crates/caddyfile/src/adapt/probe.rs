@@ -46,7 +46,11 @@ impl Probe {
                     "an upstream has one probe for all routes, and line {} sets a different one, which applies",
                     first.line
                 );
-                notes.warn(place, what, "use the same probe for all routes, or set `health` in the [[upstream]]");
+                notes.warn(
+                    place,
+                    what,
+                    "use the same probe for all routes, or set `health` in the [[upstream]]",
+                );
             }
             _ => {}
         }

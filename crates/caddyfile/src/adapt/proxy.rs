@@ -114,7 +114,10 @@ fn upstreams(
             let (speaks, at) = match (&transport.speaks, address.speaks) {
                 (Some((said, at)), own) if own.is_none_or(|own| own == *said) => (*said, at),
                 (Some((said, _)), _) => {
-                    let what = format!("`{}` conflicts with the protocol of `transport`: {said:?}", shown(&word.text));
+                    let what = format!(
+                        "`{}` conflicts with the protocol of `transport`: {said:?}",
+                        shown(&word.text)
+                    );
                     return notes.error(
                         &word.place,
                         what,
@@ -172,8 +175,7 @@ impl<'d> ProxyParser<'d> {
                     "`{}`: twinsite retries on at most two other upstreams, without delay",
                     one.name.text
                 );
-                let remedy =
-                    "remove it; `retry_percent` under [proxy] limits how many requests are retried";
+                let remedy = "remove it; `retry_percent` under [proxy] limits how many requests are retried";
                 notes.warn(place, what, remedy);
             }
             "header_up" | "header_down" => self.header(one, notes)?,
@@ -200,8 +202,7 @@ impl<'d> ProxyParser<'d> {
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             "dynamic" => {
-                let remedy =
-                    "list the upstreams; a host name is resolved again every few seconds";
+                let remedy = "list the upstreams; a host name is resolved again every few seconds";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             "handle_response" | "replace_status" | "method" | "rewrite" => {

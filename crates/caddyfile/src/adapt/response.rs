@@ -60,7 +60,11 @@ pub(super) fn respond(
         [body] => (Some(body), None),
         [body, status] => (Some(body), Some(status)),
         [_, _, more, ..] => {
-            return notes.error(&more.place, "`respond` has too many arguments", "write `respond BODY STATUS`");
+            return notes.error(
+                &more.place,
+                "`respond` has too many arguments",
+                "write `respond BODY STATUS`",
+            );
         }
     };
     for one in directive.block.iter().flatten() {
@@ -109,7 +113,14 @@ pub(super) fn encode(
                 let what = "the minimum length for compression is fixed at 512 bytes";
                 return notes.error(&one.name.place, what, "remove it");
             }
-            _ => return line::unknown("option", &one.name, "remove it; only `gzip` and `zstd` are supported", notes),
+            _ => {
+                return line::unknown(
+                    "option",
+                    &one.name,
+                    "remove it; only `gzip` and `zstd` are supported",
+                    notes,
+                );
+            }
         }
     }
     for name in names {

@@ -135,8 +135,7 @@ fn read_site<'d>(
         }
     }
     if !has_files && targets.iter().any(|target| target.scheme == Scheme::Https) {
-        let what =
-            "this HTTPS site names no certificate, and twinsite does not obtain one automatically yet (no ACME)";
+        let what = "this HTTPS site names no certificate, and twinsite does not obtain one automatically yet (no ACME)";
         let remedy = "write `tls /CERTIFICATE.pem /KEY.pem` here, or a [[certificate]] in cluster.toml, and `tls_ports` at the \
                       [[floating_ip]]";
         notes.warn(place, what, remedy);

@@ -20,8 +20,7 @@ impl Certificates {
     /// Parses a site's `tls` and returns whether it names files. `host` is the site's first host.
     pub(super) fn read(&mut self, directive: &Directive, host: &str, notes: &mut Diagnostics) -> bool {
         for one in directive.block.iter().flatten() {
-            let remedy =
-                "remove it: twinsite offers TLS 1.2 and 1.3 to all clients, with the files of [[certificate]]";
+            let remedy = "remove it: twinsite offers TLS 1.2 and 1.3 to all clients, with the files of [[certificate]]";
             line::unknown::<()>("option", &one.name, remedy, notes);
         }
         let [chain, key] = directive.arguments.as_slice() else {
@@ -32,12 +31,9 @@ impl Certificates {
         };
         for file in [chain, key] {
             if !file.text.starts_with('/') {
-                let what = format!("`{}` is relative to each node process's working directory", shown(&file.text));
-                notes.error::<()>(
-                    &file.place,
-                    what,
-                    "write the absolute path, valid on every node",
-                );
+                let what =
+                    format!("`{}` is relative to each node process's working directory", shown(&file.text));
+                notes.error::<()>(&file.place, what, "write the absolute path, valid on every node");
             }
         }
         let (chain, key) = (PathBuf::from(&chain.text), PathBuf::from(&key.text));

@@ -71,12 +71,11 @@ impl Transport {
                 let file = line::one(one, "tls_trusted_ca_certs /FILE.pem", notes)?;
                 self.speaks_tls(place, notes);
                 if !file.text.starts_with('/') {
-                    let what = format!("`{}` is relative to each node process's working directory", shown(&file.text));
-                    return notes.error(
-                        &file.place,
-                        what,
-                        "write the absolute path, valid on every node",
+                    let what = format!(
+                        "`{}` is relative to each node process's working directory",
+                        shown(&file.text)
                     );
+                    return notes.error(&file.place, what, "write the absolute path, valid on every node");
                 }
                 self.tls.authorities = Some(PathBuf::from(&file.text));
             }

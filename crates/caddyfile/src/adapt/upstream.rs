@@ -153,8 +153,15 @@ impl Pool {
         backend.speaks.push((speaks, said_at.clone()));
         if speaks == BackendProtocol::Https {
             if backend.tls.as_ref().is_some_and(|other| other != tls) {
-                let what = format!("the certificate of `{}` has conflicting verification settings", backend.address());
-                notes.error::<()>(said_at, what, "write the same `tls_...` lines in every route to this upstream");
+                let what = format!(
+                    "the certificate of `{}` has conflicting verification settings",
+                    backend.address()
+                );
+                notes.error::<()>(
+                    said_at,
+                    what,
+                    "write the same `tls_...` lines in every route to this upstream",
+                );
             }
             backend.tls = Some(tls.clone());
         }
@@ -172,8 +179,10 @@ impl Pool {
     pub(super) fn weigh(&mut self, index: usize, weight: u32, at: &SourceLocation, notes: &mut Diagnostics) {
         let Some(backend) = self.0.get_mut(index) else { return };
         if backend.weight.is_some_and(|other| other != weight) {
-            let what =
-                format!("`{}` has a different weight elsewhere, but an upstream has only one", backend.address());
+            let what = format!(
+                "`{}` has a different weight elsewhere, but an upstream has only one",
+                backend.address()
+            );
             notes.error::<()>(at, what, "write the same weight for all routes");
         }
         backend.weight = Some(weight);

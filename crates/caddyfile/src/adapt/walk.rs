@@ -176,7 +176,11 @@ impl<'a> Walker<'a, '_> {
                                 if other.entered > ENTERED_MAX {
                                     let what =
                                         "too many blocks with matchers follow each other without an answer";
-                                    return self.error(item.place, what, "respond in each block, or use fewer blocks");
+                                    return self.error(
+                                        item.place,
+                                        what,
+                                        "respond in each block, or use fewer blocks",
+                                    );
                                 }
                                 if let Some(around) = blocks.last_mut() {
                                     around.is_handled |= matches!(item.what, DirectiveAction::Handle(_));
@@ -211,8 +215,9 @@ impl<'a> Walker<'a, '_> {
                     ways.push(Branch { condition: *condition, name, ..way.clone() });
                 }
                 Intersection::Unsayable(name) => {
-                    let what =
-                        format!("two matchers require different values of `{name}`, which one route cannot express");
+                    let what = format!(
+                        "two matchers require different values of `{name}`, which one route cannot express"
+                    );
                     return self.notes.error(item.place, what, "match it in only one of them");
                 }
             }
@@ -252,8 +257,10 @@ impl<'a> Walker<'a, '_> {
                 DirectiveAction::Answer(_)
                     if !self.reached.iter().any(|reached| std::ptr::eq(*reached, item)) =>
                 {
-                    let what =
-                        format!("no request reaches this `{}`, because an earlier directive answers first", item.name);
+                    let what = format!(
+                        "no request reaches this `{}`, because an earlier directive answers first",
+                        item.name
+                    );
                     let remedy = "Caddy reorders directives (for example `respond` before `reverse_proxy`); \
                                   wrap them in `route {` to keep the written order";
                     self.notes.warn(item.place, what, remedy);
@@ -266,7 +273,11 @@ impl<'a> Walker<'a, '_> {
     /// Ends a branch on which no directive responds.
     fn unhandled(&mut self, site: &'a Site<'a>, way: Branch<'a>, done: &mut Vec<Condition>) {
         let what = "requests that no directive of this site handles get an empty 200 response from Caddy, and from twinsite too";
-        self.notes.warn(site.place, what, "write `respond 404`, or the intended response, at the end of the site");
+        self.notes.warn(
+            site.place,
+            what,
+            "write `respond 404`, or the intended response, at the end of the site",
+        );
         self.routes.extend(route::empty_response(&way, site.place, &mut self.names, self.notes));
         done.push(way.condition);
     }

@@ -143,8 +143,8 @@ fn print_part(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<Exi
         health: adapted.health.as_ref(),
         proxy: says_of_proxy.then_some(proxy),
     };
-    let text =
-        toml::to_string(&part).map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
+    let text = toml::to_string(&part)
+        .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
     print(arguments, &part, &text, &adapted.traps, &[])
 }
 
@@ -154,8 +154,8 @@ fn print_whole(
     mut cluster: ClusterSpec,
 ) -> Result<Exit, CliError> {
     adapted.put_into(&mut cluster);
-    let text =
-        spec::to_toml(&cluster).map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
+    let text = spec::to_toml(&cluster)
+        .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
     // The merged specification may be invalid, for example with an upstream at an unknown site.
     let cluster = match spec::from_toml(&text) {
         Ok(cluster) => cluster,
@@ -164,7 +164,8 @@ fn print_whole(
     let mut warnings: Vec<_> = validate::warnings(&cluster).iter().map(ToString::to_string).collect();
     let is_of_https = |route: &RouteSpec| route.matches.scheme == Some(Scheme::Https);
     if cluster.routes.iter().any(is_of_https) && !cluster.speaks_tls() {
-        let what = "route: some routes match only HTTPS, but no port uses TLS; set `tls_ports` in [[floating_ip]]";
+        let what =
+            "route: some routes match only HTTPS, but no port uses TLS; set `tls_ports` in [[floating_ip]]";
         warnings.push(what.to_owned());
     }
     print(arguments, &cluster, &text, &adapted.traps, &warnings)

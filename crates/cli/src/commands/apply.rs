@@ -84,9 +84,8 @@ pub(super) async fn propose_spec(
 /// Returns the committed specification and the revision at which it was read.
 async fn committed_spec(client: &Client) -> Result<(ClusterSpec, Revision), CliError> {
     let state = client.state().await?.state.unwrap_or_default();
-    let spec = spec::from_json(state.spec_json.as_bytes()).map_err(|error| {
-        CliError::Usage(format!("cannot parse the cluster's specification: {error}"))
-    })?;
+    let spec = spec::from_json(state.spec_json.as_bytes())
+        .map_err(|error| CliError::Usage(format!("cannot parse the cluster's specification: {error}")))?;
     Ok((spec, Revision(state.revision)))
 }
 

@@ -327,8 +327,8 @@ pub async fn sync_folder(folder: &ClusterFolder, client: &Client) -> Result<(Clu
     let state = client.state().await?.state.unwrap_or_default();
     let spec =
         spec::from_json(state.spec_json.as_bytes()).map_err(|error| CliError::Usage(error.to_string()))?;
-    let text =
-        spec::to_toml(&spec).map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
+    let text = spec::to_toml(&spec)
+        .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
     let text = read(&folder.spec_file()).ok().and_then(|known| update_text(&known, &spec)).unwrap_or(text);
     folder.save_backup(&text, Generation(state.generation))?;
     Ok((spec, state.revision))

@@ -138,7 +138,10 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
         bundle.add(&format!("reports/{name}"), &text).map_err(failed)?;
     }
     bundle.finish().map_err(failed)?;
-    output::line(&format!("{}: review it before you share it, because it contains host names and addresses", path.display()))?;
+    output::line(&format!(
+        "{}: review it before you share it, because it contains host names and addresses",
+        path.display()
+    ))?;
     Ok(Exit::Done)
 }
 

@@ -53,7 +53,10 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
     let spec = match agreed_spec(&client(&file)?).await {
         Ok(spec) => spec,
         Err(error) => {
-            anstream::eprintln!("warning: {error}; using the nodes listed in {}", folder.spec_file().display());
+            anstream::eprintln!(
+                "warning: {error}; using the nodes listed in {}",
+                folder.spec_file().display()
+            );
             read_cluster(&folder.spec_file())?
         }
     };

@@ -110,11 +110,8 @@ fn show(
         if let Some((loaded, fits)) = of {
             let (name, id, cluster, site) =
                 (&loaded.me.name, loaded.me.id, &loaded.spec.cluster, &loaded.me.site);
-            let result = if fits {
-                "configuration and certificate match"
-            } else {
-                "its certificate cannot be used"
-            };
+            let result =
+                if fits { "configuration and certificate match" } else { "its certificate cannot be used" };
             crate::output::line(&format!(
                 "node {name} (id {id}) of cluster {cluster}, site {site}: {result}"
             ))?;

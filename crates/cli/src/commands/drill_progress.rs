@@ -88,6 +88,9 @@ mod tests {
         clients.request_ok(false);
         clients.connect(Ok(()));
         let at = DrillProgress { clients: Some(clients), ..at };
-        assert_eq!(with_clients("switchover", &at), "switchover run 2/3: clients begin; 2 responses, 0 failed");
+        assert_eq!(
+            with_clients("switchover", &at),
+            "switchover run 2/3: clients begin; 2 responses, 0 failed"
+        );
     }
 }

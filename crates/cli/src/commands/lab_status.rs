@@ -49,9 +49,16 @@ fn print_leftovers(found: &RegisteredLab, json: bool) -> Result<Exit, CliError> 
             "directory": found.files(),
         }))?;
     } else {
-        output::line(&format!("lab {}: NOBODY KEEPS IT; its supervisor is gone, so its links carry no traffic", found.name))?;
+        output::line(&format!(
+            "lab {}: NOBODY KEEPS IT; its supervisor is gone, so its links carry no traffic",
+            found.name
+        ))?;
         let numbers = processes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
-        output::line(&format!("leftovers: {} namespaces; processes: {}", namespaces.len(), or_none(&numbers)))?;
+        output::line(&format!(
+            "leftovers: {} namespaces; processes: {}",
+            namespaces.len(),
+            or_none(&numbers)
+        ))?;
         output::line(&format!("logs: {}, {}", found.files().display(), found.log().display()))?;
     }
     Err(CliError::Unreachable(supervisor_gone_message(found)))

@@ -215,7 +215,8 @@ pub(super) fn supervise(arguments: &UpArguments) -> Result<Exit, CliError> {
         None => MeetingProgram::Sample,
         Some(words) => {
             let folder = std::env::current_dir();
-            let folder = folder.map_err(|source| CliError::System { what: "find the current folder", source })?;
+            let folder =
+                folder.map_err(|source| CliError::System { what: "find the current folder", source })?;
             MeetingProgram::Other { words: words.clone(), folder }
         }
     };

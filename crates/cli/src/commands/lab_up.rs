@@ -35,8 +35,8 @@ pub(super) fn run(arguments: &UpArguments) -> Result<Exit, CliError> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
     crate::runtime::runtime()?.block_on(async {
         let keeper = command.spawn();
-        let keeper = keeper
-            .map_err(|source| CliError::System { what: "start the lab's supervisor", source })?;
+        let keeper =
+            keeper.map_err(|source| CliError::System { what: "start the lab's supervisor", source })?;
         wait(arguments, keeper).await
     })
 }

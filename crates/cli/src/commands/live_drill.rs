@@ -135,7 +135,11 @@ pub(super) async fn abort(
     client: &ClientArguments,
 ) -> Result<Exit, CliError> {
     let revision = connect(client)?.abort_drill(&arguments.reason).await?;
-    done(client, revision, "abort requested; the drill first returns to the initial state: see `twinsite drill history --live`")
+    done(
+        client,
+        revision,
+        "abort requested; the drill first returns to the initial state: see `twinsite drill history --live`",
+    )
 }
 
 /// `twinsite drill history --live`.

@@ -73,7 +73,10 @@ async fn destination(client: &Client, to: Option<&str>) -> Result<Option<To>, Cl
         state.nodes.iter().flat_map(|node| [node.site.as_str(), node.name.as_str()]).collect();
     known.sort_unstable();
     known.dedup();
-    Err(CliError::Usage(format!("--to {to}: there is no such site or node; known names: {}", known.join(", "))))
+    Err(CliError::Usage(format!(
+        "--to {to}: there is no such site or node; known names: {}",
+        known.join(", ")
+    )))
 }
 
 /// Follows a move until it ends, even if nodes fail meanwhile.

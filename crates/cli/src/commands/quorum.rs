@@ -68,9 +68,7 @@ impl NodeSurvey {
             .quorum_age_ms
             .map_or_else(|| "of unknown age".to_owned(), |age| format!("{:.1} s old", age as f64 / 1e3));
         if self.has_quorum() {
-            return format!(
-                "the leader is unreachable from here: showing the local state of {node}, {age}"
-            );
+            return format!("the leader is unreachable from here: showing the local state of {node}, {age}");
         }
         let mut lines = vec![format!("NO QUORUM: showing the local state of {node}, {age}")];
         let (all, missing) = (self.voters().count(), self.missing());

@@ -89,9 +89,6 @@ async fn list(arguments: &ClientArguments) -> Result<Exit, CliError> {
         let count = |counts: &BTreeMap<&str, u32>| counts.get(name).copied().unwrap_or(0).to_string();
         table.add_row([name.to_owned(), count(&rooms_at), count(&connections_to)]);
     }
-    output::line(&format!(
-        "{} rooms are known (by hash; names are never stored)\n\n{table}",
-        pins.len()
-    ))?;
+    output::line(&format!("{} rooms are known (by hash; names are never stored)\n\n{table}", pins.len()))?;
     Ok(Exit::Done)
 }

@@ -44,7 +44,8 @@ pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliEr
     let is_well = |upstream: &&&v1::UpstreamState| upstream.verdict() == v1::Verdict::Healthy;
     let targets: Vec<_> = there.iter().filter(is_well).map(|upstream| upstream.name.clone()).collect();
     if targets.is_empty() {
-        let why = format!("--to {}: the site has no healthy meeting instance that accepts rooms", arguments.to);
+        let why =
+            format!("--to {}: the site has no healthy meeting instance that accepts rooms", arguments.to);
         return Err(CliError::Usage(why));
     }
     let taking: Vec<_> = leaving.iter().copied().filter(|upstream| upstream.drain.is_none()).collect();
@@ -68,7 +69,10 @@ fn print_summary(outcome: &EvacuationSummary, arguments: &SessionsMoveArguments)
             arguments.to
         );
         if *lost > 0 {
-            text += &format!("; in {lost} of the rooms, no participant reconnected within {} s", BACK_WITHIN.as_secs());
+            text += &format!(
+                "; in {lost} of the rooms, no participant reconnected within {} s",
+                BACK_WITHIN.as_secs()
+            );
         }
         if *left > 0 {
             text += &format!("; {left} COULD NOT BE MOVED: run the command again");
@@ -114,7 +118,10 @@ impl Evacuation {
                     let left = deadline.saturating_duration_since(Instant::now());
                     if rooms.len() != said || self.progress.is_on_terminal() {
                         let left = humantime::format_duration(Duration::from_secs(left.as_secs()));
-                        let text = format!("{} rooms with {people} participants; moving them in {left}", rooms.len());
+                        let text = format!(
+                            "{} rooms with {people} participants; moving them in {left}",
+                            rooms.len()
+                        );
                         self.progress.show(&text);
                     }
                     said = rooms.len();
@@ -174,7 +181,8 @@ impl Evacuation {
         let all = moved.len();
         let mut away = moved;
         while !away.is_empty() && Instant::now() < deadline {
-            self.progress.hint(&format!("participants have reconnected in {} of {all} rooms", all - away.len()));
+            self.progress
+                .hint(&format!("participants have reconnected in {} of {all} rooms", all - away.len()));
             for pin in self.client.pins().await? {
                 if pin.participants > 0 && !self.leaving.contains(&pin.upstream) {
                     away.remove(&pin.room);

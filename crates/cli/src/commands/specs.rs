@@ -32,8 +32,8 @@ async fn show(arguments: &SpecArguments) -> Result<Exit, CliError> {
     if arguments.client.json {
         output::line(&String::from_utf8_lossy(&spec::to_json(&spec)))?;
     } else {
-        let text =
-            spec::to_toml(&spec).map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
+        let text = spec::to_toml(&spec)
+            .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
         output::line(text.trim_end())?;
     }
     Ok(exit)
@@ -81,7 +81,8 @@ async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
         Some(revision) => find(&specs, revision)?,
         None => specs.earlier.last().ok_or_else(|| {
             CliError::Usage(
-                "the cluster has no earlier specification, because its first one was never replaced".to_owned(),
+                "the cluster has no earlier specification, because its first one was never replaced"
+                    .to_owned(),
             )
         })?,
     };
@@ -98,7 +99,6 @@ fn find(specs: &v1::ListSpecsResponse, revision: u64) -> Result<&v1::EarlierSpec
 }
 
 fn parse(json: &str) -> Result<ClusterSpec, CliError> {
-    spec::from_json(json.as_bytes()).map_err(|error| {
-        CliError::Usage(format!("cannot parse a specification from the cluster: {error}"))
-    })
+    spec::from_json(json.as_bytes())
+        .map_err(|error| CliError::Usage(format!("cannot parse a specification from the cluster: {error}")))
 }

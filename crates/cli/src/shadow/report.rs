@@ -112,7 +112,10 @@ impl ShadowReporter {
         }
         for (ip, answers) in &seen.addresses {
             if !answers && !before.addresses.contains_key(ip) {
-                let text = format!("{} takes no connections, and has taken none since the observation began", self.address(ip));
+                let text = format!(
+                    "{} takes no connections, and has taken none since the observation began",
+                    self.address(ip)
+                );
                 self.print_line(Column::Seen, "address", &text)?;
             }
         }

@@ -247,7 +247,10 @@ fn a_healthy_primary_is_switched_only_to_a_linked_replica() {
     cluster.redis.dead.insert(SBG_1);
     cluster.run(Duration::from_secs(1));
     let refusal = cluster.request(wish(SBG_1)).unwrap_err();
-    assert!(refusal.to_string().contains("sbg-1 cannot become primary now: it does not respond"), "{refusal}");
+    assert!(
+        refusal.to_string().contains("sbg-1 cannot become primary now: it does not respond"),
+        "{refusal}"
+    );
     assert_eq!(primary(&cluster), before, "commands did not have to wait");
 
     // Automatic changes wait for the end of a pause, but an operator's request does not.

@@ -120,7 +120,7 @@ fn cases(report: &DrillReport) -> Vec<Case> {
     }
     if let Some(why) = unjudged {
         let name =
-            if report.verdict == DrillVerdict::Disturbed { "measured undisturbed" } else { "run completed" };
+            if report.verdict == DrillVerdict::Disturbed { "measured undisturbed" } else { "run to its end" };
         cases.push(Case { name: name.to_owned(), seconds: 0.0, end: CaseOutcome::Failed(why.to_owned()) });
     }
     let has_failed = cases.iter().any(|case| matches!(case.end, CaseOutcome::Failed(_)));
@@ -137,7 +137,7 @@ fn of_run(run: &RunReport) -> Vec<Case> {
     let is_expectation = |line: &&String| unexpected.iter().any(|check| check.line == **line);
     let lines: Vec<_> = run.broken.iter().filter(|line| !is_expectation(line)).map(String::as_str).collect();
     let mut cases = vec![Case {
-        name: format!("run {}: steps and return", run.run),
+        name: format!("run {}: steps and way back", run.run),
         seconds: run.spans.observed_ms.max(0) as f64 / 1_000.0,
         end: if lines.is_empty() { CaseOutcome::Passed } else { CaseOutcome::Failed(lines.join("\n")) },
     }];

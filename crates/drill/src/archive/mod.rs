@@ -254,7 +254,9 @@ pub fn read(path: &Path) -> Result<DrillReport, ArchiveError> {
     let file = File::open(path).map_err(|error| unreadable(error.to_string()))?;
     file.take(REPORT_BYTES_MAX + 1).read_to_end(&mut json).map_err(|error| unreadable(error.to_string()))?;
     if json.len() as u64 > REPORT_BYTES_MAX {
-        return Err(unreadable(format!("longer than {REPORT_BYTES_MAX} bytes, which is the limit for a report")));
+        return Err(unreadable(format!(
+            "longer than {REPORT_BYTES_MAX} bytes, which is the limit for a report"
+        )));
     }
     let is_none = |error: serde_json::Error| unreadable(format!("not a drill report: {error}"));
     let Head { version } = serde_json::from_slice(&json).map_err(is_none)?;

@@ -129,15 +129,18 @@ impl Audit {
             ),
         ];
         checks.extend(
-            self.two_hosts_ms
-                .map(|ms| none("two-hosts", ms, format!("two hosts answered probes concurrently for {ms} ms"))),
+            self.two_hosts_ms.map(|ms| {
+                none("two-hosts", ms, format!("two hosts answered probes concurrently for {ms} ms"))
+            }),
         );
         checks.extend(self.dark_frames.map(|times| {
             let line = format!("a blocked host sent frames with the floating address {times} times");
             none("dark-frames", times, line)
         }));
         checks.extend(self.unserved_ms.map(|ms| {
-            let line = format!("the address was unserved for {ms} ms longer than allowed, although a node could serve it");
+            let line = format!(
+                "the address was unserved for {ms} ms longer than allowed, although a node could serve it"
+            );
             none(SERVED, ms, line)
         }));
         checks
@@ -174,7 +177,8 @@ pub fn audit(
         evidence.push("no answer identified its node, so the audit is inconclusive".to_owned());
     }
     if recording.overflow {
-        evidence.push("the recording was too long and is incomplete, so the audit is inconclusive".to_owned());
+        evidence
+            .push("the recording was too long and is incomplete, so the audit is inconclusive".to_owned());
     }
     // An unproven result counts as a visible failure.
     let unproven = u64::from(dual.traced == 0 || recording.overflow);

@@ -229,7 +229,10 @@ impl<'a> Run<'a> {
                 let within = wait.within.in_timing(&self.timing);
                 self.report_progress(&format!("waiting until {}", wait.until.as_str()));
                 if !self.wait(wait.until, within).await {
-                    return Err(StepError(format!("condition not met within {within:?}: {}", wait.until.as_str())));
+                    return Err(StepError(format!(
+                        "condition not met within {within:?}: {}",
+                        wait.until.as_str()
+                    )));
                 }
             }
             // The scenario's validation has already rejected this.
@@ -249,7 +252,9 @@ impl<'a> Run<'a> {
         begun: Result<(), ClusterApiError>,
     ) -> Result<(), StepError> {
         match begun {
-            Ok(()) if destination.refused => Err(StepError("the move was accepted, but a refusal was expected".to_owned())),
+            Ok(()) if destination.refused => {
+                Err(StepError("the move was accepted, but a refusal was expected".to_owned()))
+            }
             Err(error) if destination.refused && error.forbidden => {
                 self.record_action(format!("refused: {error}"));
                 Ok(())
@@ -295,7 +300,8 @@ impl<'a> Run<'a> {
     async fn roll_back(&mut self) -> Result<(), StepError> {
         self.record_action("roll back the specification".to_owned());
         let before = self.spec_of_rollback.take();
-        let before = before.ok_or_else(|| StepError("cannot roll back: no specification was applied before".to_owned()))?;
+        let before = before
+            .ok_or_else(|| StepError("cannot roll back: no specification was applied before".to_owned()))?;
         self.call_with_retry(|api| api.apply(&before)).await?;
         Ok(())
     }
@@ -334,7 +340,8 @@ impl<'a> Run<'a> {
         let candidates = self.roles.nodes(&recover.on);
         let may_own = |name: &&NodeName| self.layout.node(name).is_some_and(|node| node.kind.may_own());
         let survivor = candidates.iter().find(may_own).cloned();
-        let survivor = survivor.ok_or_else(|| StepError(format!("{}: none of these nodes may own the address", recover.on)))?;
+        let survivor = survivor
+            .ok_or_else(|| StepError(format!("{}: none of these nodes may own the address", recover.on)))?;
         for node in candidates {
             self.backend.terminate(&ProcessName::Node(node)).await?;
         }

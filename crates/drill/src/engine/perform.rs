@@ -178,8 +178,10 @@ impl Run<'_> {
         for condition in [Condition::Answering, Condition::MovesEnded, Condition::ParticipantsBack] {
             let left = deadline.saturating_duration_since(Instant::now());
             if !self.wait(condition, left).await && !self.is_aborted() {
-                self.broken
-                    .push(format!("condition not met within {within:?} after the last step: {}", condition.as_str()));
+                self.broken.push(format!(
+                    "condition not met within {within:?} after the last step: {}",
+                    condition.as_str()
+                ));
             }
         }
         self.wait_announced(deadline.saturating_duration_since(Instant::now())).await;

@@ -83,7 +83,9 @@ pub(crate) fn describe_event(event: &Event, name: impl Fn(NodeId) -> String) -> 
         Event::StepFinished { step, result, detail, .. } => format!("{step}: {} ({detail})", result.as_str()),
         Event::Fenced { token: Some(token), fence, .. } => format!("{token} is fenced: {}", fence.as_str()),
         Event::Fenced { token: None, fence, .. } => format!("fenced: {}", fence.as_str()),
-        Event::OwnerChanged { owner, .. } => format!("{} owns the address with token {}", name(owner.node), owner.token),
+        Event::OwnerChanged { owner, .. } => {
+            format!("{} owns the address with token {}", name(owner.node), owner.token)
+        }
         Event::OperationEnded { outcome, .. } => format!("the move ends: {}", outcome.as_str()),
         Event::VerdictChanged { upstream, from, to, .. } => {
             format!("{upstream}: {} -> {}", from.as_str(), to.as_str())

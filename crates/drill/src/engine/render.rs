@@ -41,8 +41,7 @@ impl DrillReport {
             }
         }
         for limit in &self.limits {
-            let median =
-                limit.median_ms.map_or_else(|| "no measurement".to_owned(), |ms| format!("{ms} ms"));
+            let median = limit.median_ms.map_or_else(|| "no measurement".to_owned(), |ms| format!("{ms} ms"));
             let (style, mark) = match (limit.holds(), self.verdict.unjudged()) {
                 (true, _) => (GOOD, "held"),
                 (false, Some(_)) => (DIM, "not judged"),
@@ -78,10 +77,7 @@ impl DrillReport {
         write!(out, "{style}{}{style:#}", self.verdict.as_str())?;
         match self.verdict {
             DrillVerdict::Disturbed => {
-                writeln!(
-                    out,
-                    ": this machine stalled; run the drill again when nothing else is done here"
-                )?;
+                writeln!(out, ": this machine stalled; run the drill again when nothing else is done here")?;
             }
             _ => writeln!(out)?,
         }

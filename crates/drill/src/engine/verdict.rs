@@ -10,8 +10,8 @@ use twinsite_model::{Event, NodeName, Profile, SiteName, WallTime};
 use twinsite_testbed::layout::{Layout, NetworkMode, StoreChoice};
 
 /// Counts the changes of owner.
-pub(crate) fn moves(journal: &[DrillEvent]) -> u32 {
-    let changed = journal.iter().filter(|item| matches!(item.event, Event::OwnerChanged { .. }));
+pub(crate) fn moves<'a>(journal: impl IntoIterator<Item = &'a DrillEvent>) -> u32 {
+    let changed = journal.into_iter().filter(|item| matches!(item.event, Event::OwnerChanged { .. }));
     u32::try_from(changed.count()).unwrap_or(u32::MAX)
 }
 

@@ -12,7 +12,11 @@ pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioEr
     let mut findings = Findings { file, text, errors: Vec::new() };
     let guards = &scenario.guards;
     if guards.store == StoreRequirement::OwnRedis {
-        findings.add(None, "guards.store", "a drill may not break the Redis of a live cluster; run it in a lab");
+        findings.add(
+            None,
+            "guards.store",
+            "a drill may not break the Redis of a live cluster; run it in a lab",
+        );
     }
     if guards.network == NetworkRequirement::Lab {
         findings.add(None, "guards.network", "the scenario needs a lab network; run it in a lab");
@@ -68,7 +72,8 @@ impl Findings<'_> {
 fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
     const PROCESS: &str =
         "a drill may not touch a live cluster's processes; run it in a lab, or with `twinsite demo`";
-    const NETWORK: &str = "a drill may not touch a live cluster's network; run it in a lab, or with `twinsite demo`";
+    const NETWORK: &str =
+        "a drill may not touch a live cluster's network; run it in a lab, or with `twinsite demo`";
     const HOST: &str = "a drill may not touch a live cluster's hosts; run it in a lab";
     const PROVIDER: &str = "a drill may not inject faults at a live cluster's provider; run it in a lab";
     const SPECIFICATION: &str = "a drill may not change the specification of a live cluster";
@@ -98,9 +103,10 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
             "switchover.refused",
             "if the move were accepted, it would affect real users; check it safely with `twinsite switchover --plan`",
         )),
-        Action::Failover(_) => {
-            Err(("failover", "a failover drains no connections, so users would notice it; use switchover, or run it in a lab"))
-        }
+        Action::Failover(_) => Err((
+            "failover",
+            "a failover drains no connections, so users would notice it; use switchover, or run it in a lab",
+        )),
         Action::Kill(_) => Err(("kill", PROCESS)),
         Action::Freeze(_) => Err(("freeze", PROCESS)),
         Action::Thaw(_) => Err(("thaw", PROCESS)),

@@ -109,7 +109,7 @@ fn measured_on(spec: &ClusterSpec, limits: Limits) -> MeasurementContext {
 }
 
 /// Whether an event concerns this address, or no particular address.
-fn is_about(event: &Event, ip: &FloatingIpName) -> bool {
+pub(super) fn is_about(event: &Event, ip: &FloatingIpName) -> bool {
     match event {
         Event::OperationBegan { ip: of, .. }
         | Event::Retargeted { ip: of, .. }

@@ -193,7 +193,8 @@ impl<'a> Run<'a> {
             self.broken.push(format!("the cluster did not settle within {settle:?} after the last step"));
         }
         self.pass(self.scenario.observe.hold.0).await?;
-        let moves = verdict::moves(&self.journal);
+        let ip = &self.drill_context.ip.name;
+        let moves = verdict::moves(self.journal.iter().filter(|item| report::is_about(&item.event, ip)));
         let checks = verdict::expectations(
             &self.scenario.expect,
             |node| self.places.site_of(node),

@@ -310,7 +310,9 @@ async fn dispatch(wish: LabRequest, queue: &mpsc::Sender<QueuedRequest>) -> LabR
     match timeout(ANSWERING_MAX, carried_out).await {
         Ok(Some(answer)) => answer,
         Ok(None) => LabResponse::Refused("the lab is shutting down".to_owned()),
-        Err(_) => LabResponse::Refused(format!("not done within {ANSWERING_MAX:?}; the request may still complete")),
+        Err(_) => {
+            LabResponse::Refused(format!("not done within {ANSWERING_MAX:?}; the request may still complete"))
+        }
     }
 }
 

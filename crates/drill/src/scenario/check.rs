@@ -320,7 +320,10 @@ impl Findings<'_> {
                 );
             }
             Action::Apply(change) if *change == SpecChange::default() => {
-                problem(".do.apply", "the change is empty; write one as in { policy = { failovers_max = 1 } }");
+                problem(
+                    ".do.apply",
+                    "the change is empty; write one as in { policy = { failovers_max = 1 } }",
+                );
             }
             Action::Repeat(repeat) => self.check_repeat(scenario, span, key, repeat, hit),
             _ => {}

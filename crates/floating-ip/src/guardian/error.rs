@@ -35,9 +35,7 @@ pub enum GuardianError {
         source: io::Error,
     },
     /// A task that watches a process panicked.
-    #[error(
-        "monitoring of a node process failed; restart the guardian, which resumes from its record"
-    )]
+    #[error("monitoring of a node process failed; restart the guardian, which resumes from its record")]
     Broken,
     /// The peer sent an invalid frame.
     #[error(transparent)]

@@ -242,7 +242,9 @@ impl Firewall {
             GenAttribute::Id(id) => Some(id),
             _ => None,
         });
-        generations.next().ok_or_else(|| io::Error::other("the kernel reported no generation for its rule set"))
+        generations
+            .next()
+            .ok_or_else(|| io::Error::other("the kernel reported no generation for its rule set"))
     }
 
     fn commit(&mut self, generation: Option<u32>, changes: Vec<Change>) -> io::Result<()> {

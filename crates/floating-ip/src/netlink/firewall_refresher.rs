@@ -265,7 +265,10 @@ impl Worker {
 
     fn unblock(&mut self, lease: Lease) -> io::Result<()> {
         if !self.unblock_once(&lease)? {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the lease expired before the address could be unblocked"));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the lease expired before the address could be unblocked",
+            ));
         }
         let interface = locked(&self.presence).guard()?;
         self.holding = Some(ActiveLease { lease: lease.clone(), lit_at: Instant::now() });

@@ -64,8 +64,9 @@ pub fn preflight_check(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding
                 findings.push(HostFinding { forbids: true, what: down_message(interface) });
             }
             if !state.hardware {
-                let what =
-                    format!("the interface `{interface}` has no Ethernet address, so the floating IP cannot be announced on it");
+                let what = format!(
+                    "the interface `{interface}` has no Ethernet address, so the floating IP cannot be announced on it"
+                );
                 findings.push(HostFinding { forbids: false, what });
             }
             if let Some(what) = state.foreign {

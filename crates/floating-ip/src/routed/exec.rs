@@ -138,7 +138,10 @@ impl Route {
         let answer: ExecResponse = serde_json::from_slice(&output)
             .map_err(|error| RoutedError::Unanswered(told(&format!("invalid response: {error}"))))?;
         if answer.version != VERSION {
-            let why = format!("the response has protocol version {}, but twinsite uses version {VERSION}", answer.version);
+            let why = format!(
+                "the response has protocol version {}, but twinsite uses version {VERSION}",
+                answer.version
+            );
             return Err(RoutedError::Unanswered(told(&why)));
         }
         Ok(answer)

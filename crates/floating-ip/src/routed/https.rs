@@ -122,8 +122,9 @@ impl HttpsClient {
 
 /// Builds a sensitive header value, which is never printed or stored in an HTTP/2 table.
 pub(super) fn secret_header(value: &str) -> Result<HeaderValue, HttpsError> {
-    let mut value = HeaderValue::from_str(value)
-        .map_err(|_| HttpsError::NotSent("a secret contains characters that are invalid in an HTTP header".to_owned()))?;
+    let mut value = HeaderValue::from_str(value).map_err(|_| {
+        HttpsError::NotSent("a secret contains characters that are invalid in an HTTP header".to_owned())
+    })?;
     value.set_sensitive(true);
     Ok(value)
 }

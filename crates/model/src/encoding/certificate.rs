@@ -38,5 +38,9 @@ pub(super) fn read(
 /// Accepts only the canonical spelling, so that one certificate cannot have two keys.
 fn read_serial(text: &str) -> Result<CertificateSerial, DecodeError> {
     let serial: CertificateSerial = text.parse().map_err(|error| DecodeError::invalid("serial", error))?;
-    if serial.as_str() == text { Ok(serial) } else { Err(DecodeError::invalid("serial", "it is not in canonical form")) }
+    if serial.as_str() == text {
+        Ok(serial)
+    } else {
+        Err(DecodeError::invalid("serial", "it is not in canonical form"))
+    }
 }

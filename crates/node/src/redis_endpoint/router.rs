@@ -146,8 +146,7 @@ impl PermitClient for Router {
         let before = self.holder.replace(holder).permit();
         if self.is_managed() && holder.permit() != before {
             let route = holder.permit().and_then(|permit| self.route_of(permit, before));
-            self.route
-                .send_replace(route.unwrap_or_else(|| nowhere("the primary Redis is being selected")));
+            self.route.send_replace(route.unwrap_or_else(|| nowhere("the primary Redis is being selected")));
         }
     }
 }

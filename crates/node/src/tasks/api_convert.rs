@@ -113,11 +113,9 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
             "the owner's site has no healthy upstream, and no other site is demonstrably better".to_owned(),
             &[],
         ),
-        NoMoveReason::RulesForbid { reason, rules } => (
-            "rules-forbid",
-            format!("a move is needed ({}), but a rule forbids it", reason.as_str()),
-            rules,
-        ),
+        NoMoveReason::RulesForbid { reason, rules } => {
+            ("rules-forbid", format!("a move is needed ({}), but a rule forbids it", reason.as_str()), rules)
+        }
         NoMoveReason::NoCandidate { reason } => (
             "no-candidate",
             format!("a move is needed ({}), but no target is available", reason.as_str()),

@@ -111,7 +111,9 @@ pub(super) async fn run_until_stopped(
         again: Arc::clone(&announced.again),
     };
     tasks.spawn(supervisor.permanent("the delivery of announced addresses", announcing.run(stop.clone())));
-    tasks.spawn(supervisor.permanent("the task that writes the rules for media", media.clone().run(stop.clone())));
+    tasks.spawn(
+        supervisor.permanent("the task that writes the rules for media", media.clone().run(stop.clone())),
+    );
     let restarting = InstanceRestarter::new(
         shared.me,
         shared.raft.clone(),
@@ -120,7 +122,9 @@ pub(super) async fn run_until_stopped(
         dial,
         &loaded.node.instances,
     );
-    tasks.spawn(supervisor.permanent("the task for the restart of meeting instances", restarting.run(stop.clone())));
+    tasks.spawn(
+        supervisor.permanent("the task for the restart of meeting instances", restarting.run(stop.clone())),
+    );
     notifications::start(
         &loaded.node.notify,
         shared.name.clone(),

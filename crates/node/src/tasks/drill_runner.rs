@@ -73,8 +73,7 @@ impl DrillRunner {
     /// Sends the drill's preview, and runs the drill unless this is a dry run.
     pub(super) async fn run(&self, caller: &str, call: DrillCall) -> Result<DrillMessages, ApiError> {
         if call.mutation.expected_revision.is_some() {
-            let problem =
-                "mutation.expected_revision: not supported, because a drill starts at any revision at which its guards hold";
+            let problem = "mutation.expected_revision: not supported, because a drill starts at any revision at which its guards hold";
             return Err(ApiError::new(ErrorReason::InvalidArgument, problem));
         }
         let mut prepared = self.prepare(&call).await?;
@@ -100,11 +99,13 @@ impl DrillRunner {
         }
         prepared.preview.guards.push(cluster_allows(&Ok(None)));
         let begun = to_leader.begin(&wish, false, BEGIN_MAX).await?;
-        let drill = begun.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the leader returned no drill id"))?;
+        let drill = begun
+            .ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the leader returned no drill id"))?;
         let before = self.newest.lock().unwrap_or_else(PoisonError::into_inner).replace(drill);
         if before == Some(drill) {
-            let problem =
-                format!("this request has already started drill {drill}; `twinsite drill history --live` shows it");
+            let problem = format!(
+                "this request has already started drill {drill}; `twinsite drill history --live` shows it"
+            );
             return Err(ApiError::new(ErrorReason::DrillRunning, problem));
         }
         let until = TokioRuntime::wall_now().plus(wish.within);
@@ -323,5 +324,6 @@ fn from_engine_error(error: twinsite_drill::engine::ClusterApiError) -> ApiError
 
 fn random_request() -> Result<RequestId, ApiError> {
     let drawn = getrandom::u64().ok().and_then(|number| RequestId::new(format!("drill-{number:016x}")));
-    drawn.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the system's random number generator failed"))
+    drawn
+        .ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the system's random number generator failed"))
 }

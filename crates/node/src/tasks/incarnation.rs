@@ -13,9 +13,9 @@ const FILE: &str = "lives";
 /// earlier one.
 pub(super) fn begin(data: &Path, used: bool) -> Result<Incarnation, ChecksumFileError> {
     let before: u32 = match checksum_file::read(data, FILE)? {
-        Some(text) => {
-            text.parse().map_err(|_| ChecksumFileError::Damaged(format!("{FILE}: the file contains no number")))?
-        }
+        Some(text) => text
+            .parse()
+            .map_err(|_| ChecksumFileError::Damaged(format!("{FILE}: the file contains no number")))?,
         None if used => return Err(ChecksumFileError::Damaged(format!("{FILE} is missing"))),
         None => 0,
     };

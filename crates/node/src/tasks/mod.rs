@@ -14,7 +14,7 @@
 //! | `rooms` | session placement: store, other nodes, proxy |
 //! | `redis` | the local server of the managed Redis, and the connection to this host's endpoint |
 //! | `connections` | replicates the connections of floating IPs to the next owner |
-//! | `servers`, `incoming`, `api`, `api_convert`, `metrics`, `gauges` | all listeners except the proxy's |
+//! | `servers`, `incoming`, `api`, `api_convert`, `metrics`, `metric_help`, `gauges` | all listeners except the proxy's |
 //! | `callers`, `tls_acceptor`, `renewal`, `certificates` | authorises callers; loads new certificates without a restart |
 //! | `members`, `removed` | removes a member; detects this node's own removal |
 //! | `ticket_keys` | rotates the keys of TLS session tickets |

@@ -157,7 +157,9 @@ pub fn refused(me: &str, other: &str, why: &str) -> String {
             "this node was removed from the cluster, according to {other}: stop its services, or move its data directory away and add this host under a new node id"
         )
     } else if why.contains("not in the specification") {
-        format!("the cluster does not know this node, according to {other}: add it with `twinsite members add`")
+        format!(
+            "the cluster does not know this node, according to {other}: add it with `twinsite members add`"
+        )
     } else {
         format!("{other} refuses this node: {why}")
     }

@@ -82,8 +82,9 @@ fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
 fn names_and_times(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, [i64; 2]), String> {
     let (_, parsed) =
         X509Certificate::from_der(certificate).map_err(|error| format!("no certificate: {error}"))?;
-    let names =
-        parsed.subject_alternative_name().map_err(|error| format!("its subject alternative names are malformed: {error}"))?;
+    let names = parsed
+        .subject_alternative_name()
+        .map_err(|error| format!("its subject alternative names are malformed: {error}"))?;
     // Browsers have ignored the subject's common name for years (RFC 9525 section 2).
     let hosts = names.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),

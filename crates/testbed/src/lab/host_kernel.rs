@@ -104,7 +104,9 @@ impl HostKernel {
         let failed = |source| LabError::Ask { host: host.name.clone(), source };
         let visitor =
             std::thread::Builder::new().name("lab-visit".to_owned()).spawn(visit).map_err(failed)?;
-        let opened = visitor.join().map_err(|_| failed(io::Error::other("the thread in the host's namespace panicked")))?;
+        let opened = visitor
+            .join()
+            .map_err(|_| failed(io::Error::other("the thread in the host's namespace panicked")))?;
         opened?.map_err(failed)
     }
 

@@ -109,7 +109,10 @@ fn open(
     let taps = (0..ways.len()).map(|place| {
         let made = Tun::builder().name(&tap(place)).tap().build();
         let made = made.map_err(|error| LabError::Link(error.to_string()))?;
-        made.into_iter().next().map(Arc::new).ok_or_else(|| LabError::Link("the TAP device has no queue".to_owned()))
+        made.into_iter()
+            .next()
+            .map(Arc::new)
+            .ok_or_else(|| LabError::Link("the TAP device has no queue".to_owned()))
     });
     let taps = taps.collect::<Result<Vec<_>, _>>()?;
     drop(entered);

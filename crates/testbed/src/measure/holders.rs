@@ -40,10 +40,8 @@ pub fn doubly_answered(periods: &[HolderPeriod]) -> (Duration, Vec<Evidence>) {
     let lines = doubled.iter().map(|period| {
         let names: Vec<_> = period.answering().map(NodeName::as_str).collect();
         let names = names.join(" and ");
-        let line = format!(
-            "the floating address was unblocked on {names} concurrently for {:?}",
-            lasted(period)
-        );
+        let line =
+            format!("the floating address was unblocked on {names} concurrently for {:?}", lasted(period));
         Evidence { at: period.from, line }
     });
     (doubled.iter().map(|period| lasted(period)).sum(), lines.collect())

@@ -362,7 +362,10 @@ fn measure(
     match fields[..] {
         [per_second, _, _, _, _, p99_ms, _] => Ok(RedisMeasurement { per_second, p99_ms, processor_us }),
         _ => {
-            let why = format!("unexpected output {text:?}, with error output {:?}", String::from_utf8_lossy(&output.stderr));
+            let why = format!(
+                "unexpected output {text:?}, with error output {:?}",
+                String::from_utf8_lossy(&output.stderr)
+            );
             Err(BenchError::Load { program: "redis-benchmark".to_owned(), why })
         }
     }
@@ -386,7 +389,10 @@ fn tables(measured: &Results) -> String {
     let mut text = String::new();
     for (question, title) in [
         (RedisMetric::Shares, "with 0.3 of a processor reserved for each process"),
-        (RedisMetric::Free, "with normal scheduling, where the proxy takes CPU time from the clients and the server"),
+        (
+            RedisMetric::Free,
+            "with normal scheduling, where the proxy takes CPU time from the clients and the server",
+        ),
     ] {
         text.push_str(&format!(
             "Commands a second of {CLIENTS} clients, {title}:\n\n\

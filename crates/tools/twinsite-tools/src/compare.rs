@@ -76,6 +76,9 @@ mod tests {
         assert_eq!(chosen(&[]).unwrap(), Cause::ALL);
         assert_eq!(chosen(&["planned", "host-cut"]).unwrap(), [Cause::HostCut, Cause::Planned]);
         let refused = chosen(&["flood"]).unwrap_err().to_string();
-        assert!(refused.contains("--cause flood: choose one of host-cut, killed, frozen, planned"), "{refused}");
+        assert!(
+            refused.contains("--cause flood: choose one of host-cut, killed, frozen, planned"),
+            "{refused}"
+        );
     }
 }

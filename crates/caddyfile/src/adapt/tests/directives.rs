@@ -182,5 +182,9 @@ fn options_assign_upstreams_to_sites() {
     assert_eq!(sites, ["gra", "par", "gra-2", "sbg", "sbg"]);
     let errors = adapt(&super::document(&text), &AdaptOptions::default()).unwrap_err();
     assert_eq!(errors.len(), 5);
-    assert!(errors[0].to_string().starts_with("Caddyfile:2:15: the site of `gra-1:1` is unknown; use `--upstream-site gra-1:1=SITE`"));
+    assert!(
+        errors[0].to_string().starts_with(
+            "Caddyfile:2:15: the site of `gra-1:1` is unknown; use `--upstream-site gra-1:1=SITE`"
+        )
+    );
 }

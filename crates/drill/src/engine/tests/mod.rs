@@ -41,7 +41,9 @@ async fn a_failover_is_measured_and_passes() {
     assert!(run.logs.is_empty(), "nobody asks for them");
     assert!(run.requests.ok > 20 && run.connects.failed > 0, "{:?} {:?}", run.requests, run.connects);
     let what: Vec<_> = run.timeline.iter().map(|entry| entry.what.as_str()).collect();
-    for line in ["kill -9: node gra-1", "sbg-1 owns the address with token 1.2", "first answer from sbg-1 (1.2)"] {
+    for line in
+        ["kill -9: node gra-1", "sbg-1 owns the address with token 1.2", "first answer from sbg-1 (1.2)"]
+    {
         assert!(what.contains(&line), "{line} is not in {what:?}");
     }
 

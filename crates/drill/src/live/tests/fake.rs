@@ -162,7 +162,7 @@ impl FakeLiveCluster {
         });
     }
 
-    fn emit(&self, event: Event) {
+    pub(super) fn emit(&self, event: Event) {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         let at = WallTime(since.as_millis() as u64);
         let item = DrillEvent { revision: Revision(10), at, event };

@@ -8,7 +8,9 @@ use crate::scenario::{Scenario, builtin, builtins};
 use fake::{DRILL, FakeLiveCluster, ME, name, spec};
 use std::time::Duration;
 use twinsite_model::drill::SUMMARY_BYTES_MAX;
-use twinsite_model::{DrillOutcome, OperationKind, Verdict};
+use twinsite_model::{
+    DrillOutcome, Event, Incarnation, NodeId, OperationKind, Owner, Token, Verdict, WallTime,
+};
 
 /// A scenario with these steps.
 fn scenario(steps: &str) -> Scenario {
@@ -50,6 +52,18 @@ async fn a_scenario_that_moves_there_and_back_passes() {
         "{:?}",
         report.runs[0].timeline
     );
+}
+
+#[tokio::test]
+async fn moves_of_another_address_do_not_count() {
+    let fake = FakeLiveCluster::new();
+    fake.after("switchover sbg", |fake| {
+        let (node, incarnation, token) = (NodeId(1), Incarnation(1), Token::new(1, 7));
+        let owner = Owner { node, incarnation, token, since: WallTime(1), revoked: false };
+        fake.emit(Event::OwnerChanged { ip: "other".parse().unwrap(), owner });
+    });
+    let done = drill(&fake, &scenario(&format!("{THERE}[expect]\nmoves_max = 1\n"))).await;
+    assert_eq!(done.outcome, DrillOutcome::Passed, "{:?}", done.report.broken);
 }
 
 #[tokio::test]

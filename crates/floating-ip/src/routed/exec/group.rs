@@ -73,7 +73,9 @@ async fn communicate(
     let hear = async {
         let answer = read(stdout, ANSWER_BYTES_MAX).await?;
         if answer.len() as u64 > ANSWER_BYTES_MAX {
-            return Err(io::Error::other(format!("the response has more than {ANSWER_BYTES_MAX} bytes: killed")));
+            return Err(io::Error::other(format!(
+                "the response has more than {ANSWER_BYTES_MAX} bytes: killed"
+            )));
         }
         Ok(answer)
     };

@@ -56,7 +56,10 @@ async fn no_request_is_sent_after_the_deadline() {
     let server = StrictServer::start(|_| MockResponse::Answer(200, String::new(), Vec::new())).await;
     let https = https(&server);
     let late = ask(&https, SOON, Some(boot_now())).await;
-    assert!(matches!(&late, Err(HttpsError::NotSent(why)) if why.contains("deadline has passed")), "{late:?}");
+    assert!(
+        matches!(&late, Err(HttpsError::NotSent(why)) if why.contains("deadline has passed")),
+        "{late:?}"
+    );
     assert_eq!(server.requests().len(), 0);
     assert!(ask(&https, SOON, Some(boot_now() + SOON)).await.is_ok());
 }

@@ -36,10 +36,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
         ),
         ProviderKind::Netlink if ip.address.is_loopback() => findings.add(
             key("provider"),
-            format!(
-                "{} is in the loopback range: other hosts cannot reach it",
-                ip.address
-            ),
+            format!("{} is in the loopback range: other hosts cannot reach it", ip.address),
             "write an address of the network that the hosts share, or `provider = \"loopback\"`",
         ),
         provider if provider.is_routed() && ip.address.is_loopback() => findings.add(
@@ -103,7 +100,8 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
 fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(block) = ip.block else { return };
     if !ip.provider.is_routed() {
-        let problem = format!("only a routing provider can move `{block}`, and `{}` is not one", ip.provider.as_str());
+        let problem =
+            format!("only a routing provider can move `{block}`, and `{}` is not one", ip.provider.as_str());
         findings.add(key, problem, "remove it");
     }
     if !block.contains(ip.address) {

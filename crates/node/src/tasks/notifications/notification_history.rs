@@ -164,7 +164,8 @@ fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'static 
         }
         Alarm::NotServed { ip, obstacle } => not_served(ip, *obstacle),
         Alarm::BreakerOpen { .. } => (
-            "Too many automatic failovers: addresses no longer move away from a running owner automatically".to_owned(),
+            "Too many automatic failovers: addresses no longer move away from a running owner automatically"
+                .to_owned(),
             "Find the cause, then run `twinsite breaker reset` or wait.",
         ),
         Alarm::NotVerified { ip, .. } => (
@@ -238,7 +239,9 @@ fn drift(ip: &FloatingIpName, what: &Drift, name: NodeNameLookup<'_>) -> String 
     match what {
         Drift::OwnerDoesNotHold { owner } => format!("{} owns {ip} and does not hold it", name(*owner)),
         Drift::HeldByOther { node, .. } => format!("{} holds {ip} and does not own it", name(*node)),
-        Drift::OutsideSeesOther { node, .. } => format!("External probes show that {} responds at {ip}", name(*node)),
+        Drift::OutsideSeesOther { node, .. } => {
+            format!("External probes show that {} responds at {ip}", name(*node))
+        }
         Drift::OutsideSilent => format!("{ip} does not respond to external probes"),
         Drift::AnnouncedDiffers { instances } => {
             format!("{instances} meeting instances announce a wrong address for media")

@@ -43,7 +43,8 @@ pub(super) fn check(
             decided.saturating_sub(routing_age_max(&spec.timing()) + clock_gap),
             is_there,
         ) {
-            let detail = format!("{upstream} is told {} by {by}, but that address was not routed to {site}", ip.name);
+            let detail =
+                format!("{upstream} is told {} by {by}, but that address was not routed to {site}", ip.name);
             oracle.report(Rule::AnnouncedFollows, now, detail);
         }
         return;
@@ -65,8 +66,11 @@ pub(super) fn misannounced(files: &Files, state: &State, sites: &BTreeSet<SiteNa
     tended.find_map(|(upstream, site, address)| {
         let expected = expected(state, spec, &site);
         let agreed = state.announced.get(&upstream).map(|record| record.address);
-        (address != expected || agreed != expected)
-            .then(|| format!("{upstream} announces {address:?} and the agreed address is {agreed:?}; expected {expected:?}"))
+        (address != expected || agreed != expected).then(|| {
+            format!(
+                "{upstream} announces {address:?} and the agreed address is {agreed:?}; expected {expected:?}"
+            )
+        })
     })
 }
 

@@ -68,7 +68,10 @@ impl AddressProvider for Address {
 
     fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         Box::pin(async move {
-            assert!(self.guardian.knows(&self.ip, token), "{token} is held, but the guardian does not know it");
+            assert!(
+                self.guardian.knows(&self.ip, token),
+                "{token} is held, but the guardian does not know it"
+            );
             SimRuntime::sleep(up_to(&self.random, self.pace.rule_max)).await;
             let begins = self.until(token).is_none();
             if let Some(error) = self.kernel.obstacle().filter(|_| begins).and_then(Obstacle::holding_error) {

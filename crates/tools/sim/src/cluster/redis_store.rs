@@ -204,7 +204,9 @@ impl PinStore for SimStore {
     fn place(&self, request: PlaceRequest) -> BoxFuture<'_, Result<Placement, StoreError>> {
         Box::pin(async move {
             if self.0.quorum.since().is_some() {
-                self.0.told.broken(format!("{} requests a room placement without a known quorum", self.0.node));
+                self.0
+                    .told
+                    .broken(format!("{} requests a room placement without a known quorum", self.0.node));
             }
             let PlaceRequest { room, proposal, replace, token, ttl, peers_asked } = request;
             let (ttl, settle) = (millis(ttl), millis(self.0.settle));

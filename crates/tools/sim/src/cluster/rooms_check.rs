@@ -43,7 +43,8 @@ impl SimulationRun {
                     }
                     if kept < self.fence.kept {
                         let before = self.fence.kept;
-                        let detail = format!("the token stored in Redis went back from {before:?} to {kept:?}");
+                        let detail =
+                            format!("the token stored in Redis went back from {before:?} to {kept:?}");
                         self.oracle.report(Rule::SessionTokens, at, detail);
                     }
                     self.fence.newest = self.fence.newest.max(Some(token));
@@ -99,7 +100,9 @@ impl SimulationRun {
             let agrees =
                 |place: &Option<UpstreamName>| *place == stored || (place.is_none() && !long.contains(room));
             if stored.is_none() || !known.iter().all(agrees) {
-                return Some(format!("the nodes have {room} at {known:?}, but the store has it at {stored:?}"));
+                return Some(format!(
+                    "the nodes have {room} at {known:?}, but the store has it at {stored:?}"
+                ));
             }
             let elsewhere = live().find(|(live, at)| live == room && Some(at) != stored.as_ref());
             if let Some((_, at)) = elsewhere {

@@ -301,8 +301,9 @@ impl SimulationRun {
         for written in &written {
             let WriteRecord { upstream, by, wanted, .. } = written;
             self.trace.mix(&[now, by.0, wanted.token.epoch.0]);
-            self.trace
-                .note(now, || format!("{by} writes to {upstream} the address {} under {}", wanted.address, wanted.token));
+            self.trace.note(now, || {
+                format!("{by} writes to {upstream} the address {} under {}", wanted.address, wanted.token)
+            });
             announced::check(
                 written,
                 &self.plan.spec,

@@ -189,7 +189,11 @@ impl State {
             self.current = process;
             self.polling = Some(id);
             self.polls_at_once += 1;
-            assert!(self.polls_at_once < POLLS_AT_ONCE_MAX, "the tasks loop without advancing time at {}", self.now);
+            assert!(
+                self.polls_at_once < POLLS_AT_ONCE_MAX,
+                "the tasks loop without advancing time at {}",
+                self.now
+            );
             return Some((id, work, waker));
         }
     }
@@ -416,7 +420,10 @@ impl Executor {
             }
             self.run_ready();
             if !root.0.load(Ordering::Relaxed) {
-                assert!(with(|state| state.advance(TrueTime::MAX)), "deadlock: no task is ready and no timer is set");
+                assert!(
+                    with(|state| state.advance(TrueTime::MAX)),
+                    "deadlock: no task is ready and no timer is set"
+                );
                 root.0.store(true, Ordering::Relaxed);
             }
         }
