@@ -75,11 +75,11 @@ fn tables(schema: &Value) -> Vec<KeyTable> {
     tables
 }
 
-/// Returns the page `twinsite-FILE(5)`.
+/// Returns the page `twinsite-FILE(5)` about `FILE.toml`.
 pub(super) fn manual_page(file: &str, schema: &Value) -> String {
     let mut roff = Roff::new();
     roff.control("TH", [&*format!("twinsite-{file}"), "5"]).control("nh", []).control("ad", ["l"]);
-    roff.control("SH", ["NAME"]).text([roman(format!("twinsite-{file} - keys of {file}"))]);
+    roff.control("SH", ["NAME"]).text([roman(format!("twinsite-{file} - keys of {file}.toml"))]);
     roff.control("SH", ["DESCRIPTION"]);
     for table in tables(schema) {
         if !table.header.is_empty() {
@@ -102,13 +102,13 @@ mod tests {
     use crate::commands::schema::configuration_files;
 
     fn markdown() -> String {
-        let mut page = "# Configuration keys\n\nGenerated from `twinsite schema`. The same text is in `man 5 twinsite-cluster.toml` and \
-                        `man 5 twinsite-node.toml`.\nDurations are strings such as `\"800ms\"` or `\"1h\"`.\n"
+        let mut page = "# Configuration keys\n\nGenerated from `twinsite schema`. The same text is in `man 5 twinsite-cluster` and \
+                        `man 5 twinsite-node`.\nDurations are strings such as `\"800ms\"` or `\"1h\"`.\n"
             .to_owned();
         for (file, schema) in configuration_files() {
             for table in tables(schema.as_value()) {
                 let title = if table.header.is_empty() {
-                    format!("## {file}")
+                    format!("## {file}.toml")
                 } else {
                     format!("### `{}`", table.header)
                 };

@@ -52,9 +52,9 @@ fn of_node() -> Schema {
     schema_for!(NodeConfig)
 }
 
-/// Returns the names and schemas of the configuration files.
+/// Returns the configuration files: their names without `.toml`, and their schemas.
 pub(super) fn configuration_files() -> [(&'static str, Schema); 2] {
-    [("cluster.toml", schema_for!(ClusterSpec)), ("node.toml", schema_for!(NodeConfig))]
+    [("cluster", schema_for!(ClusterSpec)), ("node", schema_for!(NodeConfig))]
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ fn addresses_of_sites() {
     assert_error("a.org/x {\n}", "1:1", "no path");
     assert_error("http://a.org b..org {\n}", "1:14", "not a host");
     assert_error("{http.request.host} {\n}", "1:1", "not a host");
-    assert_error("http://a.org {\n}\na.org:80 {\n}", "3:1", "a site at line 1 already");
+    assert_error("http://a.org {\n}\na.org:80 {\n}", "3:1", "already a site at line 1");
 }
 
 #[test]
