@@ -162,7 +162,7 @@ fn invalid_command_line_arguments() {
     let said = twinsite_tests::run(&["demo", "--exercise", "no-such-thing"]);
     said.assert_one_line(&["no-such-thing", "owner-killed"]);
     let said = twinsite_tests::run(&["demo", "--exercise", "wan-lossy"]);
-    said.assert_one_line(&["packets", "--lab"]);
+    said.assert_one_line(&["lab network", "--lab"]);
     let said = twinsite_tests::run(&["pause", "--for", "soon"]);
     assert_eq!(said.code, 2, "{said:?}");
     assert!(said.err.contains("30s"), "{said:?}");
