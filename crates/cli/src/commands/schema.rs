@@ -54,7 +54,7 @@ fn of_node() -> Schema {
 
 /// Returns the configuration files: their names without `.toml`, and their schemas.
 pub(super) fn configuration_files() -> [(&'static str, Schema); 2] {
-    [("cluster", schema_for!(ClusterSpec)), ("node", schema_for!(NodeConfig))]
+    [("cluster", of_cluster()), ("node", of_node())]
 }
 
 #[cfg(test)]
