@@ -4,7 +4,7 @@ use crate::accounting::{cpu_time, memory};
 use crate::error::BenchError;
 use crate::load::{ClientProtocol, LoadResult, Requests, as_fast_as_possible, at_a_rate};
 use crate::proxies::{ListenAddresses, OTHER_PROCESSOR, ProxyKind, ProxyProcess};
-use crate::sockets::EchoResult;
+use crate::sockets::{EchoResult, KeyExchange};
 use serde::Serialize;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
@@ -27,7 +27,7 @@ pub(crate) enum Workload {
     /// Requests at half of the proxy's maximum rate.
     Half(Requests),
     /// TLS 1.3 handshakes, none of them resumed.
-    Handshakes,
+    Handshakes(KeyExchange),
     Messages {
         bytes: usize,
         connections: usize,
@@ -40,7 +40,7 @@ pub(crate) enum Workload {
 }
 
 /// All cases.
-pub(crate) const CASES: [Case; 14] = [
+pub(crate) const CASES: [Case; 15] = [
     Case {
         name: "small",
         says: "small request",
@@ -76,7 +76,16 @@ pub(crate) const CASES: [Case; 14] = [
         says: "small request, HTTP/2",
         what: Workload::Requests(requests("/small", 8, ClientProtocol::Http2)),
     },
-    Case { name: "handshakes", says: "TLS 1.3 handshake", what: Workload::Handshakes },
+    Case {
+        name: "handshakes",
+        says: "TLS 1.3 handshake, X25519",
+        what: Workload::Handshakes(KeyExchange::X25519),
+    },
+    Case {
+        name: "handshakes-browser",
+        says: "TLS 1.3 handshake, post-quantum if supported",
+        what: Workload::Handshakes(KeyExchange::Browser),
+    },
     Case {
         name: "ws-64",
         says: "WebSocket message of 64 bytes",
@@ -174,8 +183,10 @@ pub(crate) fn measure(
             let LoadResult { per_second, p50_us, p99_us, .. } = answered;
             Ok(ProxyMeasurement { cpu_us, per_second, p50_us, p99_us, memory: None })
         }
-        Workload::Handshakes => {
-            let mut generator = Generator::start("handshakes", places, &[lasts.as_secs().to_string()])?;
+        Workload::Handshakes(key_exchange) => {
+            let mut arguments = vec![lasts.as_secs().to_string()];
+            arguments.extend((key_exchange == KeyExchange::X25519).then(|| "--x25519".to_owned()));
+            let mut generator = Generator::start("handshakes", places, &arguments)?;
             let shaken: EchoResult = generator.line()?;
             let cpu_us = per(shaken.good);
             check(shaken.lost, shaken.good)?;

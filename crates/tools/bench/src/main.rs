@@ -48,7 +48,12 @@ enum Command {
     },
     /// Run clients that perform a TLS handshake and disconnect
     #[command(hide = true)]
-    Handshakes { at: SocketAddr, seconds: u64 },
+    Handshakes {
+        at: SocketAddr,
+        seconds: u64,
+        #[arg(long)]
+        x25519: bool,
+    },
     /// Run idle WebSocket clients
     #[command(hide = true)]
     Idle {
@@ -96,8 +101,11 @@ fn main() -> ExitCode {
             sockets::echo(at, tls, connections, bytes, Duration::from_secs(seconds))
                 .map_err(BenchError::io("echo"))
         }
-        Command::Handshakes { at, seconds } => {
-            sockets::handshakes(at, Duration::from_secs(seconds)).map_err(BenchError::io("handshakes"))
+        Command::Handshakes { at, seconds, x25519 } => {
+            let key_exchange =
+                if x25519 { sockets::KeyExchange::X25519 } else { sockets::KeyExchange::Browser };
+            sockets::handshakes(at, key_exchange, Duration::from_secs(seconds))
+                .map_err(BenchError::io("handshakes"))
         }
         Command::Idle { at, connections, tls } => {
             sockets::idle(at, tls, connections).map_err(BenchError::io("idle"))

@@ -27,6 +27,15 @@ use twinsite_connector::accept_any_certificate;
 /// Number of concurrent handshakes, limited so that no accept queue overflows.
 const AT_A_TIME: usize = 64;
 
+/// The key exchange groups that a client offers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyExchange {
+    /// Only X25519, so that every proxy does the same work.
+    X25519,
+    /// Those of a browser. A proxy that supports X25519MLKEM768 does more work than the others.
+    Browser,
+}
+
 /// The result of a message or handshake run.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct EchoResult {
@@ -96,9 +105,9 @@ pub(crate) fn idle(at: SocketAddr, tls: bool, connections: usize) -> io::Result<
 }
 
 /// Performs TLS handshakes repeatedly, eight at a time, and prints the result.
-pub(crate) fn handshakes(at: SocketAddr, lasts: Duration) -> io::Result<()> {
+pub(crate) fn handshakes(at: SocketAddr, key_exchange: KeyExchange, lasts: Duration) -> io::Result<()> {
     let shaken = block_on(async {
-        let connector = connector()?;
+        let connector = connector(key_exchange)?;
         let times = Rc::new(RefCell::new(Vec::new()));
         let (began, mut lost) = (Instant::now(), 0);
         let mut all = JoinSet::new();
@@ -132,10 +141,13 @@ impl<T: AsyncRead + AsyncWrite + Unpin> ByteStream for T {}
 
 type Socket = WebSocketStream<Box<dyn ByteStream>>;
 
-fn connector() -> io::Result<TlsConnector> {
+fn connector(key_exchange: KeyExchange) -> io::Result<TlsConnector> {
     let mut provider = twinsite_connector::crypto_provider();
     // Use the order of browsers. With the order of rustls, servers without post-quantum keys would choose the slow P-384.
     provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
+    provider
+        .kx_groups
+        .retain(|group| key_exchange == KeyExchange::Browser || group.name() == NamedGroup::X25519);
     let provider = Arc::new(provider);
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(io::Error::other)?;
@@ -156,7 +168,7 @@ async fn shake_hands(at: SocketAddr, connector: &TlsConnector) -> io::Result<Tls
 }
 
 async fn open(at: SocketAddr, tls: bool, connections: usize) -> io::Result<Vec<Socket>> {
-    let connector = connector()?;
+    let connector = connector(KeyExchange::Browser)?;
     let mut open = Vec::with_capacity(connections);
     while open.len() < connections {
         let mut begun = JoinSet::new();
