@@ -12,7 +12,8 @@ use std::process::Command;
 /// Variable that names the counts of an earlier training. Trainings differ, so only equal counts give an equal program.
 const COUNTS_VARIABLE: &str = "TWINSITE_PROFDATA";
 /// Cases of `twinsite-bench proxy` for the training.
-const CASES: &str = "small small-half 64k 10m small-tls 64k-tls small-h2 handshakes ws-64 ws-16k ws-64-tls";
+const CASES: &str =
+    "small small-half 64k 10m small-tls 64k-tls small-h2 handshakes-browser ws-64 ws-16k ws-64-tls";
 
 /// A cargo command in the profile `dist`. Its output contains no path of this machine, and cannot leave out safety rules.
 fn cargo_dist(arguments: &[&str], pgo_flag: String) -> Command {
@@ -24,7 +25,13 @@ fn cargo_dist(arguments: &[&str], pgo_flag: String) -> Command {
     let maps: Vec<_> = folders.map(|(from, to)| format!("{}={to}", from.display())).collect();
     let mut flags = vec!["--cfg=tokio_unstable".to_owned()];
     flags.extend(maps.iter().map(|map| format!("--remap-path-prefix={map}")).chain([pgo_flag]));
-    let c_flags: Vec<_> = maps.iter().map(|map| format!("'-ffile-prefix-map={map}'")).collect();
+    let mut c_flags: Vec<_> = maps.iter().map(|map| format!("'-ffile-prefix-map={map}'")).collect();
+    let is_gcc =
+        output(Command::new("cc").arg("--version")).is_some_and(|version| !version.contains("clang"));
+    if cfg!(target_arch = "x86_64") && is_gcc {
+        // aws-lc copies its AES-GCM context for each TLS record. GCC's default for that, `rep movsq`, is slow on AMD processors.
+        c_flags.push("-mstringop-strategy=libcall".to_owned());
+    }
     let mut command = cargo(arguments);
     command.args(["--locked", "--profile", "dist"]).env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     command.env("CFLAGS", c_flags.join(" ")).env("CC_SHELL_ESCAPED_FLAGS", "1");
