@@ -85,6 +85,16 @@ enum AttemptError {
 }
 
 impl Exchange {
+    /// Returns the tracing span of the request. It omits the target, which can name a room.
+    pub(crate) fn span(&self) -> tracing::Span {
+        tracing::debug_span!(
+            "request",
+            route = %self.table.routes[self.route].name,
+            method = %self.asked.method,
+            client = self.asked.address.to_str().unwrap_or_default(),
+        )
+    }
+
     pub(crate) async fn answer(mut self: Box<Self>) -> Response<ResponseBody> {
         let table = Arc::clone(&self.table);
         let mut answered = self.exchange(&table).await;

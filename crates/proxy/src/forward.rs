@@ -26,6 +26,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::time::Instant;
+use tracing::Instrument;
 
 /// The lease has ended, so no response may be sent.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +50,10 @@ pub(crate) fn answer(
     async move {
         match begun.ok_or(LeaseExpired)? {
             Dispatch::Answered(response) => Ok(*response),
-            Dispatch::Asks(exchange) => Ok(exchange.answer().await),
+            Dispatch::Asks(exchange) => {
+                let span = exchange.span();
+                Ok(exchange.answer().instrument(span).await)
+            }
         }
     }
 }
