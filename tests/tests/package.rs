@@ -117,7 +117,7 @@ fn the_package_installs_runs_upgrades_and_purges_cleanly() {
     let Some(root) = DebianContainer::root() else {
         left_out(
             "the Debian package",
-            "there is no Debian to try it in; `cargo xtask test` makes one, as root",
+            "there is no Debian to try it in; `cargo xtask test --all` makes one, as root",
         );
         return;
     };
@@ -150,7 +150,7 @@ fn the_image_runs_the_demo() {
     else {
         return left_out(
             "the container image",
-            "it needs buildah and a Debian root; `cargo xtask test` provides both, as root",
+            "it needs buildah and a Debian root; `cargo xtask test --all` provides both, as root",
         );
     };
     let (context, storage) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

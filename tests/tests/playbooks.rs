@@ -174,7 +174,7 @@ fn ask() -> io::Result<String> {
 fn five_bare_machines_become_a_cluster_and_are_upgraded_while_it_serves() {
     let what = "the playbooks on five machines";
     let Some(root) = DebianContainer::root() else {
-        left_out(what, "there is no Debian to try them on; `cargo xtask test` makes one, as root");
+        left_out(what, "there is no Debian to try them on; `cargo xtask test --all` makes one, as root");
         return;
     };
     if !ansible_is_here(what) {

@@ -36,7 +36,7 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Task {
     /// Run format, lints, unit, property, simulation and end-to-end tests, and a sample of every long check
-    Test,
+    Test(test::TestArguments),
     /// Run the long checks in full; resumes an earlier run of the same revision; reports in target/reports
     Accept(accept::AcceptArguments),
     /// Compare with other programs, in the same run; reports in target/reports
@@ -54,7 +54,7 @@ enum Task {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().task {
-        Task::Test => test::run_all(),
+        Task::Test(arguments) => test::run_all(arguments),
         Task::Accept(arguments) => accept::run_parts(&arguments),
         Task::Bench(benchmark) => bench::measure(&benchmark),
         Task::Dist => dist::build_program(&[]).map(|program| anstream::println!("{}", program.display())),

@@ -55,18 +55,20 @@ impl TestPartition {
 pub struct Nextest {
     /// File in which tests list the checks that they leave out.
     left_out: PathBuf,
+    /// Prefixes of the names of the end-to-end tests that are not run.
+    skipped: &'static [&'static str],
 }
 
 impl Nextest {
     /// Lists the test executables.
-    pub fn new(left_out: &Path) -> Result<Self, TaskError> {
+    pub fn new(left_out: &Path, skipped: &'static [&'static str]) -> Result<Self, TaskError> {
         let mut list = cargo_for_tests(&["nextest", "list", "--workspace", "--release"]);
         let binaries = output(list.args(["--list-type=binaries-only", "--message-format=json"]));
         let binaries = binaries.ok_or_else(|| {
             TaskError::Failed("`cargo nextest list --release --workspace` fails".to_owned())
         })?;
         write(&target().join(BINARIES), &binaries)?;
-        Ok(Self { left_out: left_out.to_owned() })
+        Ok(Self { left_out: left_out.to_owned(), skipped })
     }
 
     /// Runs a part once. Returns its failed tests if all of them may be retried.
@@ -105,8 +107,11 @@ impl Nextest {
     }
 
     fn command(&self, profile: &str, filter: &str) -> Command {
+        let filter = (self.skipped.iter()).fold(filter.to_owned(), |filter, test| {
+            format!("({filter}) - (package(twinsite-tests) & test(/^{test}/))")
+        });
         let mut command =
-            cargo(&["nextest", "run", "--no-fail-fast", "--profile", profile, "--filterset", filter]);
+            cargo(&["nextest", "run", "--no-fail-fast", "--profile", profile, "--filterset", &filter]);
         command.arg("--binaries-metadata").arg(target().join(BINARIES));
         // Two parts share the terminal.
         command.env("NEXTEST_HIDE_PROGRESS_BAR", "1").envs([FIXED_SEED]);

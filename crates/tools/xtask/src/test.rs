@@ -5,11 +5,12 @@ use crate::compile::build_and_lint;
 use crate::evaluation::{PassKind, run_judging};
 use crate::exercises::{self, Exercise};
 use crate::nextest::{FailedTest, Nextest, TestPartition};
-use crate::prerequisites::{advisories, debian_root, ensure_all, for_clusters, lab};
+use crate::prerequisites::{advisories, debian_root, ensure, ensure_all, for_clusters, lab};
 use crate::run::{
     FIXED_SEED, TaskError, cargo, cargo_for_tests, found, output, run, settle_disk, target, temporary_folder,
 };
 use crate::simulate::sweep;
+use clap::Args;
 use std::path::Path;
 use std::time::Duration;
 use twinsite_machine::CpuIdleInhibitor;
@@ -21,9 +22,33 @@ const SECOND_NICE: i32 = 10;
 /// Priority of work that only computes. It uses the processor time that clusters leave.
 const BACKGROUND_NICE: i32 = 19;
 
+/// The end-to-end tests that only `--all` runs. They take minutes, and most of them need a Debian root.
+const SLOW_TESTS: [&str; 4] =
+    ["package::", "playbooks::", "meetings::meetings_survive", "lab::systems_are_compared"];
+
+/// Arguments of `cargo xtask test`.
+#[derive(Args, Clone, Copy)]
+pub struct TestArguments {
+    /// Also run the slowest checks, as CI does: package, image, playbooks, two long cluster tests and 200 more seeds
+    #[arg(long)]
+    all: bool,
+}
+
+impl TestArguments {
+    /// Prefixes of the names of the tests that are not run.
+    fn skipped_tests(self) -> &'static [&'static str] {
+        if self.all { &[] } else { &SLOW_TESTS }
+    }
+
+    /// Number of seeds of the simulation.
+    fn seeds(self) -> u64 {
+        if self.all { 300 } else { 100 }
+    }
+}
+
 /// Runs the sample of every check. Its seeds are the same each time, so that a change fails by its own fault; `cargo xtask accept` and
 /// `cargo xtask sim` draw new ones.
-pub fn run_all() -> Result<(), TaskError> {
+pub fn run_all(arguments: TestArguments) -> Result<(), TaskError> {
     let mut checks = Checks::default();
     // Drills need only the program, so they run while everything else is built.
     if side_by_side(&mut checks, build_program, 0, |_| for_clusters()).0.is_none() {
@@ -37,7 +62,7 @@ pub fn run_all() -> Result<(), TaskError> {
         &mut checks,
         |checks| drills(checks, on_loopback),
         BACKGROUND_NICE,
-        |checks| side_by_side(checks, compile, BACKGROUND_NICE, install),
+        |checks| side_by_side(checks, compile, BACKGROUND_NICE, |checks| install(checks, arguments)),
     );
     if !is_built {
         return checks.finish();
@@ -48,19 +73,22 @@ pub fn run_all() -> Result<(), TaskError> {
     // The list of an earlier run must not be read as that of this one.
     std::fs::remove_file(&left_out).ok();
     if found("cargo-nextest") {
-        tests_with_nextest(&mut checks, &Nextest::new(&left_out)?);
+        tests_with_nextest(&mut checks, &Nextest::new(&left_out, arguments.skipped_tests())?, arguments);
     } else {
         side_by_side(
             &mut checks,
-            |checks| tests_without_nextest(checks, &left_out),
+            |checks| tests_without_nextest(checks, &left_out, arguments.skipped_tests()),
             BACKGROUND_NICE,
-            background,
+            |checks| background(checks, arguments),
         );
     }
     for drill in &slow_drills {
         checks.retry_drill(&drill.to_string(), || run_drill(drill));
     }
     checks.leave_out_lines(&left_out);
+    if !arguments.all {
+        checks.leave_out("package, image, playbooks, two long cluster tests", "add `--all` to run them");
+    }
     checks.finish()
 }
 
@@ -99,13 +127,13 @@ fn compile(checks: &mut Checks) -> bool {
 }
 
 /// Installs the programs that tests use. A test that misses its program reports that it was left out.
-fn install(checks: &mut Checks) {
+fn install(checks: &mut Checks, arguments: TestArguments) {
     checks.check("prerequisites", || {
-        ensure_all(&[
-            ("promtool", "prometheus"),
-            ("ansible-playbook", "ansible-core"),
-            ("buildah", "buildah"),
-        ]);
+        ensure("promtool", "prometheus");
+        if !arguments.all {
+            return Ok(());
+        }
+        ensure_all(&[("ansible-playbook", "ansible-core"), ("buildah", "buildah")]);
         if let Err(why) = debian_root() {
             anstream::println!("the test of the Debian package will be left out: {why}");
         }
@@ -114,8 +142,8 @@ fn install(checks: &mut Checks) {
 }
 
 /// Checks that only compute.
-fn background(checks: &mut Checks) {
-    simulation(checks);
+fn background(checks: &mut Checks, arguments: TestArguments) {
+    simulation(checks, arguments.seeds());
     checks.check("format", || run(&mut cargo(&["fmt", "--all", "--check"])).map(drop));
     if found("cargo-deny") {
         checks.check("licences and sources", || {
@@ -135,7 +163,7 @@ fn background(checks: &mut Checks) {
 }
 
 /// Runs the parts in an order that keeps two cores busy, and never puts a `lan` cluster beside another cluster.
-fn tests_with_nextest(checks: &mut Checks, nextest: &Nextest) {
+fn tests_with_nextest(checks: &mut Checks, nextest: &Nextest, arguments: TestArguments) {
     let run_part = |checks: &mut Checks, part: TestPartition| {
         checks.check(part.name, || nextest.run(part)).unwrap_or_default()
     };
@@ -153,7 +181,7 @@ fn tests_with_nextest(checks: &mut Checks, nextest: &Nextest) {
     let (timed, logic) = side_by_side(checks, timed, BACKGROUND_NICE, |checks| {
         // The simulation comes last, because it uses every core until its end.
         let logic = run_part(checks, TestPartition::LOGIC);
-        background(checks);
+        background(checks, arguments);
         logic
     });
     let failed = [timed, logic].concat();
@@ -162,8 +190,9 @@ fn tests_with_nextest(checks: &mut Checks, nextest: &Nextest) {
     }
 }
 
-fn simulation(checks: &mut Checks) {
-    checks.check("simulation of whole clusters, seeds 20 to 299", || run(&mut sweep(280, 20)));
+fn simulation(checks: &mut Checks, seeds: u64) {
+    let name = format!("simulation of whole clusters, seeds 20 to {}", seeds - 1);
+    checks.check(&name, || run(&mut sweep(seeds - 20, 20)));
     checks.check("simulation of whole clusters, seeds 0 to 19, the same in every process", || {
         let traces = |threads| {
             let said = output(sweep(20, 0).args(["--json", "--threads", threads]))?;
@@ -198,7 +227,7 @@ fn run_drill(drill: &Exercise) -> Result<PassKind, TaskError> {
     run_judging(drill.command(1, "lan").arg("--json").env("TMPDIR", temporary_folder()))
 }
 
-fn tests_without_nextest(checks: &mut Checks, left_out: &Path) {
+fn tests_without_nextest(checks: &mut Checks, left_out: &Path, skipped: &[&str]) {
     // Run cluster tests one at a time. `.config/nextest.toml` sets that for nextest, but `cargo test` needs a flag.
     let mut units = cargo_for_tests(&["test", "--workspace", "--release", "--no-fail-fast"]);
     let mut clusters = cargo_for_tests(&["test", "--release", "--no-fail-fast"]);
@@ -206,7 +235,7 @@ fn tests_without_nextest(checks: &mut Checks, left_out: &Path) {
         units.args(["--exclude", package]);
         clusters.args(["--package", package]);
     }
-    clusters.args(["--", "--test-threads=1"]);
+    clusters.args(["--", "--test-threads=1"]).args(skipped.iter().flat_map(|test| ["--skip", test]));
     for (name, mut command) in [("unit and property tests", units), ("end-to-end tests", clusters)] {
         checks.check(name, || run(command.env("TWINSITE_LEFT_OUT", left_out).envs([FIXED_SEED])));
     }
