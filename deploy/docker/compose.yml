@@ -25,7 +25,7 @@ services:
   guardian:
     <<: *host
     command: [guardian, --config, /etc/twinsite/node.toml, --log, json]
-    cap_add: [IPC_LOCK, NET_ADMIN, NET_BIND_SERVICE]
+    cap_add: [IPC_LOCK, NET_ADMIN, NET_BIND_SERVICE, SYS_NICE]
     # Exempt from the OOM killer.
     oom_score_adj: -1000
     ulimits:
@@ -35,7 +35,7 @@ services:
     <<: *host
     command: [node, --config, /etc/twinsite/node.toml, --log, json]
     depends_on: [guardian]
-    cap_add: [NET_ADMIN, NET_BIND_SERVICE, NET_RAW]
+    cap_add: [NET_ADMIN, NET_BIND_SERVICE, NET_RAW, SYS_NICE]
     oom_score_adj: -500
     ulimits:
       nofile: 65536

@@ -48,6 +48,12 @@ pub fn count(variable: &str, sample: usize) -> usize {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(sample)
 }
 
+/// Returns the lines of the shell blocks in a page of the manual, without their comments.
+pub fn shell_lines(page: &str) -> impl Iterator<Item = &str> {
+    let blocks = page.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
+    blocks.flat_map(str::lines).filter_map(|line| line.split(" #").next()).map(str::trim)
+}
+
 /// Records that a check cannot run on this machine, for the summary of `cargo xtask test`.
 ///
 /// # Panics

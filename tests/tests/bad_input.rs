@@ -22,11 +22,11 @@ fn a_missing_configuration() {
 fn wrong_types_and_unknown_keys() {
     let node = LoneNode::standard();
     node.replace("node.toml", "bootstrap = true", "bootstrap = \"yes\"");
-    node.run().assert_one_line(&["node.toml", "line 3", "bool"]);
+    node.run().assert_one_line(&["node.toml:3:13: bootstrap: ", "write true or false"]);
     node.replace("node.toml", "bootstrap = \"yes\"", "boostrap = true");
-    node.run().assert_one_line(&["node.toml", "boostrap"]);
+    node.run().assert_one_line(&["node.toml:3:1: boostrap: ", "did you mean `bootstrap`?"]);
     node.write("node.toml", "node = [\n");
-    node.run().assert_one_line(&["node.toml", "line"]);
+    node.run().assert_one_line(&["node.toml:1:"]);
     node.write("node.toml", "\0\u{fffd}");
     node.run().assert_one_line(&["node.toml"]);
 }
@@ -43,6 +43,51 @@ fn duplicate_ids() {
     let node = LoneNode::standard();
     node.replace("cluster.toml", "id = 2", "id = 1");
     node.run().assert_one_line(&["cluster.toml", "node[2] (gra-2).id", "already used by node[1] (gra-1).id"]);
+}
+
+#[test]
+fn each_mistake_has_a_line_up_to_twenty() {
+    let node = LoneNode::standard();
+    let text = node.read("cluster.toml");
+    let upstream = |number| {
+        format!("[[upstream]]\nname = \"u{number}\"\nsite = \"gar\"\naddress = \"10.9.9.9:{number}\"\n")
+    };
+    node.write(
+        "cluster.toml",
+        &(1..=25).map(upstream).fold(text.clone() + "\n", |text, upstream| text + &upstream),
+    );
+    let output = node.run();
+    let lines: Vec<_> = output.err.lines().filter(|line| line.starts_with("twinsite: ")).collect();
+    let first = format!("cluster.toml:{}:1: upstream[", text.matches('\n').count() + 4);
+    assert!(lines[0].contains(&first) && lines[19].contains("(u20).site: "), "{output:?}");
+    assert_eq!(lines[20..], ["twinsite: and 5 more; correct these first"]);
+}
+
+#[test]
+fn a_caddyfile_without_a_site_or_without_an_end_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("Caddyfile");
+    for (text, cause) in [
+        ("# empty\n", "there is no site"),
+        ("# a\ra.example {\r}\r", "CR alone"),
+        ("import /dev/zero\n", "larger than the limit"),
+    ] {
+        fs::write(&file, text).unwrap();
+        let output = twinsite_tests::run(&["adapt", file.to_str().unwrap(), "--site", "gra"]);
+        assert!(output.code != 0 && output.out.is_empty() && output.err.contains(cause), "{output:?}");
+    }
+}
+
+#[test]
+fn a_caddyfile_may_have_more_sites_than_a_route_has_hosts() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("Caddyfile");
+    let site = |number| format!("s{number}.example {{\n tls /a.pem /a.key\n respond ok\n}}\n");
+    fs::write(&file, (0..101).map(site).collect::<String>()).unwrap();
+    let adapted = twinsite_tests::run(&["adapt", file.to_str().unwrap(), "--json"]).assert_success().json();
+    let redirects =
+        adapted["spec"]["route"].as_array().unwrap().iter().filter(|route| route["redirect"].is_object());
+    assert_eq!(redirects.map(|route| route["hosts"].as_array().unwrap().len()).collect::<Vec<_>>(), [100, 1]);
 }
 
 #[test]
@@ -159,9 +204,9 @@ fn an_operator_without_a_valid_certificate() {
 fn invalid_command_line_arguments() {
     let said = twinsite_tests::run(&["switchover", "--client", "/nowhere/client.toml"]);
     said.assert_one_line(&["/nowhere/client.toml", "check that the path"]);
-    let said = twinsite_tests::run(&["demo", "--exercise", "no-such-thing"]);
+    let said = twinsite_tests::run(&["demo", "--scenario", "no-such-thing"]);
     said.assert_one_line(&["no-such-thing", "owner-killed"]);
-    let said = twinsite_tests::run(&["demo", "--exercise", "wan-lossy"]);
+    let said = twinsite_tests::run(&["demo", "--scenario", "wan-lossy"]);
     said.assert_one_line(&["lab network", "--lab"]);
     let said = twinsite_tests::run(&["pause", "--for", "soon"]);
     assert_eq!(said.code, 2, "{said:?}");

@@ -23,9 +23,13 @@ struct Demo {
 
 impl Demo {
     fn start() -> Self {
+        Self::with(&["demo", "--embedded"])
+    }
+
+    fn with(arguments: &[&str]) -> Self {
         let temporary = tempfile::tempdir().unwrap();
         let mut command = Command::new(program());
-        command.args(["demo", "--embedded"]).env("TMPDIR", temporary.path()).env_remove("TWINSITE_CLIENT");
+        command.args(arguments).env("TMPDIR", temporary.path()).env_remove("TWINSITE_CLIENT");
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = command.spawn().unwrap();
         let mut out = BufReader::new(process.stdout.take().unwrap()).lines();
@@ -90,6 +94,31 @@ impl Drop for Demo {
     fn drop(&mut self) {
         self.process.kill().ok();
         self.process.wait().ok();
+    }
+}
+
+#[test]
+fn the_commands_of_the_readme_work_as_typed() {
+    let lines = twinsite_tests::shell_lines(include_str!("../../README.md"));
+    let mut commands = lines.filter_map(|line| line.strip_prefix("cargo run --release -- "));
+    let demo = Demo::with(&commands.next().unwrap().split(' ').collect::<Vec<_>>());
+    let run_line = |line: &str, temporary: &Path| {
+        let mut command = Command::new(program());
+        command.args(line.split(' ')).env("TMPDIR", temporary).env("TWINSITE_REPORTS", temporary);
+        command.env_remove("TWINSITE_CLIENT");
+        twinsite_tests::run_command(command).assert_success().out
+    };
+    let (drills, queries): (Vec<_>, Vec<_>) = commands.partition(|line| line.starts_with("drill"));
+    assert!(!drills.is_empty() && !queries.is_empty());
+    for line in queries {
+        assert_ne!(run_line(line, demo.temporary.path()), "", "{line}");
+    }
+    assert_eq!(demo.owner_site(), "sbg");
+    // Two cores are too few for a second cluster.
+    drop(demo);
+    let temporary = tempfile::tempdir().unwrap();
+    for line in drills {
+        assert!(run_line(line, temporary.path()).contains("owner-killed"), "{line}");
     }
 }
 

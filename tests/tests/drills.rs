@@ -271,7 +271,8 @@ fn scenario_errors_name_line_and_key() {
     assert_eq!(run(&["drill", "check", files[0]]).code, 0);
     // `drill run` reports the same errors before it starts any process.
     let refused = run(&["drill", "run", files[1], "--no-lab", "--reports", folder.path().to_str().unwrap()]);
-    refused.assert_one_line(&["wrong.toml:7:1", "wrong.toml:4:1"]);
+    let lines: Vec<_> = refused.err.lines().collect();
+    assert!(lines[0].contains("wrong.toml:7:1") && lines[1].contains("wrong.toml:4:1"), "{refused:?}");
     assert_eq!(refused.code, 2);
 }
 

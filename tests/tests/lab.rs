@@ -12,7 +12,7 @@ use twinsite_tests::{
 const SOON: Duration = Duration::from_secs(60);
 
 fn exercise(name: &str) -> CommandOutput {
-    run(&["demo", "--lab", "--embedded", "--json", "--exercise", name])
+    run(&["demo", "--lab", "--embedded", "--json", "--scenario", name])
 }
 
 /// An address moves between real interfaces. The scenarios' limits assume loopback, where a client is refused
@@ -59,7 +59,7 @@ fn the_nft_program_is_not_needed() {
         std::os::unix::fs::symlink(found, folder.path().join(needed)).unwrap();
     }
     let mut command = Command::new(program());
-    command.args(["demo", "--lab", "--embedded", "--json", "--exercise", "owner-frozen"]);
+    command.args(["demo", "--lab", "--embedded", "--json", "--scenario", "owner-frozen"]);
     command.env("PATH", folder.path());
     let said = run_command(command);
     let report = said.json();
@@ -116,7 +116,7 @@ fn the_next_lab_cleans_up_a_killed_one() {
     kill_process(Pid::from_child(&first), Signal::KILL).unwrap();
     first.wait().unwrap();
     assert!(!lab_namespaces(first.id()).is_empty(), "nobody was there to remove them");
-    let said = run(&["demo", "--lab", "--embedded", "--profile", "wan", "--exercise", "leader-lost"]);
+    let said = run(&["demo", "--lab", "--embedded", "--profile", "wan", "--scenario", "leader-lost"]);
     // A disturbed run counts too, because this test is not about timing.
     assert!(matches!(said.code, 0 | CODE_DISTURBED), "{said:?}");
     assert_eq!(lab_namespaces(first.id()), Vec::<String>::new());

@@ -108,7 +108,7 @@ fn read_response(stream: &mut BufReader<TcpStream>) -> (u16, Option<String>, Vec
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fault {
+enum RedisFault {
     Killed,
     Frozen,
     Restarted,
@@ -116,27 +116,27 @@ enum Fault {
     CutOff,
 }
 
-async fn inject(lab: &mut TestCluster, fault: Fault) {
+async fn inject(lab: &mut TestCluster, fault: RedisFault) {
     let primary = lab.redis_pair();
     let server = ProcessName::ManagedRedis(primary.clone());
     let rest = || std::thread::sleep(Duration::from_secs(1));
     match fault {
-        Fault::Killed => {
+        RedisFault::Killed => {
             lab.cluster.kill(&server).await.unwrap();
             rest();
         }
-        Fault::Frozen => {
+        RedisFault::Frozen => {
             lab.cluster.freeze(&server).unwrap();
             rest();
             lab.cluster.thaw(&server).unwrap();
         }
-        Fault::Restarted => lab.cluster.terminate(&server).await.unwrap(),
-        Fault::Exchanged => {
+        RedisFault::Restarted => lab.cluster.terminate(&server).await.unwrap(),
+        RedisFault::Exchanged => {
             let servers = lab.cluster.layout().managed_servers();
             let other = servers.map(|(node, _)| node.name.clone()).find(|node| *node != primary).unwrap();
             lab.ask(&["redis", "switch", other.as_str()]).assert_success();
         }
-        Fault::CutOff => {
+        RedisFault::CutOff => {
             let layout = lab.cluster.layout();
             let site = layout.node(&primary).unwrap().site.clone();
             for cut in [true, false] {
@@ -162,7 +162,13 @@ async fn logins_survive_every_redis_fault() {
     // Use a host without a Redis server, like most hosts.
     let mut logins = LoginServer::start(&programs, lab.endpoint("sbg-2"));
     for round in 0..count("TWINSITE_ROUNDS", 1) {
-        for fault in [Fault::Killed, Fault::Frozen, Fault::Restarted, Fault::Exchanged, Fault::CutOff] {
+        for fault in [
+            RedisFault::Killed,
+            RedisFault::Frozen,
+            RedisFault::Restarted,
+            RedisFault::Exchanged,
+            RedisFault::CutOff,
+        ] {
             let moves = |lab: &TestCluster| {
                 lab.ask(&["redis", "show", "--json"]).json()["moves"].as_array().unwrap().clone()
             };
@@ -196,7 +202,7 @@ async fn logins_survive_every_redis_fault() {
                 "{fault:?}: {} forgotten, {admitted} admitted: {new:?}",
                 forgotten.len()
             );
-            if matches!(fault, Fault::Restarted | Fault::Exchanged) {
+            if matches!(fault, RedisFault::Restarted | RedisFault::Exchanged) {
                 assert_eq!(forgotten.len(), 0, "{fault:?}: {new:?}");
             }
             let (confirmed, errors) = (

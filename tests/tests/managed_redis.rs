@@ -292,7 +292,7 @@ async fn applied_settings_reach_a_running_redis_endpoint() {
     lab.redis_pair();
     let mut client = RedisClient::connect(lab.endpoint("gra-2")).unwrap();
     let mut spec = lab.cluster.layout().spec();
-    spec.redis.patience = HumanDuration(Duration::from_secs(1));
+    spec.redis.timeout = HumanDuration(Duration::from_secs(1));
     spec.redis.serve_stale = Some(HumanDuration(Duration::from_hours(1)));
     let file = lab.cluster.directory().join("changed.toml");
     std::fs::write(&file, toml::to_string(&spec).unwrap()).unwrap();

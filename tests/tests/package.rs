@@ -286,7 +286,7 @@ fn killed_by_its_guardian_when_it_hangs(machine: &DebianContainer) {
 fn survives_an_upgrade(machine: &DebianContainer, package: &str) {
     let processes = SERVICES.map(|service| process(machine, service));
     let said = machine.must(&format!("dpkg --install {package}"));
-    assert!(said.contains("goes on with the former version"), "{said}");
+    assert!(said.contains("keeps running the former version"), "{said}");
     assert_eq!(SERVICES.map(|service| process(machine, service)), processes);
 }
 

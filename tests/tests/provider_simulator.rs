@@ -65,7 +65,7 @@ fn faults_are_injected_shown_and_cleared_from_the_cli() {
         let quiet = simulator.text(&["status"]);
         assert!(quiet.contains("198.51.100.7/32") && quiet.contains("No trouble."), "{quiet}");
 
-        assert_eq!(simulator.text(&["trouble", "down", "for=10m"]).trim(), "trouble 1: down for=10m");
+        assert_eq!(simulator.text(&["fault", "add", "down", "for=10m"]).trim(), "fault 1: down for=10m");
         let moved = ["trouble", "move-by-hand", "address=198.51.100.7", "to=ns3000002.ip-203-0-113.eu"];
         simulator.text(&moved);
         wait_until("the move", SOON, || {
@@ -73,12 +73,12 @@ fn faults_are_injected_shown_and_cleared_from_the_cli() {
             assert_eq!(status["troubles"][0]["what"], "down", "{status}");
             status["addresses"][0]["routed_to"] == "ns3000002.ip-203-0-113.eu"
         });
-        assert_eq!(simulator.text(&["heal"]).trim(), "1 trouble has ended");
+        assert_eq!(simulator.text(&["fault", "clear"]).trim(), "1 fault cleared");
 
         for (arguments, code, expected) in [
             (&["trouble", "rain"][..], 2, "rain"),
             (&["trouble", "errors", "status=418"], 1, "418"),
-            (&["heal", "9"], 1, "no trouble 9"),
+            (&["heal", "9"], 1, "no fault 9"),
             (&["end-task", "9"], 1, "no unfinished task 9"),
         ] {
             let said = simulator.ask(arguments);
@@ -124,7 +124,7 @@ fn the_printed_configuration_is_valid_and_errors_are_explained() {
     let (good, wrong) = (start(&good), start(&wrong));
     assert_eq!((good.code, wrong.code), (1, 2), "{good:?} {wrong:?}");
     good.assert_one_line(&["listen: 192.0.2.1:1", "choose a free address"]);
-    wrong.assert_one_line(&["wrong.toml:1: unknown field `speed`"]);
+    wrong.assert_one_line(&["wrong.toml:1:1: speed: unknown key `speed`"]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn rooms_stay_whole_without_redis() {
 
 fn rooms_stay_whole(exercise: &[&str]) {
     let rounds = count("TWINSITE_ROUNDS", 1).to_string();
-    let report = run_for_long(&[&["demo", "--json", "--runs", &rounds, "--exercise"], exercise].concat());
+    let report = run_for_long(&[&["demo", "--json", "--runs", &rounds, "--scenario"], exercise].concat());
     assert_eq!(report["audit"]["split_rooms"], 0, "{report:#}");
     // A stalled machine is acceptable: an owner that loses its lease to a stall must not split a room either.
     assert!(report["verdict"] == "pass" || report["verdict"] == "disturbed", "{report:#}");
@@ -36,7 +36,7 @@ fn an_invalid_scenario_file_is_refused_with_a_message() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("bad.toml");
     std::fs::write(&path, "version = 1\nname = \"x\"\n[[step]]\ndo.fly = true\n").unwrap();
-    let said = run(&["demo", "--exercise", &path.display().to_string()]);
+    let said = run(&["demo", "--scenario", &path.display().to_string()]);
     assert_ne!(said.code, 0);
     assert!(said.err.contains("bad.toml"), "{said:?}");
 }

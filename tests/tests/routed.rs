@@ -132,7 +132,7 @@ fn add_address(lab: &PersistentLab) -> ClusterSpec {
     let shown = lab.ask(&["spec", "show"]);
     let mut spec = spec::from_toml(&shown.out).unwrap();
     for node in spec.nodes.iter_mut().filter(|node| node.kind.may_own()) {
-        node.server = Some(ServerName::new(node.peer.ip().to_string()).unwrap());
+        node.provider_server = Some(ServerName::new(node.peer.ip().to_string()).unwrap());
     }
     let mut ip = spec.floating_ips[0].clone();
     ip.name = "routed".parse().unwrap();

@@ -4,6 +4,7 @@
 //! only a hint: decisions take effect through the log and through fresh quorum rounds.
 
 use crate::machine::NodeRuntime;
+use crate::move_spans::MoveSpans;
 use crate::notices;
 use crate::supervise::Supervisor;
 use futures_util::future::join_all;
@@ -69,6 +70,7 @@ impl ControllerHandle {
             operators: BTreeMap::new(),
             calls: 0,
             term: None,
+            move_spans: MoveSpans::default(),
         };
         let (results, done) = mpsc::channel(INPUTS_MAX);
         drop(M::spawn_urgent(
@@ -152,6 +154,7 @@ struct ControllerTask<M: NodeRuntime> {
     calls: u64,
     /// The term in which this node believes it is the leader.
     term: Option<u64>,
+    move_spans: MoveSpans,
 }
 
 impl<M: NodeRuntime> ControllerTask<M> {
@@ -191,6 +194,7 @@ impl<M: NodeRuntime> ControllerTask<M> {
                         changes = self.raft.subscribe().1;
                     }
                     self.set_leader_term(self.leader_term(&mut status), &results);
+                    self.move_spans.follow(&self.raft.state());
                     self.step(Input::Applied, &results);
                 }
                 message = inboxes.ordinary.recv() => {

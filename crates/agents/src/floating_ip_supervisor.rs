@@ -11,6 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::Instrument;
 use twinsite_consensus::Consensus;
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, FloatingIpName, Incarnation, InterfaceName, NodeId};
@@ -200,7 +201,8 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 spec.timing(),
             );
             let stop = CancellationToken::new();
-            let run = supervisor.transient("a floating IP's agent", agent.run(stop.clone()));
+            let span = tracing::debug_span!("lease", ip = %ip.name);
+            let run = supervisor.transient("a floating IP's agent", agent.run(stop.clone()).instrument(span));
             let orphaned = self.orphaned.clone();
             self.holding.push(M::spawn_urgent(async move {
                 let _orphaned = orphaned.run_until_cancelled(run).await;

@@ -17,6 +17,7 @@ mod floating_ip_supervisor;
 mod lease_task;
 mod machine;
 mod membership_reconciler;
+mod move_spans;
 mod notices;
 mod peer_requests;
 mod peers;

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 use twinsite_consensus::Consensus;
 use twinsite_controller::{ProviderView, RoutingView};
 use twinsite_floating_ip::routed::{RoutedApi, RoutedError};
@@ -128,7 +129,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         loop {
             let state = self.raft.state();
             if let Some(errand) = self.assigned_call(&state) {
-                let end = self.make_call(&errand).await;
+                let span = tracing::debug_span!("provider_call", ip = %self.ip, call = %errand.id);
+                let end = self.make_call(&errand).instrument(span).await;
                 tracing::info!(ip = %self.ip, errand = %errand.id, end = end.as_str(), "provider call ended");
                 self.update_status(|said| said.errand = Some((errand.id, end)));
                 continue;

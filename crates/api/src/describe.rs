@@ -3,6 +3,7 @@
 use crate::v1;
 use std::collections::BTreeMap;
 use twinsite_model::{Event, NodeId, State, event};
+use twinsite_text::one_line;
 
 /// Node names by id, for operator-facing text.
 #[derive(Debug, Clone, Default)]
@@ -38,7 +39,7 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
         }
         Event::TicketKeyRotated => "the TLS session ticket key was rotated".to_owned(),
         Event::CertificateWithdrawn { serial, by, reason } => {
-            format!("certificate {serial} was withdrawn by {by}: {reason}")
+            format!("certificate {serial} was withdrawn by {by}: {}", one_line(reason))
         }
         Event::NodePut(node) => format!("{} was added or changed", names.name(*node)),
         Event::NodeRetired(node) => format!("{} was removed permanently", names.name(*node)),
@@ -74,7 +75,7 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
             format!("{ip}: operation {operation} ended: {}", outcome.as_str())
         }
         Event::Paused { until, by, reason } => {
-            let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+            let reason = if reason.is_empty() { String::new() } else { format!(": {}", one_line(reason)) };
             format!("automatic moves are paused until {until} by {by}{reason}")
         }
         Event::Resumed { expired: true, .. } => "the pause expired".to_owned(),
@@ -108,7 +109,7 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
             )
         }
         Event::DrillStopped { drill, by, reason } => {
-            let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+            let reason = if reason.is_empty() { String::new() } else { format!(": {}", one_line(reason)) };
             format!("{by} requested an abort of drill {drill}{reason}")
         }
         Event::DrillEnded { drill, name, outcome } => {

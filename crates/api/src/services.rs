@@ -107,7 +107,7 @@ fn mutation(given: Option<v1::Mutation>) -> Result<Mutation, Status> {
         None
     } else {
         let id = RequestId::new(given.request_id);
-        Some(id.ok_or_else(|| invalid("mutation.request_id: too long, or not printable ASCII"))?)
+        Some(id.ok_or_else(|| invalid("mutation.request_id: too long; use a UUID"))?)
     };
     Ok(Mutation { request, expected_revision: given.expected_revision.map(Revision) })
 }

@@ -18,6 +18,7 @@ pub use adapt_options::AdaptOptions;
 pub use document::{Directive, Document, Site, Word};
 pub use error::{CaddyfileError, SyntaxErrorKind};
 pub use location::SourceLocation;
+pub use text::BYTES_MAX;
 
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use crate::location::SourceLocation;
 use std::sync::Arc;
 
 /// Maximum size of a text in bytes, including the values of its variables.
-const BYTES_MAX: usize = 1 << 20;
+pub const BYTES_MAX: usize = 1 << 20;
 
 /// A character and its source location. Characters of a variable's value have the location of the variable.
 #[derive(Debug, Clone)]

@@ -9,12 +9,13 @@ use twinsite_agents::NodeRuntime;
 use twinsite_api::{Client, ClientOptions};
 use twinsite_consensus::TokioRuntime;
 use twinsite_host::certificate_status::{CertificateProblem, CertificateStatus};
-use twinsite_host::config::{HostConfigError, TlsConfig};
+use twinsite_host::config::{FILE_BYTES_MAX, TlsConfig};
 use twinsite_host::identity::server_name;
 use twinsite_host::live_credentials;
 use twinsite_model::ClusterName;
 use twinsite_model::dial::DialMap;
 use twinsite_testbed::lab::{self, LabError, leftovers};
+use twinsite_text::{Diagnostic, FileError, read_toml};
 
 /// Default paths of the client file, in search order.
 const PLACES: [&str; 2] = ["client.toml", "/etc/twinsite/client.toml"];
@@ -57,12 +58,7 @@ impl ClientFile {
     }
 
     fn read(path: &Path) -> Result<Self, CliError> {
-        let text = fs::read_to_string(path)
-            .map_err(|source| HostConfigError::Read { path: path.to_owned(), source })?;
-        let mut file: Self = toml::from_str(&text).map_err(|error| HostConfigError::Parse {
-            path: path.to_owned(),
-            problem: twinsite_host::config::one_line(&error, &text),
-        })?;
+        let mut file: Self = read_toml(path, FILE_BYTES_MAX)?;
         // The demo's file is a symlink, and its paths are relative to the link's target.
         let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let base = real.parent().unwrap_or(Path::new("."));
@@ -70,8 +66,8 @@ impl ClientFile {
             *path = base.join(&*path);
         }
         if file.endpoints.is_empty() {
-            let problem = "endpoints: name at least one API address".to_owned();
-            return Err(HostConfigError::Parse { path: path.to_owned(), problem }.into());
+            let problem = Diagnostic::new("endpoints: the list is empty; name at least one API address");
+            return Err(FileError::new(path.display(), problem).into());
         }
         Ok(file)
     }
@@ -103,9 +99,9 @@ impl ClientFile {
 
     /// Writes the file.
     pub fn write(&self, path: &Path) -> Result<(), CliError> {
-        let text = toml::to_string(self)
-            .map_err(|error| HostConfigError::Parse { path: path.to_owned(), problem: error.to_string() })?;
-        fs::write(path, text).map_err(|source| HostConfigError::Read { path: path.to_owned(), source }.into())
+        let failed = |source| CliError::Write { path: path.to_owned(), source };
+        let text = toml::to_string(self).map_err(|error| failed(std::io::Error::other(error)))?;
+        fs::write(path, text).map_err(failed)
     }
 }
 
@@ -126,7 +122,7 @@ fn is_mine(path: &Path) -> bool {
 /// Makes this demo the default cluster for commands. The newest demo wins.
 pub fn point_demo_at(file: &Path) -> Result<(), CliError> {
     let link = demo_path();
-    let failed = |source| CliError::from(HostConfigError::Read { path: link.clone(), source });
+    let failed = |source| CliError::Write { path: link.clone(), source };
     match fs::remove_file(&link) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}

@@ -10,13 +10,13 @@ use twinsite_drill::archive::ArchiveError;
 use twinsite_drill::engine::{DrillVerdict, EngineError};
 use twinsite_drill::persistent_lab::LabRegistryError;
 use twinsite_floating_ip::AddressProviderError;
-use twinsite_host::config::HostConfigError;
 use twinsite_host::identity::CredentialsError;
 use twinsite_node::NodeError;
 use twinsite_node::tasks::ProviderSetupError;
 use twinsite_testbed::lab::LabError;
 use twinsite_testbed::meeting::MeetingError;
 use twinsite_testbed::process::ProcessError;
+use twinsite_text::FileError;
 
 /// Outcome of a command, which determines its exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,14 +128,7 @@ macro_rules! from_node_error {
     )+};
 }
 
-from_node_error!(
-    HostConfigError,
-    DiskError,
-    CredentialsError,
-    AddressProviderError,
-    ProviderSetupError,
-    TlsError
-);
+from_node_error!(FileError, DiskError, CredentialsError, AddressProviderError, ProviderSetupError, TlsError);
 
 /// Damaged, foreign or outdated data (`EX_CONFIG` of sysexits.h): a supervisor must not restart into it.
 const CODE_DATA: u8 = 78;

@@ -27,7 +27,10 @@ pub fn run(dispatch: fn(CliArguments) -> Result<Exit, CliError>) -> ExitCode {
     match result {
         Ok(exit) => exit.into(),
         Err(error) => {
-            anstream::eprintln!("twinsite: {error}");
+            // An error about a file has one line for each mistake.
+            for line in error.to_string().lines() {
+                anstream::eprintln!("twinsite: {line}");
+            }
             ExitCode::from(error.code())
         }
     }

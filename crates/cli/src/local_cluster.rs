@@ -57,7 +57,7 @@ pub fn store(
     let store = default_store(launcher);
     if store == StoreChoice::Embedded {
         if scenario.is_some_and(|scenario| scenario.guards.store == StoreRequirement::OwnRedis) {
-            return Err(CliError::Usage(format!("this exercise breaks Redis, and {INSTALL_REDIS}")));
+            return Err(CliError::Usage(format!("this scenario breaks Redis, and {INSTALL_REDIS}")));
         }
         anstream::eprintln!("{NO_REDIS}");
     }

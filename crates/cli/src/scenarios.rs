@@ -4,6 +4,7 @@ use crate::error::{CliError, Exit};
 use crate::output;
 use std::path::Path;
 use twinsite_drill::scenario::{self, NetworkRequirement, Scenario, ScenarioError, StoreRequirement};
+use twinsite_text::first_lines;
 
 /// A scenario with its source text.
 pub(crate) struct LoadedScenario {
@@ -15,23 +16,21 @@ pub(crate) struct LoadedScenario {
 
 /// Loads a scenario by name or from a file.
 pub(crate) fn load(name: &str) -> Result<LoadedScenario, CliError> {
-    let in_one_line = |errors: Vec<ScenarioError>| {
-        CliError::Usage(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
-    };
+    let invalid = |errors: Vec<ScenarioError>| CliError::Usage(first_lines(errors));
     if Path::new(name).extension().is_some_and(|extension| extension == "toml") {
-        let text = Scenario::read(Path::new(name)).map_err(in_one_line)?;
-        let scenario = Scenario::parse(name, &text).map_err(in_one_line)?;
+        let text = Scenario::read(Path::new(name)).map_err(invalid)?;
+        let scenario = Scenario::parse(name, &text).map_err(invalid)?;
         return Ok(LoadedScenario { scenario, text });
     }
     match scenario::builtin(name) {
         Ok(builtin) => {
-            let scenario = builtin.scenario().map_err(in_one_line)?;
+            let scenario = builtin.scenario().map_err(invalid)?;
             Ok(LoadedScenario { scenario, text: builtin.text.to_owned() })
         }
         Err(known) => {
             let known = known.join(", ");
             Err(CliError::Usage(format!(
-                "there is no exercise `{name}`; choose one of {known}, or name a .toml file"
+                "there is no scenario `{name}`; choose one of {known}, or name a .toml file"
             )))
         }
     }

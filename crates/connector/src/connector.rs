@@ -275,13 +275,13 @@ mod tests {
         let connector = Connector::default();
         let trusting = UpstreamTlsSpec {
             name: Some("meet.internal".to_owned()),
-            authorities: Some(path.clone()),
+            ca_file: Some(path.clone()),
             ..UpstreamTlsSpec::default()
         };
         let other_name = UpstreamTlsSpec { name: Some("other.internal".to_owned()), ..trusting.clone() };
         let by_address = UpstreamTlsSpec { name: None, ..trusting.clone() };
         let anybody = UpstreamTlsSpec { verify: false, ..UpstreamTlsSpec::default() };
-        let no_file = UpstreamTlsSpec { authorities: Some("/none.pem".into()), ..trusting.clone() };
+        let no_file = UpstreamTlsSpec { ca_file: Some("/none.pem".into()), ..trusting.clone() };
         for (tls, works) in
             [(trusting, true), (other_name, false), (by_address, false), (anybody, true), (no_file, false)]
         {

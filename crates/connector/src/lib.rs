@@ -22,7 +22,7 @@ mod target;
 mod trust;
 
 pub use connector::{ConnectError, Connector, HttpVersion, Purpose};
-pub use pem::pem_problem;
+pub use pem::{key_problem, pem_problem};
 pub use request::{Io, send_request, start_tls};
 pub use stream::Stream;
 pub use target::ConnectTarget;

@@ -15,6 +15,21 @@ pub fn pem_problem(error: &Error) -> String {
     }
 }
 
+/// Describes why a file has no usable private key, without quoting it.
+pub fn key_problem(pem: &[u8], error: &Error) -> String {
+    // PKCS#8 has the word in its BEGIN line, and the older formats have it in a header.
+    if String::from_utf8_lossy(pem)
+        .lines()
+        .any(|line| line.contains(" ENCRYPTED ") || line.contains(",ENCRYPTED"))
+    {
+        "the private key has a password; remove it with `openssl pkey -in FILE -out NEW-FILE`".to_owned()
+    } else if matches!(error, Error::NoItemsFound) {
+        "there is no private key in this file; name a PEM file with a `PRIVATE KEY` section".to_owned()
+    } else {
+        format!("the private key cannot be read: {}", pem_problem(error))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -67,7 +67,7 @@ pub enum TlsSetupError {
 
 fn config(spec: &UpstreamTlsSpec) -> Result<ClientConfig, TlsSetupError> {
     let mut config = if spec.verify {
-        client_config(spec.authorities.as_deref())?
+        client_config(spec.ca_file.as_deref())?
     } else {
         let provider = Arc::new(crypto_provider());
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -100,8 +100,8 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
         return if roots.is_empty() { Err(TlsSetupError::NoAuthorities) } else { Ok(roots) };
     };
     let told = |problem: String| TlsSetupError::Authorities { path: path.to_owned(), problem };
-    let found = CertificateDer::pem_file_iter(path).map_err(|error| told(pem_problem(&error)))?;
-    for certificate in found {
+    let pem = std::fs::read(path).map_err(|error| told(error.to_string()))?;
+    for certificate in CertificateDer::pem_slice_iter(twinsite_text::without_byte_order_mark(&pem)) {
         let certificate = certificate.map_err(|error| told(format!("not PEM: {}", pem_problem(&error))))?;
         roots.add(certificate).map_err(|error| told(error.to_string()))?;
     }

@@ -393,9 +393,11 @@ pub(crate) fn revokes(command: &Command) -> bool {
 pub(crate) fn misannounced(view: &View<'_>) -> Vec<String> {
     let heard = view.leader_term.reports().filter_map(|(_, report)| view.fresh_report(report.node));
     let announced = heard.flat_map(|report| &report.announced);
+    // Each node of a site reports the same instance.
+    let mut listed = std::collections::BTreeSet::new();
     let wrong = announced.filter_map(|seen| {
         let expected = view.state.expected_announcement(view.index.upstream_site(&seen.upstream)?)?;
-        (expected != seen.address)
+        (expected != seen.address && listed.insert(&seen.upstream))
             .then(|| format!("{} to announce {expected} (it announces {})", seen.upstream, seen.address))
     });
     wrong.collect()

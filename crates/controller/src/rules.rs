@@ -140,7 +140,12 @@ pub(crate) fn unready(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> 
 fn not_paused(view: &View<'_>, kind: OperationKind, urgency: MoveUrgency) -> (bool, String) {
     match &view.state.pause {
         Some(pause) if view.wall() < pause.until => {
-            let detail = format!("paused by {} until {}: {}", pause.by, pause.until, pause.reason);
+            let detail = format!(
+                "paused by {} until {}: {}",
+                pause.by,
+                pause.until,
+                twinsite_text::one_line(&pause.reason)
+            );
             if !urgency.automatic || kind == OperationKind::Placement {
                 (true, format!("{detail} (applies to automatic moves only)"))
             } else if urgency.reason == Reason::OwnerStopped {

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 use twinsite_model::dial::DialMap;
-use twinsite_model::spec::{self, FloatingIpSpec, ProviderKind, SpecError};
+use twinsite_model::spec::{self, FloatingIpSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, FloatingIpName, Generation, InterfaceName, NodeName, UpstreamName};
 use twinsite_notify::NotifyConfig;
+use twinsite_text::{FileError, KeyPositions, parse_toml, read_text};
 
 /// The largest configuration file that is read, in bytes.
-const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+pub const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// A node's local configuration. Paths are relative to the file's directory. Secrets are looked up in the
 /// service's systemd credentials first.
@@ -188,45 +188,6 @@ pub struct LabConfig {
     pub exit_with_stdin: bool,
 }
 
-/// Why a configuration cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum HostConfigError {
-    /// A file cannot be read.
-    #[error("{}: {source}; check that the path is right and that this user may read it", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
-    /// A file cannot be parsed.
-    #[error("{}: {problem}", path.display())]
-    Parse {
-        /// The file.
-        path: PathBuf,
-        /// The error and its position.
-        problem: String,
-    },
-    /// The specification is invalid. The message is one line, even for several errors.
-    #[error("{}: {}", path.display(), source.to_string().replace('\n', "; "))]
-    Spec {
-        /// The file.
-        path: PathBuf,
-        /// The errors and their positions.
-        source: SpecError,
-    },
-    /// The two files contradict each other.
-    #[error("{}: {key}: {problem}", path.display())]
-    Contradiction {
-        /// The file.
-        path: PathBuf,
-        /// The key.
-        key: &'static str,
-        /// The problem and its remedy.
-        problem: String,
-    },
-}
-
 impl NodeConfig {
     /// Returns the interface that has the address while this host owns it. `None` unless the provider is netlink.
     pub fn interface(&self, ip: &FloatingIpSpec) -> Option<InterfaceName> {
@@ -255,28 +216,42 @@ pub struct HostConfig {
 }
 
 /// Reads `node.toml` alone.
-pub fn read_node(path: &Path) -> Result<NodeConfig, HostConfigError> {
-    let text = read(path)?;
-    let mut node: NodeConfig = toml::from_str(&text).map_err(|error| HostConfigError::Parse {
-        path: path.to_owned(),
-        problem: one_line(&error, &text),
-    })?;
+pub fn read_node(path: &Path) -> Result<NodeConfig, FileError> {
+    parse_node(path, &read_text(path, FILE_BYTES_MAX)?)
+}
+
+fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
+    let mut node: NodeConfig =
+        parse_toml(text).map_err(|diagnostic| FileError::new(path.display(), diagnostic))?;
     let base = path.parent().unwrap_or(Path::new("."));
     absolutize(&mut node, base, service_manager::credentials().as_deref());
     Ok(node)
 }
 
 /// Reads a specification.
-pub fn read_cluster(path: &Path) -> Result<ClusterSpec, HostConfigError> {
-    spec::from_toml(&read(path)?).map_err(|source| HostConfigError::Spec { path: path.to_owned(), source })
+pub fn read_cluster(path: &Path) -> Result<ClusterSpec, FileError> {
+    parse_cluster(path, &read_cluster_text(path)?)
+}
+
+/// Reads the text of a specification.
+pub fn read_cluster_text(path: &Path) -> Result<String, FileError> {
+    read_text(path, spec::SPEC_TEXT_BYTES_MAX)
+}
+
+/// Parses the text of a specification. `path` is for messages.
+pub fn parse_cluster(path: &Path, text: &str) -> Result<ClusterSpec, FileError> {
+    spec::from_toml(text).map_err(|error| error.in_file(path.display(), text))
 }
 
 /// Reads `node.toml` and the specification that it names.
-pub fn load(path: &Path) -> Result<HostConfig, HostConfigError> {
-    let node = read_node(path)?;
+pub fn load(path: &Path) -> Result<HostConfig, FileError> {
+    let text = read_text(path, FILE_BYTES_MAX)?;
+    let node = parse_node(path, &text)?;
     let cluster_path = node.cluster_file.clone();
     let spec = read_cluster(&cluster_path)?;
-    let contradiction = |key, problem| HostConfigError::Contradiction { path: path.to_owned(), key, problem };
+    let contradiction = |key: &str, problem: String| {
+        FileError::new(path.display(), KeyPositions::of(&text).diagnostic(key, problem))
+    };
     let me = spec.node_named(&node.node).cloned().ok_or_else(|| {
         let known: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
         let problem = format!(
@@ -314,18 +289,19 @@ pub fn load(path: &Path) -> Result<HostConfig, HostConfigError> {
             return Err(contradiction("redis", problem));
         }
     }
-    for instance in &node.instances {
+    for (index, instance) in node.instances.iter().enumerate() {
+        let key = format!("instance[{}].upstream", index + 1);
         let upstream = spec.upstream(&instance.upstream).ok_or_else(|| {
             let problem =
                 format!("there is no upstream `{}` in {}", instance.upstream, cluster_path.display());
-            contradiction("instance.upstream", problem)
+            contradiction(&key, problem)
         })?;
         if upstream.site != me.site {
             let problem = format!(
                 "`{}` is at site `{}`, but this node is at `{}`; configure the instance on a node at its own site",
                 upstream.name, upstream.site, me.site
             );
-            return Err(contradiction("instance.upstream", problem));
+            return Err(contradiction(&key, problem));
         }
     }
     Ok(HostConfig { node, spec, me })
@@ -361,29 +337,10 @@ fn secret(path: &Path, base: &Path, credentials: Option<&Path>) -> PathBuf {
     given.filter(|given| given.exists()).unwrap_or_else(|| base.join(path))
 }
 
-fn read(path: &Path) -> Result<String, HostConfigError> {
-    let failed = |source| HostConfigError::Read { path: path.to_owned(), source };
-    let size = fs::metadata(path).map_err(failed)?.len();
-    if size > FILE_BYTES_MAX {
-        return Err(failed(io::Error::new(io::ErrorKind::FileTooLarge, "larger than 16 MiB")));
-    }
-    fs::read_to_string(path).map_err(failed)
-}
-
-/// Formats a TOML error as one line, with line and column.
-pub fn one_line(error: &toml::de::Error, text: &str) -> String {
-    let place = error.span().map_or_else(String::new, |span| {
-        let before = &text[..span.start.min(text.len())];
-        let line = before.matches('\n').count() + 1;
-        let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
-        format!("line {line}, column {column}: ")
-    });
-    format!("{place}{}", error.message().replace('\n', " "))
-}
-
 #[cfg(test)]
 mod tests {
     use crate::config::*;
+    use std::fs;
     use twinsite_fuzz::{corpus, mutated};
 
     #[test]
@@ -406,8 +363,8 @@ mod tests {
         #[test]
         fn fuzz_node_file(bytes in mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/example"), "toml"))) {
             let text = String::from_utf8_lossy(&bytes);
-            if let Err(error) = toml::from_str::<NodeConfig>(&text) {
-                let said = one_line(&error, &text);
+            if let Err(error) = parse_toml::<NodeConfig>(&text) {
+                let said = error.to_string();
                 proptest::prop_assert!(!said.contains('\n'), "{}", said);
             }
         }

@@ -63,7 +63,9 @@ impl TlsCredentials {
     /// Reads the three files.
     pub fn load(tls: &TlsConfig) -> Result<Self, CredentialsError> {
         let read = |path: &Path| {
-            fs::read(path).map_err(|source| CredentialsError::Read { path: path.to_owned(), source })
+            let pem =
+                fs::read(path).map_err(|source| CredentialsError::Read { path: path.to_owned(), source });
+            pem.map(|pem| twinsite_text::without_byte_order_mark(&pem).to_vec())
         };
         Self { ca: read(&tls.ca)?, cert: read(&tls.cert)?, key: read(&tls.key)? }.checked(tls)
     }
@@ -78,8 +80,8 @@ impl TlsCredentials {
         for (path, pem) in [(&tls.ca, &self.ca), (&tls.cert, &self.cert)] {
             first_certificate(path, pem)?;
         }
-        if PrivateKeyDer::from_pem_slice(&self.key).is_err() {
-            let problem = "there is no private key in this PEM file".to_owned();
+        if let Err(error) = PrivateKeyDer::from_pem_slice(&self.key) {
+            let problem = twinsite_connector::key_problem(&self.key, &error);
             return Err(CredentialsError::Unusable { path: tls.key.clone(), problem });
         }
         Ok(self)

@@ -57,7 +57,7 @@ impl EndpointSettings {
         };
         Some(Self {
             source,
-            patience: spec.redis.patience.0,
+            patience: spec.redis.timeout.0,
             serve_stale: spec.redis.serve_stale.map(|duration| duration.0),
             permit: spec.timing().permit(),
             voters: spec

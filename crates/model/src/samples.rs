@@ -209,7 +209,7 @@ protocol = "h2c"
 pub(crate) fn spec_with_routed() -> ClusterSpec {
     let mut spec = spec();
     for (number, node) in spec.nodes.iter_mut().enumerate().take(4) {
-        node.server = Some(ServerName::new(format!("ns300000{number}.ip-203-0-113.eu")).unwrap());
+        node.provider_server = Some(ServerName::new(format!("ns300000{number}.ip-203-0-113.eu")).unwrap());
     }
     let ip = &mut spec.floating_ips[0];
     ip.address = "203.0.113.9".parse().unwrap();

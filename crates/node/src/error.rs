@@ -7,9 +7,9 @@ use twinsite_consensus::grpc::TlsError;
 use twinsite_consensus::{DiskError, RaftStartError, RaftStopReason};
 use twinsite_floating_ip::AddressProviderError;
 use twinsite_floating_ip::guardian::GuardianError;
-use twinsite_host::config::HostConfigError;
 use twinsite_host::identity::CredentialsError;
 use twinsite_proxy::ProxyError;
+use twinsite_text::FileError;
 
 /// A fatal error: one line with the cause and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -19,7 +19,7 @@ pub enum NodeError {
     Usage(String),
     /// A configuration file is unusable.
     #[error(transparent)]
-    Config(#[from] HostConfigError),
+    Config(#[from] FileError),
     /// The provider of a floating IP cannot be called.
     #[error("node.toml: {0}")]
     Provider(#[from] crate::tasks::ProviderSetupError),

@@ -91,7 +91,7 @@ pub(crate) fn secret(path: &Path) -> Result<String, DeliveryError> {
         Ok(text)
     };
     let text = read().map_err(|error| told(error.to_string()))?;
-    let secret = text.trim();
+    let secret = text.trim_start_matches('\u{feff}').trim();
     if secret.is_empty() || text.len() as u64 > SECRET_BYTES_MAX || secret.contains(char::is_whitespace) {
         return Err(told("the file must contain exactly one URL or secret, on one line".to_owned()));
     }

@@ -11,14 +11,14 @@ use serde::Deserialize;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fmt, fs, io};
 use twinsite_model::spec::ServerName;
 use twinsite_model::spec::{Cidr, HumanDuration};
+use twinsite_text::{Diagnostic, FileError, parse_toml, read_toml};
 
 /// The default listening port.
 pub const PORT: u16 = 8_443;
 /// Maximum size of the configuration file, in bytes.
-const FILE_BYTES_MAX: u64 = 256 * 1024;
+const FILE_BYTES_MAX: usize = 256 * 1024;
 /// Maximum number of servers, addresses, keys and scheduled faults, each.
 const EACH_MAX: usize = 1_000;
 
@@ -266,47 +266,19 @@ pub enum RobotResponseMode {
 
 /// An invalid configuration. Displays as one line with the problem, its location and the remedy.
 #[derive(Debug, thiserror::Error)]
-pub struct SimulatorConfigError {
-    /// The file, if the configuration came from one.
-    file: Option<PathBuf>,
-    /// The 1-based line number, if known.
-    line: Option<usize>,
-    problem: String,
-}
-
-impl fmt::Display for SimulatorConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(file) = &self.file {
-            write!(f, "{}", file.display())?;
-            if let Some(line) = self.line {
-                write!(f, ":{line}")?;
-            }
-            f.write_str(": ")?;
-        }
-        f.write_str(&self.problem)
-    }
-}
+#[error("{0}")]
+pub struct SimulatorConfigError(Diagnostic);
 
 impl SimulatorConfigError {
     fn new(problem: impl Into<String>) -> Self {
-        Self { file: None, line: None, problem: problem.into() }
+        Self(Diagnostic::new(problem))
     }
 }
 
 impl Config {
     /// Reads a file. Paths in the file are relative to its folder.
-    pub fn read(path: &Path) -> Result<Self, SimulatorConfigError> {
-        let in_file =
-            |error: SimulatorConfigError| SimulatorConfigError { file: Some(path.to_owned()), ..error };
-        let text = || -> io::Result<String> {
-            let length = fs::metadata(path)?.len();
-            if length > FILE_BYTES_MAX {
-                return Err(io::Error::other(format!("longer than {FILE_BYTES_MAX} bytes")));
-            }
-            fs::read_to_string(path)
-        };
-        let text = text().map_err(|error| in_file(SimulatorConfigError::new(error.to_string())))?;
-        let mut config: Self = text.parse().map_err(in_file)?;
+    pub fn read(path: &Path) -> Result<Self, FileError> {
+        let mut config: Self = read_toml(path, FILE_BYTES_MAX)?;
         if let (Some(files), Some(folder)) = (&mut config.certificate, path.parent()) {
             for file in [&mut files.chain, &mut files.key, &mut files.authority] {
                 *file = folder.join(&file);
@@ -398,11 +370,7 @@ impl Config {
 impl std::str::FromStr for Config {
     type Err = SimulatorConfigError;
     fn from_str(text: &str) -> Result<Self, SimulatorConfigError> {
-        toml::from_str(text).map_err(|error| SimulatorConfigError {
-            file: None,
-            line: error.span().map(|span| text[..span.start.min(text.len())].matches('\n').count() + 1),
-            problem: error.message().replace('\n', "; "),
-        })
+        parse_toml(text).map_err(SimulatorConfigError)
     }
 }
 
@@ -421,12 +389,12 @@ mod tests {
     #[test]
     fn errors_name_the_problem_and_its_location() {
         let said = |text: &str| match text.parse::<Config>() {
-            Err(error) => format!("{:?} {error}", error.line),
+            Err(error) => error.to_string(),
             Ok(config) => config.check(SimulatedProvider::HetznerRobot).unwrap_err().to_string(),
         };
         let server = "[[server]]\nname = \"a\"\nip = \"203.0.113.1\"\nnumber = 1\n";
         for (text, expected) in [
-            ("seed = 1\nspeed = 2\n".to_owned(), "Some(2) unknown field `speed`"),
+            ("seed = 1\nspeed = 2\n".to_owned(), "2:1: speed: unknown key `speed`"),
             ("time_scale = 0.0\n".to_owned(), "0.1 to 1000"),
             (String::new(), "no address to simulate"),
             (format!("{server}[[address]]\nblock = \"198.51.100.7\"\nrouted_to = \"b\"\n"), "called b"),

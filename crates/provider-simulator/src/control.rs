@@ -93,10 +93,10 @@ pub(crate) fn execute(wish: SimulatorRequest, shared: &SimulatorContext) -> Simu
         SimulatorRequest::View => return SimulatorResponse::View(Box::new(view(shared))),
         SimulatorRequest::Trouble(said) => inject_fault(said, shared),
         SimulatorRequest::Heal(number) => match (shared.state().schedule.end(number), number) {
-            (0, Some(number)) => SimulatorResponse::Refused(format!("there is no trouble {number}")),
-            (0, None) => SimulatorResponse::Done("there was no trouble".to_owned()),
-            (1, _) => SimulatorResponse::Done("1 trouble has ended".to_owned()),
-            (count, _) => SimulatorResponse::Done(format!("{count} troubles have ended")),
+            (0, Some(number)) => SimulatorResponse::Refused(format!("there is no fault {number}")),
+            (0, None) => SimulatorResponse::Done("there was no fault".to_owned()),
+            (1, _) => SimulatorResponse::Done("1 fault cleared".to_owned()),
+            (count, _) => SimulatorResponse::Done(format!("{count} faults cleared")),
         },
         SimulatorRequest::EndTask { status, .. } if !status.is_final() => {
             SimulatorResponse::Refused("a task ends as done, customerError, ovhError or cancelled".to_owned())
@@ -123,9 +123,9 @@ fn inject_fault(said: ScheduledApiFault, shared: &SimulatorContext) -> Simulator
     match shared.state().schedule.add(said, shared.clock.now()) {
         Some(number) => {
             tracing::info!(number, trouble = text, "fault injected");
-            SimulatorResponse::Done(format!("trouble {number}: {text}"))
+            SimulatorResponse::Done(format!("fault {number}: {text}"))
         }
-        None => SimulatorResponse::Refused("too many troubles are scheduled; end some first".to_owned()),
+        None => SimulatorResponse::Refused("too many faults are scheduled; clear some first".to_owned()),
     }
 }
 

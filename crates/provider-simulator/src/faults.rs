@@ -1,5 +1,5 @@
 //! The faults that can be injected into a provider. The configuration, the command line (`twinsite
-//! simulate-provider trouble KIND KEY=VALUE ...`) and the control socket use the same names.
+//! simulate-provider fault add KIND KEY=VALUE ...`) and the control socket use the same names.
 
 use crate::block::AddressBlock;
 use crate::delay::Delay;

@@ -18,7 +18,7 @@ pub struct ProviderPlan {
     pub troubles: Vec<ProviderFaultSpec>,
 }
 
-/// A provider fault, in the syntax of `twinsite simulate-provider trouble`.
+/// A provider fault, in the syntax of `twinsite simulate-provider fault add`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct ProviderFaultSpec(pub(crate) ScheduledApiFault);

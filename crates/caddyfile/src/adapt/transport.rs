@@ -77,7 +77,7 @@ impl Transport {
                     );
                     return notes.error(&file.place, what, "write the absolute path, valid on every node");
                 }
-                self.tls.authorities = Some(PathBuf::from(&file.text));
+                self.tls.ca_file = Some(PathBuf::from(&file.text));
             }
             "tls_server_name" => {
                 let name = line::one(one, "tls_server_name NAME", notes)?;

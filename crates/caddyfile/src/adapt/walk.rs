@@ -15,6 +15,7 @@ use super::site::{HostGroup, Site, Sites};
 use super::upstream::Upstream;
 use crate::adapt_options::AdaptOptions;
 use crate::location::SourceLocation;
+use twinsite_model::spec::validate::ROUTE_HOSTS_MAX;
 use twinsite_model::spec::validate::ROUTES_MAX;
 use twinsite_model::spec::{Compression, Scheme};
 
@@ -111,7 +112,10 @@ impl<'a> Walker<'a, '_> {
 
     fn redirect(&mut self, redirected: Option<&(Vec<String>, SourceLocation)>) {
         if let Some((hosts, place)) = redirected {
-            self.routes.extend(route::to_https(hosts, place, &mut self.names));
+            // No hosts match every host, and need a route too.
+            for hosts in hosts.chunks(ROUTE_HOSTS_MAX).chain(hosts.is_empty().then_some(&[][..])) {
+                self.routes.extend(route::to_https(hosts, place, &mut self.names));
+            }
         }
     }
 

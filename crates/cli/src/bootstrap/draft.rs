@@ -24,7 +24,11 @@ impl<T: FromStr<Err: Display>> FromStr for SiteValues<T> {
         let (site, members) =
             text.split_once('=').ok_or("write SITE=ADDRESS; separate several addresses with commas")?;
         let site = site.parse().map_err(|error| format!("{error}"))?;
-        let member = |member: &str| member.parse().map_err(|error| format!("`{member}`: {error}"));
+        let member = |member: &str| {
+            let member = member.trim();
+            let bare = member.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(member);
+            bare.parse().map_err(|error| format!("`{member}`: {error}"))
+        };
         Ok(Self { site, members: members.split(',').map(member).collect::<Result<_, _>>()? })
     }
 }
@@ -185,7 +189,7 @@ impl SpecDraft {
                     text.push_str("kind = \"witness\"\n");
                 }
                 if let Some(server) = self.server(site, number) {
-                    writeln!(text, "server = \"{server}\"")?;
+                    writeln!(text, "provider_server = \"{server}\"")?;
                 }
                 for (key, port) in PORTS {
                     let at = SocketAddr::new(*host, port);
@@ -312,7 +316,7 @@ mod tests {
         let routed = FloatingIpDraft { provider: ProviderKind::Ovh, interface: None, servers, ..floating };
         let routed = SpecDraft { floating: Some(routed), ..draft() };
         let spec = spec::from_toml(&routed.to_toml().unwrap()).unwrap();
-        assert_eq!(spec.nodes[3].server.as_ref().unwrap().to_string(), "ns4.example");
+        assert_eq!(spec.nodes[3].provider_server.as_ref().unwrap().to_string(), "ns4.example");
         assert_eq!(spec::validate::warnings(&spec), []);
     }
 

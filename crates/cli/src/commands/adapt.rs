@@ -7,12 +7,15 @@ use serde::Serialize;
 use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
-use twinsite_caddyfile::{AdaptOptions, AdaptWarning, AdaptedConfig, SourceEnvironment, adapt, read};
-use twinsite_host::config::HostConfigError;
+use twinsite_caddyfile::{
+    AdaptOptions, AdaptWarning, AdaptedConfig, BYTES_MAX, SourceEnvironment, adapt, read,
+};
+use twinsite_host::config::read_cluster;
 use twinsite_model::SiteName;
 use twinsite_model::spec::{
     self, CertificateSpec, Cidr, ClusterSpec, HealthSpec, RouteSpec, Scheme, UpstreamSpec, validate,
 };
+use twinsite_text::{Diagnostic, FileError, first_lines, read_text};
 
 /// `adapt`.
 #[derive(Debug, Args)]
@@ -56,13 +59,17 @@ fn upstream_site(text: &str) -> Result<(String, SiteName), String> {
 /// Prints the converted Caddyfile, or all its errors.
 pub(super) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
     let cluster = arguments.cluster.as_deref().map(read_cluster).transpose()?;
-    let text = fs::read_to_string(&arguments.file)
-        .map_err(|source| HostConfigError::Read { path: arguments.file.clone(), source })?;
+    let text = read_text(&arguments.file, BYTES_MAX)?;
     let name = arguments.file.display().to_string();
     let document = match read(&name, &text, &ProcessEnvironment) {
         Ok(document) => document,
         Err(error) => return Ok(print_errors([error])),
     };
+    if document.sites.is_empty() {
+        let problem =
+            "there is no site in this file; write one, such as `meet.example.org { ... }`, or check the path";
+        return Ok(print_errors([FileError::new(name, Diagnostic::new(problem))]));
+    }
     let adapted = match adapt(&document, &adapt_options(arguments, cluster.as_ref())) {
         Ok(adapted) => adapted,
         Err(errors) => return Ok(print_errors(errors)),
@@ -75,17 +82,9 @@ pub(super) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
 }
 
 /// Prints each error on its own line.
-fn print_errors(errors: impl IntoIterator<Item: std::fmt::Display>) -> Exit {
-    for error in errors {
-        anstream::eprintln!("{error}");
-    }
+fn print_errors(errors: impl IntoIterator<Item: std::fmt::Display, IntoIter: ExactSizeIterator>) -> Exit {
+    anstream::eprintln!("{}", first_lines(errors));
     Exit::Wrong
-}
-
-fn read_cluster(path: &Path) -> Result<ClusterSpec, CliError> {
-    let text =
-        fs::read_to_string(path).map_err(|source| HostConfigError::Read { path: path.to_owned(), source })?;
-    Ok(spec::from_toml(&text).map_err(|source| HostConfigError::Spec { path: path.to_owned(), source })?)
 }
 
 fn adapt_options(arguments: &AdaptArguments, cluster: Option<&ClusterSpec>) -> AdaptOptions {
@@ -159,7 +158,8 @@ fn print_whole(
     // The merged specification may be invalid, for example with an upstream at an unknown site.
     let cluster = match spec::from_toml(&text) {
         Ok(cluster) => cluster,
-        Err(error) => return Ok(print_errors([error.in_file(arguments.file.display())])),
+        // Positions in the merged text would not be those of any file.
+        Err(error) => return Ok(print_errors([error.in_file(arguments.file.display(), "")])),
     };
     let mut warnings: Vec<_> = validate::warnings(&cluster).iter().map(ToString::to_string).collect();
     let is_of_https = |route: &RouteSpec| route.matches.scheme == Some(Scheme::Https);
@@ -207,7 +207,7 @@ impl SourceEnvironment for ProcessEnvironment {
         let path = Path::new(from).parent().unwrap_or_else(|| Path::new("")).join(pattern);
         let mut files = Vec::new();
         for path in matching(&path)? {
-            let text = fs::read_to_string(&path).map_err(|error| error.to_string())?;
+            let text = read_text(&path, BYTES_MAX).map_err(|error| error.to_string())?;
             files.push((path.display().to_string(), text));
         }
         Ok(files)

@@ -202,14 +202,14 @@ pub struct RecoverArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite demo
-  twinsite demo --exercise site-loss --profile wan
-  twinsite demo --exercise owner-frozen --runs 20 --json
+  twinsite demo --scenario site-loss --profile wan
+  twinsite demo --scenario owner-frozen --runs 20 --json
   twinsite demo --list")]
 pub struct DemoArguments {
     /// Run this scenario, print its report and exit
-    #[arg(long, value_name = "NAME")]
-    pub exercise: Option<String>,
-    /// List the scenarios that --exercise accepts
+    #[arg(long, alias = "exercise", value_name = "NAME")]
+    pub scenario: Option<String>,
+    /// List the scenarios that --scenario accepts
     #[arg(long)]
     pub list: bool,
     /// Timing profile [default: the scenario's, or lan]

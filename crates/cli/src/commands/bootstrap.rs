@@ -16,11 +16,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use twinsite_api::Client;
-use twinsite_host::config::HostConfigError;
+use twinsite_host::config::{parse_cluster, read_cluster, read_cluster_text};
 use twinsite_model::spec::{self, ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
 use twinsite_model::{
     ClusterName, Generation, InterfaceName, NodeName, PersonName, Principal, Profile, Role,
 };
+use twinsite_text::shell_path;
 
 /// Default port on which an invitation listens.
 const INVITATION_PORT: u16 = 7_109;
@@ -176,9 +177,9 @@ pub struct RestoreArguments {
 /// `certify`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite certify eva --role viewer --folder meet   has read-only access
-  twinsite certify ada --role operator --folder meet may move addresses, drain, pause and rehearse
-  twinsite certify bob --role admin --folder meet    may also change the specification and the members
+  twinsite certificates issue eva --role viewer --folder meet   has read-only access
+  twinsite certificates issue ada --role operator --folder meet may move addresses, drain, pause and rehearse
+  twinsite certificates issue bob --role admin --folder meet    may also change the specification and the members
 
 Give the printed folder to the user, who passes `--client FOLDER/client.toml` to every command.")]
 pub struct CertifyArguments {
@@ -210,15 +211,14 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
         (None, None) => ClusterFolder::at(arguments.cluster.as_str()),
     };
     let (file, text, is_new) = match &arguments.spec {
-        Some(file) => (file.clone(), read(file)?, false),
+        Some(file) => (file.clone(), read_cluster_text(file)?, false),
         None => (
             folder.spec_file(),
             draft(arguments).to_toml().map_err(|error| CliError::Usage(error.to_string()))?,
             true,
         ),
     };
-    let spec =
-        spec::from_toml(&text).map_err(|source| HostConfigError::Spec { path: file.clone(), source })?;
+    let spec = parse_cluster(&file, &text)?;
     if is_new {
         folder.write_initial_spec(&text)?;
     }
@@ -267,7 +267,7 @@ fn print_next_steps(file: &Path, spec: &ClusterSpec, founded: &GeneratedFiles) -
         file.display()
     ))?;
     for (node, files) in &founded.hosts {
-        output::line(&format!("  scp -r {}/. root@{}:/etc/twinsite/", files.display(), node.peer.ip()))?;
+        output::line(&format!("  {}", copy_command(files, node.peer.ip())))?;
     }
     output::line(
         "\nor let each host generate its own key: run `twinsite invite NODE --listen IP`, then run the printed command on that host.\n\n\
@@ -275,7 +275,10 @@ fn print_next_steps(file: &Path, spec: &ClusterSpec, founded: &GeneratedFiles) -
          \x20 twinsite check --config /etc/twinsite/node.toml\n\
          \x20 systemctl enable --now twinsite-guardian twinsite-node\n",
     )?;
-    output::line(&format!("and on this machine:\n\n  twinsite status --client {}", founded.client.display()))
+    output::line(&format!(
+        "and on this machine:\n\n  twinsite status --client {}",
+        shell_path(&founded.client)
+    ))
 }
 
 /// `twinsite backup`.
@@ -296,7 +299,7 @@ pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
 pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     let spec = read_folder_spec(&folder)?;
-    let text = read(&folder.spec_file())?;
+    let text = read_cluster_text(&folder.spec_file())?;
     let founded = folder.generate(
         &spec,
         &text,
@@ -329,7 +332,10 @@ pub async fn sync_folder(folder: &ClusterFolder, client: &Client) -> Result<(Clu
         spec::from_json(state.spec_json.as_bytes()).map_err(|error| CliError::Usage(error.to_string()))?;
     let text = spec::to_toml(&spec)
         .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
-    let text = read(&folder.spec_file()).ok().and_then(|known| update_text(&known, &spec)).unwrap_or(text);
+    let text = read_cluster_text(&folder.spec_file())
+        .ok()
+        .and_then(|known| update_text(&known, &spec))
+        .unwrap_or(text);
     folder.save_backup(&text, Generation(state.generation))?;
     Ok((spec, state.revision))
 }
@@ -344,7 +350,7 @@ pub async fn hand_over_files(
 ) -> Result<Exit, CliError> {
     let authority = folder.existing_authority(spec)?;
     if spec.node_named(name).is_some() {
-        folder.generate_hosts(spec, &read(&folder.spec_file())?)?;
+        folder.generate_hosts(spec, &read_cluster_text(&folder.spec_file())?)?;
     }
     let files = folder.files_of(spec, name)?;
     let Some(node) = spec.node_named(name) else {
@@ -394,12 +400,12 @@ pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
         "{} files are in {}. Next:\n\n  twinsite check --config {}\n  systemctl enable --now twinsite-guardian twinsite-node",
         files.len(),
         to.display(),
-        config.display()
+        shell_path(&config)
     ))?;
     Ok(Exit::Done)
 }
 
-/// `twinsite certify`.
+/// `twinsite certificates issue`.
 pub fn certify(arguments: &CertifyArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     let spec = read_folder_spec(&folder)?;
@@ -415,12 +421,32 @@ pub fn certify(arguments: &CertifyArguments) -> Result<Exit, CliError> {
 }
 
 pub(super) fn read_folder_spec(folder: &ClusterFolder) -> Result<ClusterSpec, CliError> {
-    let path = folder.spec_file();
-    let text = read(&path)?;
-    Ok(spec::from_toml(&text).map_err(|source| HostConfigError::Spec { path, source })?)
+    Ok(read_cluster(&folder.spec_file())?)
 }
 
-fn read(path: &Path) -> Result<String, CliError> {
-    let read = fs::read_to_string(path);
-    Ok(read.map_err(|source| HostConfigError::Read { path: path.to_owned(), source })?)
+/// Returns the shell command that copies a host's files to it.
+pub(super) fn copy_command(files: &Path, host: IpAddr) -> String {
+    let target = match host {
+        IpAddr::V4(_) => format!("root@{host}:/etc/twinsite/"),
+        IpAddr::V6(_) => format!("'root@[{host}]:/etc/twinsite/'"),
+    };
+    format!("scp -r {} {target}", shell_path(&files.join(".")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_commands_are_quoted() {
+        let command = |files, host: &str| copy_command(Path::new(files), host.parse().unwrap());
+        assert_eq!(command("meet/gra-1", "10.1.0.1"), "scp -r meet/gra-1/. root@10.1.0.1:/etc/twinsite/");
+        assert_eq!(command("a;b $(id)", "fd00::1"), "scp -r 'a;b $(id)/.' 'root@[fd00::1]:/etc/twinsite/'");
+    }
+
+    #[test]
+    fn an_ipv6_host_may_have_brackets() {
+        let hosts = |text: &str| text.parse::<SiteValues<IpAddr>>().unwrap().members;
+        assert_eq!(hosts("gra=[fd00::1], fd00::2"), hosts("gra=fd00::1,fd00::2"));
+    }
 }

@@ -1,4 +1,4 @@
-//! `twinsite bundle`: writes a support bundle as one file. It contains no keys, passwords or room names.
+//! `twinsite support-bundle`: writes a support bundle as one file. It contains no keys, passwords or room names.
 
 use crate::error::{CliError, Exit};
 use crate::output;
@@ -28,8 +28,8 @@ const LOG_LINES: &str = "20000";
 /// `bundle`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite bundle                                  writes ./meet-gra-1-1766088000.tar.gz
-  twinsite bundle --config node.toml --out /tmp
+  twinsite support-bundle                                  writes ./meet-gra-1-1766088000.tar.gz
+  twinsite support-bundle --config node.toml --out /tmp
 
 Run it as root on each affected host. Review the bundle before you send it, because it names hosts and
 addresses.")]
@@ -89,7 +89,7 @@ const OF_SYSTEM: [(&str, &[&str]); 10] = [
     ),
 ];
 
-/// `twinsite bundle`.
+/// `twinsite support-bundle`.
 pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
     let loaded = config::load(&arguments.config);
     let (name, data, metrics) = match &loaded {

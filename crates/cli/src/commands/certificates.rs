@@ -25,6 +25,7 @@ use twinsite_model::{Principal, WallTime};
 pub(super) async fn run(command: &CertificatesCommand) -> Result<Exit, CliError> {
     match command {
         CertificatesCommand::List(arguments) => list(arguments).await,
+        CertificatesCommand::Issue(arguments) => super::bootstrap::certify(arguments),
         CertificatesCommand::Renew(arguments) => renew(arguments).await,
         CertificatesCommand::Withdraw(arguments) => withdraw(arguments).await,
         CertificatesCommand::Install(arguments) => install(arguments),
@@ -76,7 +77,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
                 let node = spec.node(*id).ok_or_else(|| CliError::Usage(format!("there is no node {id}")))?;
                 Some(cluster.install_certificate(node.api, &files).await.map(drop).map_err(|error| {
                     let home = folder.host(&node.name);
-                    format!("{error}; `{}`", manual_install_commands(&home, &node.peer.ip().to_string()))
+                    format!("{error}; `{}`", manual_install_commands(&home, node.peer.ip()))
                 }))
             }
             Principal::Person(..) => None,
@@ -87,10 +88,8 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
 }
 
 /// Returns the shell commands that copy the files to a host and install them in its running node.
-fn manual_install_commands(home: &Path, host: &str) -> String {
-    let home = home.display().to_string();
-    let home = shlex::try_quote(&home).map_or_else(|_| home.clone(), std::borrow::Cow::into_owned);
-    format!("scp -r {home}/. root@{host}:/etc/twinsite/ && ssh root@{host} twinsite certificates install")
+fn manual_install_commands(home: &Path, host: std::net::IpAddr) -> String {
+    format!("{} && ssh root@{host} twinsite certificates install", super::bootstrap::copy_command(home, host))
 }
 
 type InstallResult = Option<Result<(), String>>;
@@ -195,7 +194,7 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
             "WITHDRAWN {} by {}: {}",
             format::time(withdrawn.since_ms),
             withdrawn.by,
-            withdrawn.reason
+            twinsite_text::one_line(&withdrawn.reason)
         );
         match listed.iter_mut().find(|known| known.serial == withdrawn.serial) {
             Some(known) => known.note = note,

@@ -13,6 +13,8 @@ pub enum CertificatesCommand {
   twinsite certificates list
   twinsite certificates list --folder meet         include user certificates from the cluster folder")]
     List(CertificateListArguments),
+    /// Issue a client certificate for a user or program, as viewer, operator or admin
+    Issue(super::bootstrap::CertifyArguments),
     /// Renew the certificates of all nodes and users; running nodes load theirs without a restart
     Renew(RenewArguments),
     /// Revoke a certificate before it expires, so that every node rejects it
@@ -59,7 +61,7 @@ pub struct RenewArguments {
   twinsite certificates list --folder meet           shows serial numbers
   twinsite certificates withdraw 4f1c09ab... --reason 'stolen laptop'
 
-This cannot be undone. Issue a new certificate with `twinsite certify` or `twinsite certificates renew
+This cannot be undone. Issue a new certificate with `twinsite certificates issue` or `twinsite certificates renew
 NAME`.")]
 pub struct WithdrawArguments {
     /// Connection options

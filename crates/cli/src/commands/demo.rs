@@ -20,7 +20,7 @@ pub(super) fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<LabNetwo
     if !arguments.lab || arguments.list {
         return Ok(None);
     }
-    let scenario = arguments.exercise.as_deref().map(scenarios::load).transpose()?;
+    let scenario = arguments.scenario.as_deref().map(scenarios::load).transpose()?;
     let shape = shape(arguments, scenario.as_ref().map(|chosen| &chosen.scenario));
     local_cluster::enter_lab(&shape).map(Some)
 }
@@ -35,10 +35,10 @@ fn shape(arguments: &DemoArguments, scenario: Option<&Scenario>) -> ClusterShape
 /// Starts the cluster. Then prints its changes until Ctrl-C, or runs a scenario and exits.
 pub(super) async fn run(arguments: DemoArguments, lab: Option<Arc<LabNetwork>>) -> Result<Exit, CliError> {
     if arguments.list {
-        return scenarios::list("EXERCISE", arguments.json);
+        return scenarios::list("SCENARIO", arguments.json);
     }
     let scenario =
-        arguments.exercise.as_deref().map(scenarios::load).transpose()?.map(|chosen| chosen.scenario);
+        arguments.scenario.as_deref().map(scenarios::load).transpose()?.map(|chosen| chosen.scenario);
     let as_client = lab.as_ref().map(|lab| format!("{} ", lab.as_client())).unwrap_or_default();
     let launcher = Launcher::new(std::env::current_exe().map_err(CliError::Output)?);
     let (redis, embedded) = (arguments.redis.as_deref(), arguments.embedded);

@@ -5,6 +5,7 @@ use crate::error::{CliError, Exit};
 use crate::output;
 use serde_json::json;
 use twinsite_drill::scenario::{Scenario, ScenarioError};
+use twinsite_text::first_lines;
 
 /// `twinsite drill check`.
 pub(super) fn run(arguments: &CheckFilesArguments) -> Result<Exit, CliError> {
@@ -26,11 +27,7 @@ pub(super) fn run(arguments: &CheckFilesArguments) -> Result<Exit, CliError> {
                     };
                     output::line(&format!("{}: right: `{}`, {steps}", file.display(), scenario.name()))?;
                 }
-                Err(errors) => {
-                    for error in errors {
-                        output::line(&error.to_string())?;
-                    }
-                }
+                Err(errors) => output::line(&first_lines(errors))?,
             }
         }
     }
@@ -38,10 +35,11 @@ pub(super) fn run(arguments: &CheckFilesArguments) -> Result<Exit, CliError> {
 }
 
 fn as_json(error: &ScenarioError) -> serde_json::Value {
+    let diagnostic = &error.diagnostic;
     json!({
-        "line": error.place.map(|(line, _)| line),
-        "column": error.place.map(|(_, column)| column),
-        "key": error.key,
-        "problem": error.problem,
+        "line": diagnostic.position.map(|position| position.line),
+        "column": diagnostic.position.map(|position| position.column),
+        "key": diagnostic.key,
+        "problem": diagnostic.message,
     })
 }

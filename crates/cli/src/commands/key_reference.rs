@@ -45,7 +45,8 @@ fn alternatives(schema: &Value) -> impl Iterator<Item = String> {
 fn collect(root: &Value, table: KeyTable, path: &str, schema: &Value, tables: &mut Vec<KeyTable>) {
     let index = tables.len();
     tables.push(table);
-    for (name, property) in schema["properties"].as_object().into_iter().flatten() {
+    let properties = schema["properties"].as_object().into_iter().flatten();
+    for (name, property) in properties.filter(|(_, property)| property["deprecated"] != true) {
         let value = resolve(root, property);
         let element = value.get("items").map_or(value, |items| resolve(root, items));
         if element.get("properties").is_some() {

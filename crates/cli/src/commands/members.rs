@@ -19,8 +19,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_api::client::MoveReceipt;
 use twinsite_api::{Client, v1};
+use twinsite_host::config::FILE_BYTES_MAX;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{MoveKind, NodeId, Revision};
+use twinsite_text::read_toml;
 
 /// Time allowed for the Raft membership to reflect a removal.
 const FOLLOW_MAX: Duration = Duration::from_secs(60);
@@ -136,10 +138,9 @@ pub(super) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
         None => {
             output::line(&format!(
                 "Install the package on the new host, copy its files to it, and start it:\n\n\
-                 \x20 scp -r {}/. root@{}:/etc/twinsite/\n\
+                 \x20 {}\n\
                  \x20 systemctl enable --now twinsite-guardian twinsite-node",
-                folder.host(&new.name).display(),
-                new.peer.ip()
+                super::bootstrap::copy_command(&folder.host(&new.name), new.peer.ip())
             ))?;
             Ok(Exit::Done)
         }
@@ -240,11 +241,8 @@ async fn add_member(arguments: &AddArguments) -> Result<Exit, CliError> {
         node: Vec<NodeSpec>,
     }
     let path = arguments.file.display();
-    let text =
-        fs::read_to_string(&arguments.file).map_err(|error| CliError::Usage(format!("{path}: {error}")))?;
-    let fragment: Fragment = toml::from_str(&text).map_err(|error| {
-        CliError::Usage(format!("{path}: {}", twinsite_host::config::one_line(&error, &text)))
-    })?;
+    let fragment: Fragment =
+        read_toml(&arguments.file, FILE_BYTES_MAX).map_err(|error| CliError::Usage(error.to_string()))?;
     let [node] = fragment.node.as_slice() else {
         return Err(CliError::Usage(format!("{path}: write exactly one [[node]] table, as in cluster.toml")));
     };

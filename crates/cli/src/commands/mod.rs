@@ -13,6 +13,8 @@ mod cleanup;
 mod confirm;
 mod connect;
 mod demo;
+#[cfg(test)]
+mod documented;
 mod drill;
 pub mod drill_arguments;
 mod drill_check;

@@ -1,7 +1,7 @@
 //! `twinsite simulate-provider`: a simulated provider API for rehearsals.
 
 use super::simulate_provider_arguments::{
-    SimulateProviderArguments, SimulateProviderCommand, SimulatorArguments,
+    FaultCommand, SimulateProviderArguments, SimulateProviderCommand, SimulatorArguments,
 };
 use crate::error::{CliError, Exit};
 use crate::output;
@@ -33,12 +33,14 @@ pub(super) async fn run(arguments: &SimulateProviderArguments) -> Result<Exit, C
             simulate(SimulatedProvider::HetznerRobot, arguments, &directory).await
         }
         SimulateProviderCommand::Status { json } => status(&directory, *json),
-        SimulateProviderCommand::Trouble { kind, details } => {
-            let trouble = ScheduledApiFault::from_words(kind, details).map_err(CliError::Usage)?;
-            request_change(&directory, &SimulatorRequest::Trouble(trouble))
+        SimulateProviderCommand::Fault(FaultCommand::Add(fault))
+        | SimulateProviderCommand::Trouble(fault) => {
+            let fault =
+                ScheduledApiFault::from_words(&fault.kind, &fault.details).map_err(CliError::Usage)?;
+            request_change(&directory, &SimulatorRequest::Trouble(fault))
         }
-        SimulateProviderCommand::Heal { number } => {
-            request_change(&directory, &SimulatorRequest::Heal(*number))
+        SimulateProviderCommand::Fault(FaultCommand::Clear(fault)) | SimulateProviderCommand::Heal(fault) => {
+            request_change(&directory, &SimulatorRequest::Heal(fault.number))
         }
         SimulateProviderCommand::EndTask { task, status } => request_change(
             &directory,
@@ -71,7 +73,7 @@ async fn simulate(
     let mut interrupts = Interrupts::new();
     let usage = |error: twinsite_provider_simulator::SimulatorConfigError| CliError::Usage(error.to_string());
     let mut config = match &arguments.config {
-        Some(file) => Config::read(file).map_err(usage)?,
+        Some(file) => Config::read(file).map_err(|error| CliError::Usage(error.to_string()))?,
         None => EXAMPLE.parse().map_err(usage)?,
     };
     config.listen = arguments.listen.unwrap_or(config.listen);
@@ -148,7 +150,7 @@ fn format_view(view: &View) -> String {
             task.comment.clone().unwrap_or_default(),
         ]);
     }
-    let mut troubles = output::table(&["TROUBLE", "WHAT", "WHEN"]);
+    let mut troubles = output::table(&["FAULT", "WHAT", "WHEN"]);
     for trouble in &view.troubles {
         let begins = trouble.begins_in.map(|begins| format!("begins in {begins}"));
         let ends = trouble.ends_in.map(|ends| format!("ends in {ends}"));
@@ -160,7 +162,7 @@ fn format_view(view: &View) -> String {
         format!("{}: {calls} calls, {refused} of them refused; time scale {scale}", view.provider.title());
     let mut parts = vec![head, addresses.to_string()];
     parts.push(if view.tasks.is_empty() { "No tasks.".to_owned() } else { tasks.to_string() });
-    parts.push(if view.troubles.is_empty() { "No trouble.".to_owned() } else { troubles.to_string() });
+    parts.push(if view.troubles.is_empty() { "No faults.".to_owned() } else { troubles.to_string() });
     parts.join("\n\n")
 }
 

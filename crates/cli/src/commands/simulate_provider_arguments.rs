@@ -13,7 +13,7 @@ use twinsite_provider_simulator::{Status, TimeScale};
   twinsite simulate-provider ovh --print-config > simulator.toml
   twinsite simulate-provider ovh --config simulator.toml --time-scale 10
   twinsite simulate-provider status                        in another terminal: routes, tasks, faults
-  twinsite simulate-provider trouble down for=10m")]
+  twinsite simulate-provider fault add down for=10m")]
 pub struct SimulateProviderArguments {
     /// Folder with the simulator's client files, through which the other subcommands reach it [default: one
     /// in /run for root, else in the `XDG_RUNTIME_DIR` or ~/.local/state]
@@ -55,23 +55,15 @@ As at Hetzner, a move call returns once the address is routed, and the limit is 
         #[arg(long)]
         json: bool,
     },
-    /// Inject a fault into the running simulator
-    #[command(after_help = TROUBLES)]
-    Trouble {
-        /// Kind of fault, from the list below
-        kind: String,
-        /// Parameters of the fault
-        #[arg(value_name = "KEY=VALUE")]
-        details: Vec<String>,
-    },
-    /// Clear one injected fault, or all
-    #[command(after_help = "Examples:
-  twinsite simulate-provider heal                          all
-  twinsite simulate-provider heal 3                        one fault, by its number in `status`")]
-    Heal {
-        /// Number of the fault, as shown by `status` [default: all]
-        number: Option<u64>,
-    },
+    /// Inject or clear faults in the running simulator
+    #[command(subcommand)]
+    Fault(FaultCommand),
+    /// The former name of `fault add`
+    #[command(hide = true)]
+    Trouble(AddFaultArguments),
+    /// The former name of `fault clear`
+    #[command(hide = true)]
+    Heal(ClearFaultArguments),
     /// End a stuck task, as the provider's support would
     #[command(after_help = "Examples:
   twinsite simulate-provider end-task 100000001            cancelled
@@ -85,8 +77,38 @@ As at Hetzner, a move call returns once the address is routed, and the limit is 
     },
 }
 
+/// Subcommands of `simulate-provider fault`.
+#[derive(Debug, Subcommand)]
+pub enum FaultCommand {
+    /// Inject a fault
+    Add(AddFaultArguments),
+    /// Clear one injected fault, or all
+    Clear(ClearFaultArguments),
+}
+
+/// `simulate-provider fault add`.
+#[derive(Debug, Args)]
+#[command(after_help = FAULT_KINDS)]
+pub struct AddFaultArguments {
+    /// Kind of fault, from the list below
+    pub kind: String,
+    /// Parameters of the fault
+    #[arg(value_name = "KEY=VALUE")]
+    pub details: Vec<String>,
+}
+
+/// `simulate-provider fault clear`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite simulate-provider fault clear                   all
+  twinsite simulate-provider fault clear 3                 one fault, by its number in `status`")]
+pub struct ClearFaultArguments {
+    /// Number of the fault, as shown by `status` [default: all]
+    pub number: Option<u64>,
+}
+
 /// Help text that lists the kinds of fault.
-const TROUBLES: &str = "Kinds:
+const FAULT_KINDS: &str = "Kinds:
   unreachable          clients get no answer at all: from=10.88.1.0/24[,...], how=silent|refused
   down                 the gateway answers every call with 503
   silence              calls are read and not answered: percent=30, calls=all|reads|writes
@@ -104,9 +126,9 @@ const TROUBLES: &str = "Kinds:
 Every kind accepts after=5m (delay until it starts) and for=10m (duration).
 
 Examples:
-  twinsite simulate-provider trouble unreachable from=10.88.1.0/24 for=10m      one site does not reach the provider
-  twinsite simulate-provider trouble task-ends how=ovh-error percent=10
-  twinsite simulate-provider trouble task-ends how=late percent=5 delay=3m..10m";
+  twinsite simulate-provider fault add unreachable from=10.88.1.0/24 for=10m      one site does not reach the provider
+  twinsite simulate-provider fault add task-ends how=ovh-error percent=10
+  twinsite simulate-provider fault add task-ends how=late percent=5 delay=3m..10m";
 
 /// `simulate-provider ovh` and `hetzner-robot`.
 #[derive(Debug, Args)]

@@ -232,7 +232,11 @@ impl StatusSnapshot {
         }
         if let Some(pause) = &self.state.pause {
             let until = format::time(pause.until_ms);
-            text.push_str(&format!("\nPAUSED until {until} by {}: {}\n", pause.by, pause.reason));
+            text.push_str(&format!(
+                "\nPAUSED until {until} by {}: {}\n",
+                pause.by,
+                twinsite_text::one_line(&pause.reason)
+            ));
         }
         if let Some(drill) = live_drill_text::status_line(&self.state) {
             text.push_str(&format!("\n{drill}\n"));

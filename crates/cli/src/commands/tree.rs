@@ -68,7 +68,8 @@ pub enum CliCommand {
     Invite(InviteArguments),
     /// Fetch this host's files with a token from `twinsite invite`
     Join(JoinArguments),
-    /// Issue a client certificate for a user or program, as viewer, operator or admin
+    /// The former name of `certificates issue`
+    #[command(hide = true)]
     Certify(CertifyArguments),
     /// Update the cluster folder with the data that `twinsite restore` needs
     Backup(BackupArguments),
@@ -153,7 +154,7 @@ pub enum CliCommand {
     /// List, add, remove or replace members, or transfer the leadership
     #[command(subcommand)]
     Members(MembersCommand),
-    /// List, renew, withdraw or install the certificates of nodes and users
+    /// List, issue, renew, withdraw or install the certificates of nodes and users
     #[command(subcommand)]
     Certificates(CertificatesCommand),
     /// Check the configuration, host and timing before a node starts
@@ -162,6 +163,7 @@ pub enum CliCommand {
     #[command(subcommand)]
     Notify(NotifyCommand),
     /// Write a support bundle (state, logs, reports; no secrets)
+    #[command(name = "support-bundle", alias = "bundle")]
     Bundle(BundleArguments),
     /// Force recovery after a permanent loss of quorum; run it on one stopped survivor and name the lost nodes
     Recover(RecoverArguments),
@@ -240,7 +242,7 @@ pub(super) fn client_of(command: &CliCommand) -> Option<&ClientArguments> {
         | CliCommand::Render(_)
         | CliCommand::Schema(_)
         | CliCommand::Janitor(_)
-        | CliCommand::Certificates(CertificatesCommand::Install(_))
+        | CliCommand::Certificates(CertificatesCommand::Install(_) | CertificatesCommand::Issue(_))
         | CliCommand::Sim(_)
         | CliCommand::SimulateProvider(_)
         | CliCommand::Node(_)

@@ -23,11 +23,11 @@ use twinsite_model::dial::{DialMap, DialRule};
 use twinsite_model::{ClusterName, NodeId};
 
 /// A certificate authority for tests.
-struct Authority {
+struct TestCa {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl TestCa {
     fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -105,7 +105,7 @@ fn small_log(node: u64) -> RaftOptions {
     RaftOptions { snapshot_after: 50, keep_after_snapshot: 5, ..options(node) }
 }
 
-async fn cluster(authority: &Authority, directories: &[TempDir]) -> BTreeMap<u64, GrpcNode> {
+async fn cluster(authority: &TestCa, directories: &[TempDir]) -> BTreeMap<u64, GrpcNode> {
     let mut nodes = BTreeMap::new();
     for (node, directory) in (1..).zip(directories) {
         let disk = Arc::new(RedbDisk::open(directory.path(), &identity(node)).unwrap());
@@ -138,7 +138,7 @@ async fn propose(nodes: &BTreeMap<u64, GrpcNode>, request: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_over_mutual_tls_and_real_disks_survives_its_nodes() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let directories = [TempDir::new().unwrap(), TempDir::new().unwrap(), TempDir::new().unwrap()];
     let mut nodes = cluster(&authority, &directories).await;
     propose(&nodes, "first").await;
@@ -166,7 +166,7 @@ async fn a_cluster_over_mutual_tls_and_real_disks_survives_its_nodes() {
     }
 }
 
-async fn one(authority: &Authority) -> GrpcNode {
+async fn one(authority: &TestCa) -> GrpcNode {
     GrpcNode::start(options(1), Arc::new(MemoryDisk::new(1)), authority.node(1), listener().await).await
 }
 
@@ -194,7 +194,7 @@ async fn ask(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_must_prove_cluster_and_node() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let served = one(&authority).await;
     let address = served.address;
     assert!(ask(Some(authority.node(2)), 1, address, message(2, 1)).await.is_ok());
@@ -214,7 +214,7 @@ async fn a_peer_must_prove_cluster_and_node() {
     };
     // No certificate, and one of an authority that this cluster does not know.
     unreachable(ask(None, 1, address, message(2, 1)).await);
-    unreachable(ask(Some(Authority::new().node(2)), 1, address, message(2, 1)).await);
+    unreachable(ask(Some(TestCa::new().node(2)), 1, address, message(2, 1)).await);
     // The client is equally strict: the server at the address must be the intended node.
     unreachable(ask(Some(authority.node(2)), 3, address, message(2, 3)).await);
 
@@ -232,7 +232,7 @@ async fn a_peer_must_prove_cluster_and_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_wrong_cluster_is_refused_even_with_the_right_certificate() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let served = one(&authority).await;
     let mut wrong = message(2, 1);
     wrong.header.as_mut().unwrap().cluster = "other".into();
@@ -246,7 +246,7 @@ async fn the_wrong_cluster_is_refused_even_with_the_right_certificate() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_oversized_message_is_refused() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let served = one(&authority).await;
     let mut large = message(2, 1);
     let entry = pb::Entry {
@@ -266,7 +266,7 @@ async fn an_oversized_message_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_dial_goes_through_the_dial_map() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let served = one(&authority).await;
     let agreed = SocketAddr::new("10.20.30.40".parse().unwrap(), served.address.port());
     let rule = DialRule { prefix: "10.20.30.40/32".parse().unwrap(), via: "127.0.0.1/32".parse().unwrap() };
@@ -278,7 +278,7 @@ async fn every_dial_goes_through_the_dial_map() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_time_out_and_connections_are_retried_with_back_off() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     // Simulate a hung peer: the kernel completes the handshake, but the connection is never accepted.
     let silent = listener().await;
     let transport = GrpcTransport::new(cluster_name(), DialMap::default(), Some(authority.node(2)));
@@ -314,7 +314,7 @@ async fn calls_time_out_and_connections_are_retried_with_back_off() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_travel_in_bounded_checked_pieces() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let served = one(&authority).await;
     let transport = GrpcTransport::new(cluster_name(), DialMap::default(), Some(authority.node(2)));
     let to = RaftDestination { node: NodeId(1), address: served.address.to_string() };
@@ -349,7 +349,7 @@ async fn snapshots_travel_in_bounded_checked_pieces() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn measure_the_latency_of_a_proposal() {
     let rounds = if std::env::var_os("TWINSITE_MEASURE").is_some() { 2_000 } else { 50 };
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let directories = [TempDir::new().unwrap(), TempDir::new().unwrap(), TempDir::new().unwrap()];
     let nodes = cluster(&authority, &directories).await;
     propose(&nodes, "warm").await;
@@ -373,7 +373,7 @@ async fn measure_the_latency_of_a_proposal() {
 
 #[test]
 fn invalid_key_material_is_rejected() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let (certificate, key) = authority.certificate("twinsite://test/node/1");
     assert!(PeerTls::from_pem(b"", certificate.as_bytes(), key.as_bytes()).is_err());
     let identity = PeerIdentity { cluster: ClusterName::new("test").unwrap(), node: NodeId(1) };

@@ -18,7 +18,10 @@ impl DrillReport {
         writeln!(
             out,
             "{STRONG}{}{STRONG:#}  {} ({}, {}, {times})",
-            self.scenario, self.description, self.profile, self.store
+            self.scenario,
+            twinsite_text::one_line(&self.description),
+            self.profile,
+            self.store
         )?;
         writeln!(out)?;
         if let [run] = self.runs.as_slice() {

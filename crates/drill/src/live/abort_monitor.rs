@@ -132,7 +132,11 @@ impl AbortMonitor {
             None => return Err(Abort::because("the drill was ended without its runner")),
         }
         if let Some((by, reason)) = &status.stop {
-            let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+            let reason = if reason.is_empty() {
+                String::new()
+            } else {
+                format!(": {}", twinsite_text::one_line(reason))
+            };
             return Err(Abort::because(format!("{by} requested a stop{reason}")));
         }
         match status.paused_by.as_ref().filter(|by| **by != self.me) {

@@ -2,7 +2,7 @@
 
 use crate::scenario::{
     Action, Condition, LeaderRequirement, Limits, MoveDestination, NetworkRequirement, ReturnMethod,
-    Scenario, ScenarioError, ScenarioStep, StoreRequirement, place,
+    Scenario, ScenarioError, ScenarioStep, StoreRequirement,
 };
 use std::ops::Range;
 
@@ -49,12 +49,13 @@ struct Findings<'a> {
 
 impl Findings<'_> {
     fn add(&mut self, span: Option<&Range<usize>>, key: &str, problem: &str) {
-        self.errors.push(ScenarioError {
-            file: self.file.to_owned(),
-            place: span.map(|span| place(self.text, span)),
-            key: Some(key.to_owned()),
-            problem: problem.to_owned(),
-        });
+        self.errors.push(ScenarioError::at(
+            self.file,
+            self.text,
+            span.map(|span| span.start),
+            key,
+            problem.to_owned(),
+        ));
     }
 
     fn check_step(&mut self, span: &Range<usize>, key: &str, step: &ScenarioStep) {

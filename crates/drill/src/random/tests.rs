@@ -93,7 +93,7 @@ proptest! {
         let drawn = drawn.map_err(|errors| TestCaseError::fail(format!("{errors:?}")))?;
         let store = if own_redis { StoreChoice::OwnRedis } else { StoreChoice::Embedded };
         prop_assert!(crate::engine::suits(&drawn.scenario, ground, &store).is_ok());
-        prop_assert!(drawn.text.len() as u64 <= crate::scenario::FILE_BYTES_MAX);
+        prop_assert!(drawn.text.len() <= crate::scenario::FILE_BYTES_MAX);
         prop_assert_eq!(drawn.scenario.topology.shape(), wish.shape.clone());
         let worst = worst(&drawn.scenario);
         prop_assert!(worst.cluster <= 1 && worst.instances <= 1 && worst.store <= 1, "{:?}", worst);

@@ -1,4 +1,4 @@
-//! The built-in scenarios, so that `demo --exercise NAME` works anywhere.
+//! The built-in scenarios, so that `demo --scenario NAME` works anywhere.
 
 use super::Scenario;
 

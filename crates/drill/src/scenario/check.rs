@@ -10,6 +10,7 @@ use std::time::Duration;
 use twinsite_model::{Profile, Timing};
 use twinsite_testbed::layout::Family;
 use twinsite_testbed::wan::LossPercent;
+use twinsite_text::{Diagnostic, TextPosition, parse_toml};
 
 /// The longest single pause or observation in a scenario.
 const PAUSE_MAX: Duration = Duration::from_hours(1);
@@ -24,69 +25,33 @@ const DISK_MIB: std::ops::RangeInclusive<u32> = 8..=256;
 pub struct ScenarioError {
     /// The file.
     pub file: String,
-    /// Line and column, from 1, if known.
-    pub place: Option<(usize, usize)>,
-    /// The key, if known.
-    pub key: Option<String>,
-    /// The problem and its remedy.
-    pub problem: String,
+    /// The mistake.
+    pub diagnostic: Diagnostic,
 }
 
 impl fmt::Display for ScenarioError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.file)?;
-        if let Some((line, column)) = self.place {
-            write!(f, ":{line}:{column}")?;
-        }
-        if let Some(key) = &self.key {
-            write!(f, ": {key}")?;
-        }
-        write!(f, ": {}", self.problem)
+        f.write_str(&self.diagnostic.in_file(&self.file))
     }
 }
 
 impl ScenarioError {
-    pub(super) fn whole(file: &str, problem: String) -> Self {
-        Self { file: file.to_owned(), place: None, key: None, problem }
+    /// Creates the error for a key, at a byte offset of the scenario's text.
+    pub(crate) fn at(file: &str, text: &str, offset: Option<usize>, key: &str, message: String) -> Self {
+        let position = offset.map(|offset| TextPosition::at(text, offset));
+        Self {
+            file: file.to_owned(),
+            diagnostic: Diagnostic { position, key: Some(key.to_owned()), message },
+        }
     }
 }
 
 pub(super) fn parse(file: &str, text: &str) -> Result<Scenario, Vec<ScenarioError>> {
-    let scenario: Scenario = toml::from_str(text).map_err(|error| {
-        vec![ScenarioError {
-            file: file.to_owned(),
-            place: error.span().map(|span| place(text, &span)),
-            key: error.span().and_then(|span| key(text, span.start)),
-            problem: error.message().replace('\n', " "),
-        }]
-    })?;
+    let scenario: Scenario =
+        parse_toml(text).map_err(|diagnostic| vec![ScenarioError { file: file.to_owned(), diagnostic }])?;
     let mut findings = Findings { file, text, errors: Vec::new() };
     findings.check_scenario(&scenario);
     if findings.errors.is_empty() { Ok(scenario) } else { Err(findings.errors) }
-}
-
-pub(crate) fn place(text: &str, span: &Range<usize>) -> (usize, usize) {
-    let before = text.get(..span.start).unwrap_or(text);
-    let line = before.matches('\n').count() + 1;
-    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
-    (line, column)
-}
-
-/// Returns the key on the line at offset `at`, prefixed with its table. Used for parse errors, which do not name the key.
-fn key(text: &str, at: usize) -> Option<String> {
-    let line_begin = text.get(..at)?.rfind('\n').map_or(0, |end| end + 1);
-    let line = text.get(line_begin..)?.lines().next()?;
-    let (own, _) = line.split_once('=')?;
-    let own = own.trim();
-    let is_key = |key: &str| {
-        !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'))
-    };
-    if !is_key(own) {
-        return None;
-    }
-    let table = text.get(..line_begin)?.lines().rev().find(|line| line.trim_start().starts_with('['));
-    let table = table.map(|line| line.trim().trim_start_matches('[').trim_end_matches(']'));
-    Some(table.filter(|table| is_key(table)).map_or_else(|| own.to_owned(), |table| format!("{table}.{own}")))
 }
 
 /// The kinds of target that earlier steps have hit.
@@ -104,12 +69,13 @@ struct Findings<'a> {
 
 impl Findings<'_> {
     fn add(&mut self, span: Option<Range<usize>>, key: &str, problem: impl Into<String>) {
-        self.errors.push(ScenarioError {
-            file: self.file.to_owned(),
-            place: span.map(|span| place(self.text, &span)),
-            key: Some(key.to_owned()),
-            problem: problem.into(),
-        });
+        self.errors.push(ScenarioError::at(
+            self.file,
+            self.text,
+            span.map(|span| span.start),
+            key,
+            problem.into(),
+        ));
     }
 
     /// Finds a key's position by its name, for values that carry no span.

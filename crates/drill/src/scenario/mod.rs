@@ -13,7 +13,6 @@ mod target;
 
 pub use builtin::{BuiltinScenario, builtin, builtins};
 pub use check::ScenarioError;
-pub(crate) use check::place;
 pub use limit::{Limit, LimitError};
 pub use schema::json_schema;
 pub use steps::{
@@ -32,11 +31,12 @@ use twinsite_testbed::layout::{self, NetworkMode};
 use twinsite_testbed::load::{LoadPlan, ParticipantEntry};
 use twinsite_testbed::meeting::ResponseMode;
 use twinsite_testbed::provider_plan::ProviderPlan;
+use twinsite_text::{FileError, read_text};
 
 /// The version of the format that this program reads.
 pub const FORMAT_VERSION: u32 = 1;
 /// The longest scenario file, in bytes.
-pub const FILE_BYTES_MAX: u64 = 256 * 1024;
+pub const FILE_BYTES_MAX: usize = 256 * 1024;
 
 /// The description of a drill, as written in its file.
 #[derive(Debug, Clone, Deserialize)]
@@ -397,15 +397,12 @@ impl Scenario {
 
     /// Reads the text of a scenario file, which is checked later.
     pub fn read(path: &Path) -> Result<String, Vec<ScenarioError>> {
-        let file = path.display().to_string();
-        let unreadable = |problem: String| vec![ScenarioError::whole(&file, problem)];
-        let size = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?.len();
-        if size > FILE_BYTES_MAX {
-            return Err(unreadable(format!(
-                "larger than {FILE_BYTES_MAX} bytes, which is the limit for a scenario"
-            )));
-        }
-        std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string()))
+        read_text(path, FILE_BYTES_MAX).map_err(|FileError { file, diagnostics }| {
+            diagnostics
+                .into_iter()
+                .map(|diagnostic| ScenarioError { file: file.clone(), diagnostic })
+                .collect()
+        })
     }
 
     /// The name.

@@ -84,7 +84,9 @@ fn stated_limits_of_the_exercises() {
 fn errors_name_file_line_key_and_remedy() {
     let unknown = errors(&with("[load]\nparticipant = 3"));
     assert!(
-        unknown[0].starts_with("x.toml:10:1: load.participant: unknown field `participant`"),
+        unknown[0].starts_with(
+            "x.toml:10:1: load.participant: unknown key `participant`; did you mean `participants`?"
+        ),
         "{unknown:?}"
     );
     let duration = errors(&with("[load]\nhttp_pause = 3"));

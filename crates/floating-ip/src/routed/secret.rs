@@ -31,7 +31,7 @@ impl SecretFile {
         if read as u64 > BYTES_MAX {
             return Err(told(&"too long for a secret"));
         }
-        let secret = text.trim();
+        let secret = text.trim_start_matches('\u{feff}').trim();
         let is_one = !secret.is_empty() && secret.bytes().all(|byte| byte.is_ascii_graphic());
         if is_one {
             Ok(secret.to_owned())

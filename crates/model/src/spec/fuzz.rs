@@ -24,7 +24,7 @@ proptest! {
                 }
                 prop_assert_eq!(from_json(&to_json(&spec)).unwrap(), spec);
             }
-            Err(error) => prop_assert!(error.in_file("cluster.toml").starts_with("cluster.toml")),
+            Err(error) => prop_assert!(error.in_file("cluster.toml", &text).to_string().starts_with("cluster.toml")),
         }
     }
 

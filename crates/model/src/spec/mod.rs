@@ -36,7 +36,7 @@ pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
 pub use headers::{HeaderEdits, HeaderName, HeaderNameError};
 pub use health::{HealthSpec, ProbeKind, ProbeOverrides, ProbeSettings};
 pub use media::{MediaPlan, MediaSpec, PortRange};
-pub use parse::{SPEC_TEXT_BYTES_MAX, SpecError, TextPosition, from_json, from_toml, to_json, to_toml};
+pub use parse::{SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, to_json, to_toml};
 pub use pattern::{Pattern, PatternError};
 pub use policy::PolicySpec;
 pub use proxy::ProxySpec;

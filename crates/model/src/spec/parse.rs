@@ -4,6 +4,7 @@ use super::{ClusterSpec, SPEC_VERSION, validate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use twinsite_text::{Diagnostic, FileError, KeyPositions, first_lines, parse_toml};
 
 /// Maximum size of a specification's text, in bytes.
 pub const SPEC_TEXT_BYTES_MAX: usize = 8 << 20;
@@ -12,13 +13,8 @@ pub const SPEC_TEXT_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     /// The text cannot be parsed.
-    #[error("{}{problem}", place.map_or_else(String::new, |place| format!("{place}: ")))]
-    Syntax {
-        /// The position, if known.
-        place: Option<TextPosition>,
-        /// The problem, in one line.
-        problem: String,
-    },
+    #[error("{0}")]
+    Syntax(Diagnostic),
     /// The text uses another version of the format.
     #[error(
         "version = {found}: this program reads version {SPEC_VERSION}; upgrade this node, or write the older format"
@@ -28,56 +24,35 @@ pub enum SpecError {
         found: u32,
     },
     /// Validation failed.
-    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
+    #[error("{}", first_lines(.0))]
     Invalid(Vec<validate::Finding>),
 }
 
-/// A position in a text. Lines and columns count from 1.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TextPosition {
-    /// The line.
-    pub line: usize,
-    /// The character within the line.
-    pub column: usize,
-}
-
-impl fmt::Display for TextPosition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.line, self.column)
-    }
-}
-
 impl SpecError {
-    /// The error with the file's name before each line: `cluster.toml:12:5: ...`.
-    pub fn in_file(&self, file: impl fmt::Display) -> String {
-        match self {
-            Self::Syntax { place: Some(_), .. } => format!("{file}:{self}"),
-            Self::Syntax { place: None, .. } | Self::Version { .. } => format!("{file}: {self}"),
+    /// Locates each problem in the TOML text that it came from.
+    pub fn in_file(&self, file: impl fmt::Display, text: &str) -> FileError {
+        let diagnostics = match self {
+            Self::Syntax(diagnostic) => vec![diagnostic.clone()],
+            Self::Version { .. } => {
+                vec![Diagnostic {
+                    key: None,
+                    ..KeyPositions::of(text).diagnostic("version", self.to_string())
+                }]
+            }
             Self::Invalid(findings) => {
-                findings.iter().map(|finding| format!("{file}: {finding}")).collect::<Vec<_>>().join("\n")
+                let keys = KeyPositions::of(text);
+                let locate = |finding: &validate::Finding| {
+                    keys.diagnostic(&finding.key, format!("{}; {}", finding.problem, finding.remedy))
+                };
+                findings.iter().map(locate).collect()
             }
-        }
+        };
+        FileError { file: file.to_string(), diagnostics }
     }
 
-    fn in_toml(error: &toml::de::Error, text: &str) -> Self {
-        let place = error.span().map(|span| {
-            let before = text.get(..span.start).unwrap_or(text);
-            let line_start = before.rfind('\n').map_or(0, |at| at + 1);
-            TextPosition {
-                line: before.matches('\n').count() + 1,
-                column: before[line_start..].chars().count() + 1,
-            }
-        });
-        Self::Syntax { place, problem: with_remedy(one_line(error.message())) }
+    fn syntax(problem: impl fmt::Display) -> Self {
+        Self::Syntax(Diagnostic::new(problem.to_string()))
     }
-
-    fn in_json(error: &serde_json::Error) -> Self {
-        Self::Syntax { place: None, problem: one_line(&error.to_string()) }
-    }
-}
-
-fn one_line(message: &str) -> String {
-    message.lines().map(str::trim).collect::<Vec<_>>().join(" ")
 }
 
 /// Reads and validates a specification in TOML, the form that operators write.
@@ -85,18 +60,18 @@ fn one_line(message: &str) -> String {
 pub fn from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
     if text.len() > SPEC_TEXT_BYTES_MAX {
         let problem = format!("{} bytes are too many: the limit is {SPEC_TEXT_BYTES_MAX}", text.len());
-        return Err(SpecError::Syntax { place: None, problem });
+        return Err(SpecError::syntax(problem));
     }
-    let version: VersionOnly = toml::from_str(text).map_err(|error| SpecError::in_toml(&error, text))?;
+    let version: VersionOnly = parse_toml(text).map_err(SpecError::Syntax)?;
     check_version(version)?;
-    validated(toml::from_str(text).map_err(|error| SpecError::in_toml(&error, text))?)
+    validated(parse_toml(text).map_err(SpecError::Syntax)?)
 }
 
 /// Reads and validates a specification in JSON, as the log keeps it.
 pub fn from_json(text: &[u8]) -> Result<ClusterSpec, SpecError> {
-    let version: VersionOnly = serde_json::from_slice(text).map_err(|error| SpecError::in_json(&error))?;
+    let version: VersionOnly = serde_json::from_slice(text).map_err(SpecError::syntax)?;
     check_version(version)?;
-    validated(serde_json::from_slice(text).map_err(|error| SpecError::in_json(&error))?)
+    validated(serde_json::from_slice(text).map_err(SpecError::syntax)?)
 }
 
 /// Writes a specification, or a part of one, as the log keeps it.
@@ -109,8 +84,7 @@ pub fn to_json(part: &impl Serialize) -> Vec<u8> {
 /// Writes a specification as TOML. Fails for numbers that TOML cannot hold (above 2^63 - 1).
 #[inline] // as `from_toml`
 pub fn to_toml(spec: &ClusterSpec) -> Result<String, SpecError> {
-    toml::to_string(spec)
-        .map_err(|error| SpecError::Syntax { place: None, problem: one_line(&error.to_string()) })
+    toml::to_string(spec).map_err(SpecError::syntax)
 }
 
 /// The version alone. It is parsed first, because the rest of the syntax depends on it.
@@ -128,24 +102,6 @@ fn validated(spec: ClusterSpec) -> Result<ClusterSpec, SpecError> {
     if findings.is_empty() { Ok(spec) } else { Err(SpecError::Invalid(findings)) }
 }
 
-/// Adds the remedy to messages of the TOML reader that name none.
-fn with_remedy(problem: String) -> String {
-    const REMEDIES: [(&str, &str); 5] = [
-        (
-            "invalid socket address syntax",
-            "write an IP address and a port, such as \"10.1.0.1:7100\", not a host name",
-        ),
-        ("invalid IP address syntax", "write only an IP address, such as \"203.0.113.10\", not a host name"),
-        ("map, expected a sequence", "write this table with double brackets, such as [[site]]"),
-        ("expected a sequence", "write a list in brackets, such as [80]"),
-        ("duplicate key", "write each key once, and repeated tables with double brackets, such as [[site]]"),
-    ];
-    match REMEDIES.iter().find(|(message, _)| problem.ends_with(message)) {
-        Some((_, remedy)) => format!("{problem}: {remedy}"),
-        None => problem,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,16 +109,17 @@ mod tests {
     use crate::spec::ProviderKind;
 
     fn error(text: &str) -> String {
-        from_toml(text).unwrap_err().in_file("cluster.toml")
+        from_toml(text).unwrap_err().in_file("cluster.toml", text).to_string()
     }
 
     #[test]
     fn common_mistakes_get_a_remedy() {
         for (right, wrong, remedy) in [
-            ("peer = ", "peer = \"gra1.example.org:7100\" # ", "an IP address and a port"),
+            ("peer = ", "peer = \"gra1.example.org:7100\" # ", "an IP address with a port"),
             ("\nports = ", "\nports = 80 # ", "a list in brackets"),
             ("[[site]]", "[site]", "double brackets"),
-            ("[[floating_ip]]", "[floating_ip]", "double brackets"),
+            ("[[floating_ip]]", "[floating_ip]", "write [[floating_ip]]"),
+            ("[[site]]", "[timing]\nlease = 90\n[[site]]", "write a duration with its unit"),
         ] {
             let message = error(&sound_text().replace(right, wrong));
             assert!(message.contains(remedy), "{message}");
@@ -173,11 +130,14 @@ mod tests {
     fn a_syntax_error_names_file_line_and_column_in_one_line() {
         let unknown = sound_text().replace("[[site]]\nname = \"sbg\"", "[[site]]\nnaem = \"sbg\"");
         let message = error(&unknown);
-        assert!(message.starts_with("cluster.toml:11:1: unknown field `naem`"), "{message}");
+        assert!(
+            message.starts_with("cluster.toml:11:1: site[2].naem: unknown key `naem`; did you mean `name`?"),
+            "{message}"
+        );
         assert_eq!(message.lines().count(), 1, "{message}");
         let wrong_type = sound_text().replace("id = 3", "id = \"three\"");
         let message = error(&wrong_type);
-        assert!(message.starts_with("cluster.toml:35:6: invalid type"), "{message}");
+        assert!(message.starts_with("cluster.toml:35:6: node[3].id: the string"), "{message}");
         let bad_name = sound_text().replace("name = \"gra-1\"", "name = \"Gra 1\"");
         assert!(error(&bad_name).contains("`Gra 1` is not a name"), "{}", error(&bad_name));
         let bad_duration = format!("{}\n[timing]\nlease = \"3 parsecs\"\n", sound_text());
@@ -191,7 +151,7 @@ mod tests {
     fn a_wrong_version_is_reported_before_unknown_keys() {
         let newer = sound_text().replace("version = 1", "version = 2\nnew_key = true");
         assert_eq!(from_toml(&newer), Err(SpecError::Version { found: 2 }));
-        assert!(error("cluster = \"x\"").contains("missing field `version`"));
+        assert!(error("cluster = \"x\"").contains("the key `version` is missing"));
     }
 
     #[test]
@@ -199,7 +159,7 @@ mod tests {
         let address = "address = \"127.0.0.10\"\nports = [8080]\nprovider = \"loopback\"";
         let routed = "address = \"203.0.113.10\"\nports = [8080]\nprovider = \"hetzner-robot\"";
         let text = sound_text().replace(address, routed);
-        assert!(error(&text).contains("node[1] (gra-1).server: "), "{}", error(&text));
+        assert!(error(&text).contains("node[1] (gra-1).provider_server: "), "{}", error(&text));
         let mut text = text;
         for (node, server) in [("gra-1", "192.0.2.1"), ("gra-2", "192.0.2.2"), ("sbg-1", "192.0.2.3")] {
             text = text
@@ -217,7 +177,28 @@ mod tests {
         let message =
             error(&sound_text().replace("ports = [8080]", "ports = [0]").replace("id = 3", "id = 1"));
         assert_eq!(message.lines().count(), 2, "{message}");
-        assert!(message.lines().all(|line| line.starts_with("cluster.toml: ")), "{message}");
+        assert!(
+            message.starts_with("cluster.toml:35:1: node[3] (sbg-1).id: `1` is already used"),
+            "{message}"
+        );
+    }
+
+    #[test]
+    fn renamed_keys_have_two_names_and_are_stored_under_the_former() {
+        let with = |timeout, ca_file, server| {
+            let text = sound_text().replace("id = 3", &format!("id = 3\n{server} = \"ns3.example\""));
+            let upstream = "name = \"tls\"\nsite = \"gra\"\naddress = \"10.9.9.9:1\"\nprotocol = \"https\"";
+            from_toml(&format!(
+                "{text}\n[redis]\n{timeout} = \"7s\"\n[[upstream]]\n{upstream}\ntls.{ca_file} = \"/ca\""
+            ))
+            .unwrap()
+        };
+        let spec = with("timeout", "ca_file", "provider_server");
+        assert_eq!(spec, with("patience", "authorities", "server"));
+        let stored = String::from_utf8(to_json(&spec)).unwrap();
+        for key in [r#""patience":"7s""#, r#""authorities":"/ca""#, r#""server":"ns3.example""#] {
+            assert!(stored.contains(key), "{stored}");
+        }
     }
 
     #[test]

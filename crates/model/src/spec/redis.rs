@@ -16,6 +16,7 @@ const PATIENCE: HumanDuration = HumanDuration(Duration::from_secs(5));
 /// cluster selects the primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
+#[schemars(transform = crate::schema::FormerKey { former: "patience", current: "timeout" })]
 pub struct RedisSpec {
     /// `redis://HOST:PORT` or `rediss://HOST:PORT`, without credentials: those come from files of each node.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -27,7 +28,9 @@ pub struct RedisSpec {
     #[serde(rename = "server", skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<RedisServerSpec>,
     /// Timeout of a command while there is no primary. After it, the meeting server gets an error.
-    pub patience: HumanDuration,
+    /// The former name `patience` still works, and `twinsite spec show` prints it.
+    #[serde(rename(deserialize = "timeout", serialize = "patience"), alias = "patience")]
+    pub timeout: HumanDuration,
     /// How long an endpoint serves a cached session while Redis is unavailable. Users then stay logged in,
     /// but a logout on another host goes unnoticed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,7 +59,7 @@ pub struct RedisServerSpec {
 
 impl Default for RedisSpec {
     fn default() -> Self {
-        Self { url: None, sentinel: None, servers: Vec::new(), patience: PATIENCE, serve_stale: None }
+        Self { url: None, sentinel: None, servers: Vec::new(), timeout: PATIENCE, serve_stale: None }
     }
 }
 

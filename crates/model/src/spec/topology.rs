@@ -71,6 +71,7 @@ impl NodeKind {
 /// One node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(transform = crate::schema::FormerKey { former: "server", current: "provider_server" })]
 pub struct NodeSpec {
     /// The node's id. It must never be reused within a cluster.
     pub id: NodeId,
@@ -92,14 +93,16 @@ pub struct NodeSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub https: Vec<SocketAddr>,
     /// The name of this node's server at the provider of routed addresses.
+    /// The former name `server` still works, and `twinsite spec show` prints it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub server: Option<ServerName>,
+    #[serde(rename(deserialize = "provider_server", serialize = "server"), alias = "server")]
+    pub provider_server: Option<ServerName>,
 }
 
 impl NodeSpec {
     /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
-        if self.server.is_some() {
+        if self.provider_server.is_some() {
             Format::TWO_SITES
         } else if self.https.is_empty() {
             Format::FIRST

@@ -60,6 +60,7 @@ impl UpstreamProtocol {
 /// Verification of an upstream's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
+#[schemars(transform = crate::schema::FormerKey { former: "authorities", current: "ca_file" })]
 pub struct UpstreamTlsSpec {
     /// Whether the certificate must be valid. If false, traffic is encrypted but the upstream is not authenticated.
     pub verify: bool,
@@ -67,13 +68,15 @@ pub struct UpstreamTlsSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// Path of a PEM file with the trusted CA certificates, on every node. Default: the host's trust store.
+    /// The former name `authorities` still works, and `twinsite spec show` prints it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub authorities: Option<PathBuf>,
+    #[serde(rename(deserialize = "ca_file", serialize = "authorities"), alias = "authorities")]
+    pub ca_file: Option<PathBuf>,
 }
 
 impl Default for UpstreamTlsSpec {
     fn default() -> Self {
-        Self { verify: true, name: None, authorities: None }
+        Self { verify: true, name: None, ca_file: None }
     }
 }
 

@@ -35,6 +35,8 @@ pub const UPSTREAMS_MAX: usize = 10_000;
 pub const FLOATING_IPS_MAX: usize = 100;
 /// How many routes a cluster may have.
 pub const ROUTES_MAX: usize = 1_000;
+/// How many host names a route may have.
+pub const ROUTE_HOSTS_MAX: usize = 100;
 
 /// An error ([`check`]) or a warning ([`warnings`]) about a specification.
 #[derive(Debug, Clone, PartialEq, Eq)]

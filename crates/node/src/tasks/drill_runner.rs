@@ -121,8 +121,7 @@ impl DrillRunner {
 
     async fn prepare(&self, call: &DrillCall) -> Result<PreparedDrill, ApiError> {
         let invalid = |errors: Vec<ScenarioError>| {
-            let lines: Vec<_> = errors.iter().map(ToString::to_string).collect();
-            ApiError::new(ErrorReason::InvalidArgument, lines.join("\n"))
+            ApiError::new(ErrorReason::InvalidArgument, twinsite_text::first_lines(errors))
         };
         let scenario = Scenario::parse(&call.file, &call.scenario).map_err(invalid)?;
         let findings = admissible(&call.file, &call.scenario, &scenario);

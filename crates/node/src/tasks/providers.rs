@@ -28,7 +28,7 @@ pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> RouteTargets {
         Some(NodeServer {
             node: node.id,
             name: node.name.clone(),
-            server: node.server.clone()?,
+            server: node.provider_server.clone()?,
             is_candidate: spec.candidates(ip).any(|candidate| candidate.id == node.id),
         })
     });
@@ -191,7 +191,7 @@ mod tests {
         spec.floating_ips[0].provider = ProviderKind::Exec;
         spec.floating_ips[0].sites.truncate(1);
         for node in spec.nodes.iter_mut().take(3) {
-            node.server = Some(format!("server-{}", node.id).try_into().unwrap());
+            node.provider_server = Some(format!("server-{}", node.id).try_into().unwrap());
         }
         spec
     }

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, fs, io};
-use twinsite_connector::pem_problem;
+use twinsite_connector::{key_problem, pem_problem};
 use twinsite_model::spec::CertificateSpec;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
@@ -55,14 +55,24 @@ impl LoadedCertificate {
         };
         let (hosts, [begins, expires]) =
             names_and_times(own).map_err(|problem| content(chain_path, problem))?;
-        let key = PrivateKeyDer::from_pem_slice(&read(key_path)?)
-            .map_err(|error| content(key_path, format!("no private key in PEM: {}", pem_problem(&error))))?;
-        let certified = CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => {
-                CertificateError::Mismatch { chain: spec.chain.clone(), key: spec.key.clone() }
-            }
-            other => content(key_path, format!("the key cannot be used: {other}")),
-        })?;
+        let pem = read(key_path)?;
+        let key = PrivateKeyDer::from_pem_slice(&pem)
+            .map_err(|error| content(key_path, key_problem(&pem, &error)))?;
+        let has_key = |one: &CertificateDer<'static>| {
+            CertifiedKey::from_der(vec![one.clone()], key.clone_key(), provider).is_ok()
+        };
+        let certified = CertifiedKey::from_der(chain.clone(), key.clone_key(), provider).map_err(
+            |error| match error {
+                rustls::Error::InconsistentKeys(_) if chain.iter().any(has_key) => content(
+                    chain_path,
+                    "the certificates are in the wrong order; put the server's own first".to_owned(),
+                ),
+                rustls::Error::InconsistentKeys(_) => {
+                    CertificateError::Mismatch { chain: spec.chain.clone(), key: spec.key.clone() }
+                }
+                other => content(key_path, format!("the key cannot be used: {other}")),
+            },
+        )?;
         Ok(Self { certified: Arc::new(certified), hosts, begins, expires })
     }
 }
@@ -73,7 +83,7 @@ fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
         if length > FILE_BYTES_MAX {
             return Err(io::Error::other(format!("longer than {FILE_BYTES_MAX} bytes")));
         }
-        fs::read(path)
+        fs::read(path).map(|pem| twinsite_text::without_byte_order_mark(&pem).to_vec())
     };
     read().map_err(|source| CertificateError::Read { path: path.to_owned(), source })
 }

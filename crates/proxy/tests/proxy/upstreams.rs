@@ -132,7 +132,7 @@ async fn a_tls_upstream_is_used_and_verified() {
     let mut bench = TestProxy::with(&[("one", one)], |spec| {
         spec.upstreams[0].protocol = UpstreamProtocol::Https;
         spec.upstreams[0].tls.name = Some("meet.internal".to_owned());
-        spec.upstreams[0].tls.authorities = Some(authorities);
+        spec.upstreams[0].tls.ca_file = Some(authorities);
         for route in &mut spec.routes {
             route.connect_timeout = HumanDuration(SOON);
             route.response_timeout = HumanDuration(Duration::from_millis(300));

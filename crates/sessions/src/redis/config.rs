@@ -39,7 +39,7 @@ impl SecretSource {
                     return Err(std::io::ErrorKind::FileTooLarge.into());
                 }
                 let secret = tokio::fs::read_to_string(path).await?;
-                Ok(Some(secret.trim_end_matches(['\r', '\n']).to_owned()))
+                Ok(Some(secret.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()))
             }
         }
     }

@@ -102,9 +102,9 @@ async fn credentials_come_from_the_environment() {
 }
 
 /// A CA for one test.
-struct Authority(CertifiedIssuer<'static, KeyPair>);
+struct TestCa(CertifiedIssuer<'static, KeyPair>);
 
-impl Authority {
+impl TestCa {
     fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -123,7 +123,7 @@ impl Authority {
 }
 
 /// Starts a server with TLS on a second port, with a certificate for these names and addresses.
-async fn secured(folder: &Path, authority: &Authority, names: Vec<SanType>) -> Option<(RedisServer, u16)> {
+async fn secured(folder: &Path, authority: &TestCa, names: Vec<SanType>) -> Option<(RedisServer, u16)> {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::default();
     params.subject_alt_names = names;
@@ -150,7 +150,7 @@ async fn secured(folder: &Path, authority: &Authority, names: Vec<SanType>) -> O
 #[tokio::test]
 async fn a_tls_server_is_trusted_only_under_its_ca() {
     let folder = tempfile::tempdir().unwrap();
-    let (ours, other) = (Authority::new(), Authority::new());
+    let (ours, other) = (TestCa::new(), TestCa::new());
     let here = vec![SanType::IpAddress(Ipv4Addr::LOCALHOST.into())];
     let Some((_server, port)) = secured(folder.path(), &ours, here).await else { return };
     let url = format!("rediss://127.0.0.1:{port}");
@@ -167,7 +167,7 @@ async fn a_tls_server_is_trusted_only_under_its_ca() {
 #[tokio::test]
 async fn a_tls_server_with_the_wrong_name_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
-    let ours = Authority::new();
+    let ours = TestCa::new();
     let elsewhere = vec![SanType::DnsName("redis.example.org".try_into().unwrap())];
     let Some((_server, port)) = secured(folder.path(), &ours, elsewhere).await else { return };
     let ca = ours.file(folder.path(), "ours.pem");
@@ -179,7 +179,7 @@ async fn a_tls_server_with_the_wrong_name_is_rejected() {
 async fn a_server_that_speaks_no_tls_is_refused_in_time() {
     let Some(server) = RedisServer::start(&[]).await else { return };
     let folder = tempfile::tempdir().unwrap();
-    let ca = Authority::new().file(folder.path(), "ca.pem");
+    let ca = TestCa::new().file(folder.path(), "ca.pem");
     let store = RedisStore::start(config(&format!("rediss://127.0.0.1:{}", server.port), Some(&ca)));
     let wanted = |status: &StoreStatus| {
         matches!(

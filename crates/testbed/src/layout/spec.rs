@@ -102,7 +102,7 @@ impl Layout {
             api: self.api(node),
             http: serves.then(|| self.own_http(node)).into_iter().collect(),
             https: self.https.as_ref().filter(|_| serves).map(|_| https).into_iter().collect(),
-            server: self.provider.filter(|_| node.kind.may_own()).map(|api| server_name(api, node)),
+            provider_server: self.provider.filter(|_| node.kind.may_own()).map(|api| server_name(api, node)),
         }
     }
 }

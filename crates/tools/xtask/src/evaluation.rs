@@ -27,7 +27,7 @@ pub enum PassKind {
     Slowly(String),
 }
 
-/// The fields that this module reads from the report of `twinsite demo --exercise NAME --json`.
+/// The fields that this module reads from the report of `twinsite demo --scenario NAME --json`.
 #[derive(Deserialize)]
 struct Report {
     broken: Vec<String>,

@@ -182,10 +182,10 @@ impl fmt::Display for Exercise {
 }
 
 impl Exercise {
-    /// `twinsite demo --exercise NAME`, with this timing profile unless the scenario has its own.
+    /// `twinsite demo --scenario NAME`, with this timing profile unless the scenario has its own.
     pub fn command(&self, runs: u32, profile: &str) -> Command {
         let mut command = Command::new(target().join("release/twinsite"));
-        command.args(["demo", "--exercise", &self.name, "--runs", &runs.to_string()]);
+        command.args(["demo", "--scenario", &self.name, "--runs", &runs.to_string()]);
         if !self.own_timings {
             command.args(["--profile", profile]);
         }

@@ -57,6 +57,8 @@ pub fn for_clusters() {
         ("faketime", "faketime"),
         ("stress", "stress"),
         ("groff", "groff-base"),
+        ("scp", "openssh-client"),
+        ("/usr/lib/openssh/sftp-server", "openssh-sftp-server"),
     ]);
     if let Err(why) = npm_packages() {
         anstream::println!("tests with real Socket.IO and Redis clients will be left out: {why}");

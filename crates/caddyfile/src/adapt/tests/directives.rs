@@ -115,7 +115,7 @@ fn transports() {
     let (upstream, route) = (&adapted.upstreams[0], &adapted.routes[0]);
     assert_eq!(upstream.protocol, UpstreamProtocol::Https);
     assert_eq!((upstream.tls.verify, upstream.tls.name.as_deref()), (false, Some("b.org")));
-    assert_eq!(upstream.tls.authorities.as_deref(), Some("/ca.pem".as_ref()));
+    assert_eq!(upstream.tls.ca_file.as_deref(), Some("/ca.pem".as_ref()));
     let timeouts =
         [route.connect_timeout, route.response_timeout, route.body_idle_timeout, route.tunnel_idle_timeout];
     assert_eq!(timeouts.map(|it| it.to_string()), ["2s", "3s", "10m", "10m"]);

@@ -83,7 +83,7 @@ impl EffectiveUser {
         }
         let (name, closed) = (&user.name, self.closed_folder(path));
         let (what, rights) = closed.as_deref().map_or((path, rights), |folder| (folder, "rx"));
-        let what = what.display();
+        let what = twinsite_text::shell_path(what);
         format!(
             "{shown}: the user `{name}`, which runs the service, has no access: `chgrp {name} {what} && \
              chmod g+{rights} {what}`"

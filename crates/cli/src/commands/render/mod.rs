@@ -13,9 +13,9 @@ use crate::output;
 use arguments::RenderArguments;
 use std::fs;
 use std::path::{Path, PathBuf};
-use twinsite_host::config::{HostConfigError, NodeConfig, read_node};
+use twinsite_host::config::{NodeConfig, read_cluster, read_node};
 use twinsite_model::ClusterSpec;
-use twinsite_model::spec::{self, MediaPlan, NodeSpec, UpstreamSpec};
+use twinsite_model::spec::{MediaPlan, NodeSpec, UpstreamSpec};
 
 /// A generated file.
 struct Fragment {
@@ -81,10 +81,7 @@ impl RenderInput {
             let here = PathBuf::from("cluster.toml");
             if here.exists() { here } else { PathBuf::from("/etc/twinsite/cluster.toml") }
         });
-        let text = fs::read_to_string(&cluster_file)
-            .map_err(|source| HostConfigError::Read { path: cluster_file.clone(), source })?;
-        let spec = spec::from_toml(&text)
-            .map_err(|source| HostConfigError::Spec { path: cluster_file.clone(), source })?;
+        let spec = read_cluster(&cluster_file)?;
         let config_file = source.config.as_deref().map(std::path::absolute).transpose();
         let config_file =
             config_file.map_err(|source| CliError::System { what: "find the current folder", source })?;

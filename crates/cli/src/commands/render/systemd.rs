@@ -26,15 +26,30 @@ fn unit(name: &str, text: String) -> Fragment {
     Fragment { path: Path::new(UNITS).join(name), text }
 }
 
+/// Quotes one word of a setting, if necessary (systemd.syntax(7)).
+fn word(text: &str) -> String {
+    if text.chars().all(|character| character.is_alphanumeric() || "/._-".contains(character)) {
+        return text.to_owned();
+    }
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n").replace('%', "%%"))
+}
+
+/// Quotes one argument of a command, in which systemd also expands `$`.
+fn argument(text: &str) -> String {
+    word(text).replace('$', "$$")
+}
+
 fn of_node(known: &RenderInput) -> Vec<Fragment> {
-    let config = known.config_file.as_deref().unwrap_or(Path::new(CONFIG)).display().to_string();
-    let data = known.node.as_ref().map_or_else(|| DATA.to_owned(), |node| node.data.display().to_string());
+    let config = known.config_file.as_deref().unwrap_or(Path::new(CONFIG)).to_string_lossy();
+    let data = known.node.as_ref().map_or(DATA.into(), |node| node.data.to_string_lossy());
     let here = |text: &str| {
-        let text = text.replace(CONFIG, &config);
+        // A condition takes the rest of its line, without quotes.
+        let text = text.replace(&format!("={CONFIG}"), &format!("={}", config.replace('%', "%%")));
+        let text = text.replace(&format!("--config {CONFIG}"), &format!("--config {}", argument(&config)));
         if data == DATA {
             return text;
         }
-        text.replace(STATE, &format!("{STATE}\nReadWritePaths={data}"))
+        text.replace(STATE, &format!("{STATE}\nReadWritePaths={}", word(&data)))
     };
     let mut files =
         vec![unit("twinsite-guardian.service", here(GUARDIAN)), unit("twinsite-node.service", here(NODE))];
@@ -60,7 +75,7 @@ fn settings(known: &RenderInput) -> Option<Fragment> {
 
 fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
     let (name, file) = (&upstream.name, known.announced_file(upstream));
-    let file = file.display();
+    let file = argument(&file.to_string_lossy());
     let service = format!("meeting-{name}.service");
     let text = format!(
         "# The meeting server `{name}`. Set its folder, program and user below. In /etc/twinsite/{name}.env, set\n\
@@ -76,7 +91,7 @@ fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
          EnvironmentFile=-/etc/twinsite/{name}.env\n\
          # The config.js from `twinsite render config-js {name}` reads the address again for every client. A server that reads\n\
          # it only at startup finds it in ANNOUNCED_IP; then node.toml needs `restart = \"systemctl restart {service}\"`.\n\
-         ExecStart=/bin/sh -c 'ANNOUNCED_IP=\"$(cat {file} 2>/dev/null)\" exec /usr/bin/node server.js'\n\
+         ExecStart=/bin/sh -c 'ANNOUNCED_IP=\"$(cat \"$$0\" 2>/dev/null)\" exec /usr/bin/node server.js' {file}\n\
          Restart=always\n\
          RestartSec=2s\n\
          LimitNOFILE=65536\n\

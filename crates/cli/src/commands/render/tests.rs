@@ -58,6 +58,21 @@ fn units_have_the_paths_of_the_host() {
 }
 
 #[test]
+fn paths_in_units_are_quoted() {
+    let mut known = known(true);
+    known.node.as_mut().unwrap().data = "/srv/my 100% \"data\"".into();
+    known.config_file = Some("/srv/$(id) %h.toml".into());
+    let unit = systemd::render(&known, &known.host("gra-1").unwrap()).remove(1).text;
+    for line in [
+        r#"ReadWritePaths="/srv/my 100%% \"data\"""#,
+        "ConditionPathExists=/srv/$(id) %%h.toml",
+        r#"ExecStart=/usr/bin/twinsite node --config "/srv/$$(id) %%h.toml" --log json"#,
+    ] {
+        assert!(unit.lines().any(|written| written == line), "{line} is missing in {unit}");
+    }
+}
+
+#[test]
 fn only_a_restartable_instance_gets_a_polkit_rule() {
     let mut known = known(true);
     let files = |known: &RenderInput| systemd::render(known, &known.host("gra-meet-1").unwrap());
@@ -65,7 +80,7 @@ fn only_a_restartable_instance_gets_a_polkit_rule() {
     known.node.as_mut().unwrap().instances[0].restart =
         Some("systemctl restart a".to_owned().try_into().unwrap());
     let files = files(&known);
-    assert!(files[0].text.contains("cat /run/twinsite/announced/gra-meet-1 "), "{}", files[0].text);
+    assert!(files[0].text.contains("server.js' /run/twinsite/announced/gra-meet-1\n"), "{}", files[0].text);
     assert!(files[1].text.contains("\"meeting-gra-meet-1.service\""), "{}", files[1].text);
 }
 

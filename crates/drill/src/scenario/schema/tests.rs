@@ -80,9 +80,10 @@ fn schema_and_parser_reject_the_same_errors() {
 fn accepted_keywords(text: &str) -> BTreeSet<String> {
     let errors = Scenario::parse("x.toml", text).unwrap_err();
     let [error] = errors.as_slice() else { panic!("{errors:?}") };
-    let problem = &error.problem;
+    let problem = &error.diagnostic.message;
     let (_, words) = problem
-        .split_once(", expected ")
+        .split_once("; write one of: ")
+        .or_else(|| problem.split_once(", expected "))
         .or_else(|| problem.split_once("is neither a name nor one of "))
         .unwrap_or_else(|| panic!("{text}\n{problem}"));
     let words = words.trim_start_matches("one of ");

@@ -19,7 +19,11 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     if (floats || !spec.media.is_default())
         && let Err(error) = MediaPlan::of(spec)
     {
-        let remedy = "enlarge `media.ports`, make `media.ports_each` smaller, or write `media_ports` for each upstream";
+        let remedy = if spec.media.ports_each.is_some_and(|each| u32::from(each) > MEDIA_PORTS_MIN) {
+            "enlarge `media.ports`, make `media.ports_each` smaller, or write `media_ports` for each upstream"
+        } else {
+            "enlarge `media.ports`, or write `media_ports` for each upstream"
+        };
         findings.add("media.ports", error.to_string(), remedy);
     }
     let plan = MediaPlan::of(spec).unwrap_or_default();

@@ -19,7 +19,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     );
     unique(
         nodes().filter_map(|(index, node)| {
-            Some((node.server.as_ref()?, key("node", index, &node.name, "server")))
+            Some((node.provider_server.as_ref()?, key("node", index, &node.name, "provider_server")))
         }),
         "run one node on each server: a provider routes to a server, and cannot distinguish its nodes",
         findings,
@@ -79,11 +79,11 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
         Some(_) => {}
     }
     let mut routed = spec.floating_ips.iter().filter(|ip| ip.provider.is_routed());
-    if node.server.is_none()
+    if node.provider_server.is_none()
         && let Some(ip) = routed.find(|ip| spec.candidates(ip).any(|candidate| candidate.id == node.id))
     {
         findings.add(
-            key("server"),
+            key("provider_server"),
             format!(
                 "missing, and the node may own `{}`, which `{}` routes to a server",
                 ip.name,

@@ -38,7 +38,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     if let Some(serve_stale) = redis.serve_stale {
         findings.duration("redis.serve_stale", serve_stale, MINUTE..=24 * 60 * MINUTE);
     }
-    findings.duration("redis.patience", redis.patience, SECOND / 2..=MINUTE);
+    findings.duration("redis.timeout", redis.timeout, SECOND / 2..=MINUTE);
     if redis.servers.len() > SERVERS_MAX {
         let problem = format!("there are {}, at most {SERVERS_MAX} are allowed", redis.servers.len());
         findings.add("redis.server", problem, "one at each site is enough");

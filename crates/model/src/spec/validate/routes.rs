@@ -1,7 +1,7 @@
 //! Routes.
 
 use super::upstreams::is_host_name;
-use super::{DAY, Findings, HOUR, MINUTE, MS, ROUTES_MAX, SECOND, key, unique};
+use super::{DAY, Findings, HOUR, MINUTE, MS, ROUTE_HOSTS_MAX, ROUTES_MAX, SECOND, key, unique};
 use crate::ids::UpstreamName;
 use crate::spec::template::is_token_byte;
 use crate::spec::{ClusterSpec, MatchSpec, RouteSpec, Sticky};
@@ -37,8 +37,8 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
             );
         }
     }
-    if route.hosts.len() > 100 {
-        findings.add(key("hosts"), "more than 100 hosts", "split the route");
+    if route.hosts.len() > ROUTE_HOSTS_MAX {
+        findings.add(key("hosts"), format!("more than {ROUTE_HOSTS_MAX} hosts"), "split the route");
     }
     if let Err(problem) = path_pattern(&route.path) {
         findings.add(
@@ -232,6 +232,15 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         findings.add("route", "there are none: every request gets a 404", "add a [[route]]");
     }
     for (index, route) in spec.routes.iter().enumerate() {
+        let has_nginx_variable =
+            |to: String| ["$host", "$request_uri", "$scheme", "$uri"].iter().any(|name| to.contains(name));
+        if route.redirect.as_ref().is_some_and(|redirect| has_nginx_variable(redirect.to.to_string())) {
+            findings.add(
+                key("route", index, &route.name, "redirect.to"),
+                "variables of nginx are sent as plain text",
+                "write variables in braces, as in `https://{host}{uri}`",
+            );
+        }
         let follows = |other: &&RouteSpec| {
             other.sticky == Some(Sticky::Websocket) && other.upstreams == route.upstreams
         };

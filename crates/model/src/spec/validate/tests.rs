@@ -284,7 +284,7 @@ fn route_first(spec: &mut ClusterSpec, provider: ProviderKind) {
     spec.floating_ips[0].provider = provider;
     spec.floating_ips[0].address = "203.0.113.9".parse().unwrap();
     for (number, node) in spec.nodes.iter_mut().filter(|node| node.kind.may_own()).enumerate() {
-        node.server = Some(ServerName::new(format!("ns{number}.example.eu")).unwrap());
+        node.provider_server = Some(ServerName::new(format!("ns{number}.example.eu")).unwrap());
     }
 }
 
@@ -293,15 +293,15 @@ fn routed_addresses() {
     let first = "floating_ip[1] (public)";
     for provider in [ProviderKind::Ovh, ProviderKind::HetznerRobot, ProviderKind::Exec] {
         assert_eq!(findings(|s| route_first(s, provider)), []);
-        found("node[2] (gra-2).server", provider.as_str(), |s| {
+        found("node[2] (gra-2).provider_server", provider.as_str(), |s| {
             route_first(s, provider);
-            s.nodes[1].server = None;
+            s.nodes[1].provider_server = None;
         });
         assert_eq!(
             findings(|s| {
                 route_first(s, provider);
                 s.floating_ips[0].sites = vec![site("gra")];
-                s.nodes[2].server = None;
+                s.nodes[2].provider_server = None;
                 s.sites[1].announce = AnnounceMode::Site;
             }),
             [],
@@ -309,9 +309,9 @@ fn routed_addresses() {
         );
     }
     let route = |s: &mut ClusterSpec| route_first(s, ProviderKind::Ovh);
-    found("node[2] (gra-2).server", "already used by node[1] (gra-1).server", |s| {
+    found("node[2] (gra-2).provider_server", "already used by node[1] (gra-1).provider_server", |s| {
         route(s);
-        s.nodes[1].server = s.nodes[0].server.clone();
+        s.nodes[1].provider_server = s.nodes[0].provider_server.clone();
     });
     found(&format!("{first}.provider"), "no provider routes it", |s| {
         route(s);

@@ -60,9 +60,9 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
             "write `protocol = \"https\"`, or remove `tls`",
         );
     }
-    if let Some(path) = upstream.tls.authorities.as_ref().filter(|path| !path.is_absolute()) {
+    if let Some(path) = upstream.tls.ca_file.as_ref().filter(|path| !path.is_absolute()) {
         findings.add(
-            key("tls.authorities"),
+            key("tls.ca_file"),
             format!("`{}` is relative to each node process's working directory", path.display()),
             "write an absolute path",
         );
@@ -79,12 +79,16 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
 }
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
+    let addresses = spec.upstreams.iter().enumerate().map(|(index, upstream)| {
+        (upstream.address.to_ascii_lowercase(), key("upstream", index, &upstream.name, "address"))
+    });
+    unique(addresses, "host names ignore case, so give each upstream its own address", findings);
     for (index, upstream) in spec.upstreams.iter().enumerate() {
         if upstream.protocol == UpstreamProtocol::Https && !upstream.tls.verify {
             findings.add(
                 key("upstream", index, &upstream.name, "tls.verify"),
                 "an attacker on the network path can impersonate this upstream",
-                "write `authorities` with the certificate that signed the upstream's, and remove `verify = false`",
+                "write `ca_file` with the certificate that signed the upstream's, and remove `verify = false`",
             );
         }
         let port_of_tls = upstream.address.ends_with(":443") && upstream.protocol != UpstreamProtocol::Https;

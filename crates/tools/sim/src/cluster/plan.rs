@@ -216,7 +216,7 @@ impl Plan {
         let far = random.u32(..4) == 0;
         let drift_ppm = if random.u32(..3) == 0 { 99_000 } else { random.i32(0..=1_000) };
         let mut spec = spec(random, drift_ppm, rooms.redis);
-        let routed = spec.nodes.iter().any(|node| node.server.is_some());
+        let routed = spec.nodes.iter().any(|node| node.provider_server.is_some());
         let (delay_min, delay_more) = if apart.u32(..5) == 0 {
             spec.profile = Profile::Wan;
             // A leader with a fast clock waits less long for a response.
@@ -417,7 +417,7 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
             }
         }
         for node in &mut spec.nodes {
-            node.server = ServerName::new(format!("ns-{}", node.id.0)).ok();
+            node.provider_server = ServerName::new(format!("ns-{}", node.id.0)).ok();
         }
         let call = Duration::from_millis(random.u64(400..=1_200));
         spec.timing.provider_call = Some(HumanDuration(call));

@@ -54,6 +54,6 @@ fn servers_need_a_serving_node_and_a_reachable_address() {
 
 #[test]
 fn times_have_bounds() {
-    found("redis.patience", "", |s| s.redis.patience = ms(100));
+    found("redis.timeout", "", |s| s.redis.timeout = ms(100));
     found("redis.serve_stale", "", |s| s.redis.serve_stale = Some(ms(100)));
 }

@@ -1,0 +1,21 @@
+//! Text that people write: reads their files, locates their mistakes, and escapes their text for output.
+//!
+//! | module | job |
+//! |---|---|
+//! | `diagnostic` | the format of all messages about files: `FILE:LINE:COLUMN: KEY: problem; remedy` |
+//! | `encoding` | decodes UTF-8, and names other encodings |
+//! | `escape` | one-line text for terminals, and quoting for shells |
+//! | `file` | reads a file up to a limit; the only I/O of this crate |
+//! | `toml_input` | parses TOML, and adds position, key and remedy to errors |
+
+mod diagnostic;
+mod encoding;
+mod escape;
+mod file;
+mod toml_input;
+
+pub use diagnostic::{Diagnostic, FileError, TextPosition, first_lines};
+pub use encoding::without_byte_order_mark;
+pub use escape::{one_line, shell_path};
+pub use file::{read_text, read_toml};
+pub use toml_input::{KeyPositions, parse_toml};

@@ -1,0 +1,32 @@
+//! Parses TOML. Errors have the position, the key and the remedy.
+
+mod keys;
+mod syntax;
+#[cfg(test)]
+mod tests;
+mod values;
+
+pub use keys::KeyPositions;
+
+use crate::diagnostic::{Diagnostic, TextPosition};
+use serde::de::DeserializeOwned;
+
+/// Parses a TOML text.
+pub fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, Diagnostic> {
+    toml::from_str(text).map_err(|error| diagnose(&error, text))
+}
+
+fn diagnose(error: &toml::de::Error, text: &str) -> Diagnostic {
+    let problem = error.message().lines().map(str::trim).collect::<Vec<_>>().join(" ");
+    let Some(span) = error.span() else { return Diagnostic::new(values::explain(&problem, "", "")) };
+    let position = TextPosition::at(text, span.start);
+    let line = text.split('\n').nth(position.line - 1).unwrap_or_default();
+    let keys = KeyPositions::of(text);
+    let key = keys.key_at(&span);
+    let message = if keys.is_valid_syntax {
+        values::explain(&problem, key.as_deref().unwrap_or_default(), line)
+    } else {
+        syntax::explain(&problem, line)
+    };
+    Diagnostic { position: Some(position), key, message }
+}

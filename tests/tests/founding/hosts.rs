@@ -1,0 +1,169 @@
+//! Hosts in network namespaces, for typing the commands of the manual. `ssh` and `systemctl` are stubs.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use twinsite_tests::{lab_is_possible, left_out, program};
+
+pub(super) const HOSTS: [&str; 5] = ["10.1.0.1", "10.1.0.2", "10.2.0.1", "10.2.0.2", "10.3.0.1"];
+/// Address of a host that joins later.
+pub(super) const SPARE: &str = "10.1.0.3";
+/// Address of the operator's machine.
+pub(super) const DESK: &str = "10.0.0.9";
+const SFTP_SERVER: &str = "/usr/lib/openssh/sftp-server";
+
+/// The real `scp`, which ignores `PATH` when it starts `ssh`.
+const SCP: &str = r#"#!/bin/sh
+exec /usr/bin/scp -S "$HOSTS/bin/ssh" "$@"
+"#;
+
+/// Stub of `ssh` that starts the real SFTP server with the folder of the target host.
+const SSH: &str = r#"#!/bin/sh
+while [ "$1" != -- ]; do shift; done
+[ "$3" = sftp ] || exit 64
+exec unshare --mount sh -c "mount --bind $HOSTS/$2/etc/twinsite /etc/twinsite && exec $SFTP_SERVER"
+"#;
+
+/// Stub of `systemctl` that runs the `ExecStart` line of the units in `deploy/systemd`.
+const SYSTEMCTL: &str = r#"#!/bin/sh
+stop() {
+  for unit in twinsite-node twinsite-guardian; do
+    kill "$(cat /run/twinsite/$unit.pid)" && flock /run/twinsite/$unit.pid true || exit 1
+  done
+}
+case "$1 $2" in
+"enable --now") shift 2 ;;
+"restart "*) stop; shift ;;
+"stop "*) stop; exit ;;
+*) exit 64 ;;
+esac
+for unit in "$@"; do
+  start=$(sed -n 's/^ExecStart=[^ ]*twinsite //p' "$UNITS/$unit.service")
+  [ -n "$start" ] || exit 5
+  setsid flock /run/twinsite/$unit.pid sh -c "echo \$\$ >/run/twinsite/$unit.pid; exec twinsite $start" \
+    >"/var/lib/twinsite/$unit.log" 2>&1 &
+done
+"#;
+
+/// Whether this machine can run hosts. Records the test as left out otherwise.
+pub(super) fn are_possible(test: &str) -> bool {
+    if !(Path::new(SFTP_SERVER).exists() && Path::new("/usr/bin/scp").exists()) {
+        left_out(test, "it needs the packages openssh-client and openssh-sftp-server");
+        return false;
+    }
+    lab_is_possible(test)
+}
+
+/// Hosts on one switch, each with its own folders.
+pub(super) struct Hosts {
+    pub(super) folder: tempfile::TempDir,
+    prefix: String,
+}
+
+fn sh(line: &str) -> Output {
+    Command::new("sh").args(["-c", line]).output().unwrap()
+}
+
+#[track_caller]
+fn must(line: &str) {
+    let output = sh(line);
+    assert!(output.status.success(), "{line}: {output:?}");
+}
+
+impl Hosts {
+    pub(super) fn new() -> Self {
+        let this =
+            Self { folder: tempfile::tempdir().unwrap(), prefix: format!("tw-f{}", std::process::id()) };
+        let switch = this.namespace("switch");
+        must(&format!(
+            "ip netns add {switch} && ip -n {switch} link add br0 type bridge && ip -n {switch} link set br0 up"
+        ));
+        for (number, host) in HOSTS.iter().chain([&SPARE, &DESK]).enumerate() {
+            let namespace = this.namespace(host);
+            must(&format!(
+                "ip netns add {namespace} && ip -n {namespace} link set lo up && \
+                 ip -n {namespace} link add eth0 type veth peer name port{number} netns {switch} && \
+                 ip -n {switch} link set port{number} master br0 up && \
+                 ip -n {namespace} addr add {host}/8 dev eth0 && ip -n {namespace} link set eth0 up && \
+                 ip -n {namespace} route add 203.0.113.0/24 dev eth0"
+            ));
+            for folder in ["etc/twinsite", "var/lib/twinsite", "run/twinsite"] {
+                fs::create_dir_all(this.of(host).join(folder)).unwrap();
+            }
+        }
+        let programs = this.folder.path().join("bin");
+        fs::create_dir(&programs).unwrap();
+        std::os::unix::fs::symlink(program(), programs.join("twinsite")).unwrap();
+        for (name, text) in [("scp", SCP), ("ssh", SSH), ("systemctl", SYSTEMCTL)] {
+            fs::write(programs.join(name), text).unwrap();
+            fs::set_permissions(programs.join(name), fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        this
+    }
+
+    fn namespace(&self, host: &str) -> String {
+        format!("{}-{}", self.prefix, host.replace('.', "-"))
+    }
+
+    fn of(&self, host: &str) -> PathBuf {
+        self.folder.path().join(host)
+    }
+
+    /// Kills all processes of a host and deletes its data.
+    pub(super) fn lose(&self, host: &str) {
+        sh(&format!("ip netns pids {} | xargs -r kill -9", self.namespace(host)));
+        let data = self.of(host).join("var/lib/twinsite");
+        fs::remove_dir_all(&data).unwrap();
+        fs::create_dir(&data).unwrap();
+    }
+
+    /// Runs a shell command on a host, with the host's folders mounted at the system paths.
+    pub(super) fn shell(&self, host: &str, line: &str) -> Output {
+        let home = self.of(host);
+        let mounts = ["etc", "var/lib", "run"].map(|folder| {
+            // An overlay on the parent folder leaves this machine unchanged, and keeps its other files visible.
+            format!(
+                "mkdir -p {0}/upper/{folder} {0}/scratch/{folder} && \
+                 mount -t overlay overlay -o lowerdir=/{folder},upperdir={0}/upper/{folder},workdir={0}/scratch/{folder} /{folder} && \
+                 mkdir -p /{folder}/twinsite && mount --bind {0}/{folder}/twinsite /{folder}/twinsite",
+                home.display()
+            )
+        });
+        let units = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd");
+        let path = std::env::var("PATH").unwrap_or_default();
+        let script = format!("set -e\n{}\ncd {}\n{line}", mounts.join("\n"), self.folder.path().display());
+        Command::new("ip")
+            .args(["netns", "exec", &self.namespace(host), "unshare", "--mount", "sh", "-c", &script])
+            .env("PATH", format!("{}:{path}", self.folder.path().join("bin").display()))
+            .env("HOSTS", self.folder.path())
+            .env("UNITS", units)
+            .env("SFTP_SERVER", SFTP_SERVER)
+            .env("RUST_LOG", "error")
+            .output()
+            .unwrap()
+    }
+
+    /// Runs a shell command on a host, asserts its success, and returns its output.
+    #[track_caller]
+    pub(super) fn run(&self, host: &str, line: &str) -> String {
+        let output = self.shell(host, line);
+        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(
+            output.status.success(),
+            "on {host}: {line}\n{said}\n{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        said
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        for host in HOSTS.iter().copied().chain([SPARE, DESK, "switch"]) {
+            let namespace = self.namespace(host);
+            // Kill the processes first, because they would keep a deleted namespace alive.
+            sh(&format!("ip netns pids {namespace} | xargs -r kill -9; ip netns delete {namespace}"));
+        }
+    }
+}

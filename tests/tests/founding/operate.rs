@@ -1,0 +1,194 @@
+//! Types every command in the shell blocks of `docs/operate.md`, on a cluster that the setup guide created.
+
+use super::hosts::{self, DESK, HOSTS, Hosts, SPARE};
+use super::{SOON, commands};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use twinsite_tests::{retry, shell_lines};
+
+const PAGE: &str = include_str!("../../../docs/operate.md");
+const NEW_NODE: &str = r#"[[node]]
+id = 6
+name = "gra-3"
+site = "gra"
+peer = "10.1.0.3:7100"
+api = "10.1.0.3:7101"
+"#;
+
+/// An operator who follows the page.
+struct Operator {
+    hosts: Hosts,
+    /// The guide's commands that start a host.
+    start: String,
+    untyped: BTreeSet<&'static str>,
+}
+
+impl Operator {
+    /// Returns the shortest line of the page that starts with these words.
+    #[track_caller]
+    fn line(&mut self, start: &str) -> &'static str {
+        let found = shell_lines(PAGE).filter(|line| line.starts_with(start)).min_by_key(|line| line.len());
+        let line = found.unwrap_or_else(|| panic!("the page has no command `{start}`"));
+        self.untyped.remove(line);
+        line
+    }
+
+    fn with_client(&mut self, command: &str) -> String {
+        format!("{}\n{command}", self.line("export "))
+    }
+
+    /// Runs a command on the operator's machine.
+    #[track_caller]
+    fn run(&mut self, command: &str) -> String {
+        let command = self.with_client(command);
+        self.hosts.run(DESK, &command)
+    }
+
+    /// Types a line of the page, with values for its placeholders.
+    #[track_caller]
+    fn types(&mut self, start: &str, values: &[(&str, &str)]) -> String {
+        let line =
+            values.iter().fold(self.line(start).to_owned(), |line, (name, value)| line.replace(name, value));
+        self.run(&line)
+    }
+
+    /// Waits until the JSON output of a query meets a condition.
+    #[track_caller]
+    fn wait(&mut self, query: &str, what: &str, holds: impl Fn(&Value) -> bool) {
+        let command = self.with_client(&format!("twinsite {query} --json"));
+        retry(what, SOON, || {
+            let output = self.hosts.shell(DESK, &command);
+            let json = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            (output.status.success() && holds(&json)).then_some(()).ok_or(format!("{output:?}"))
+        });
+    }
+
+    /// Waits until the cluster would accept a move to a site.
+    fn wait_for_standby(&mut self, site: &str) {
+        self.wait(&format!("switchover --to {site} --plan"), "a standby", |_| true);
+    }
+
+    fn return_to_gra(&mut self) {
+        self.wait_for_standby("gra");
+        self.run("twinsite switchover --to gra");
+        self.wait_for_standby("sbg");
+    }
+
+    fn wait_for_vote(&mut self, id: u64) {
+        let votes = |member: &Value| member["id"] == id && member["votes"] == true && member["heard"] == true;
+        self.wait("members list", "the new node's vote", |members| {
+            members.as_array().unwrap().iter().any(votes)
+        });
+    }
+
+    fn every_day(&mut self) {
+        let check = self.line("twinsite check");
+        assert!(self.hosts.run(HOSTS[0], check).contains("RULE"));
+        self.wait_for_standby("sbg");
+        for query in ["status", "explain", "events", "rto", "sessions"] {
+            assert_ne!(self.types(&format!("twinsite {query}"), &[]), "");
+        }
+        let watch = self.line("twinsite watch");
+        self.run(&format!(
+            "{watch} > watched 2>&1 &\nuntil [ -s watched ]; do kill -0 $!; sleep 0.1; done; kill $!"
+        ));
+        for change in ["upstream drain", "pause", "switchover --to sbg --plan", "switchover --to sbg"] {
+            self.types(&format!("twinsite {change}"), &[]);
+        }
+        assert!(self.run("twinsite status").contains("switch replacement"));
+        let abort = self.line("twinsite abort");
+        self.run(&format!("code=0; {abort} || code=$?; [ $code = 1 ]")); // no move is in progress
+        self.run("twinsite resume && twinsite upstream undrain gra-meet-1");
+        self.return_to_gra();
+        self.types("twinsite sessions move", &[]);
+        self.types("twinsite sessions stay", &[]);
+    }
+
+    fn change_the_specification(&mut self) {
+        self.types("twinsite spec show", &[]);
+        self.run("sed -i 's/^failovers_max = .*/failovers_max = 7/' cluster.toml");
+        assert!(self.types("twinsite apply cluster.toml --dry-run", &[]).contains("1 change"));
+        self.types("twinsite apply", &[]);
+        self.types("twinsite spec history", &[]);
+        self.types("twinsite spec rollback", &[(" [--revision N] [--dry-run]", "")]);
+        assert!(!self.run("twinsite spec show").contains("failovers_max = 7"));
+    }
+
+    fn manage_certificates(&mut self) {
+        self.types("twinsite certificates issue ada", &[]);
+        assert!(self.types("twinsite certificates renew", &[]).contains("gra-1: in use"));
+        assert!(self.types("twinsite certificates list", &[]).contains("ada"));
+        let listed: Vec<Value> =
+            serde_json::from_str(&self.run("twinsite certificates list --folder meet --json")).unwrap();
+        for certificate in
+            listed.iter().filter(|certificate| certificate["holder"].to_string().contains("ada"))
+        {
+            self.types(
+                "twinsite certificates withdraw",
+                &[("SERIAL", certificate["serial"].as_str().unwrap())],
+            );
+        }
+        let status = "twinsite status --client meet/people/ada/client.toml";
+        assert!(!self.hosts.shell(DESK, status).status.success());
+        self.types("twinsite certificates issue NAME", &[("NAME", "ada"), ("ROLE", "viewer")]);
+        self.run(status);
+    }
+
+    fn restart_a_host(&mut self) {
+        let restart = self.line("systemctl restart");
+        self.hosts.run(HOSTS[0], restart);
+        self.wait_for_vote(1);
+    }
+
+    /// Types a line that invites a host, runs the printed command there, and starts the host.
+    fn bring_up(&mut self, line: &str, host: &str, id: u64) {
+        let command = self.with_client(line);
+        self.hosts.invite(&command, |join| drop(self.hosts.run(host, join)));
+        self.hosts.run(host, &self.start);
+        self.wait_for_vote(id);
+    }
+
+    fn change_hosts(&mut self) {
+        std::fs::write(self.hosts.folder.path().join("new.toml"), NEW_NODE).unwrap();
+        self.types("twinsite members add", &[("FILE", "new.toml")]);
+        let invite = self.line("twinsite invite").replace("NAME", "gra-3");
+        self.bring_up(&invite, SPARE, 6);
+        self.types("twinsite members remove", &[("NAME", "gra-3")]);
+        self.hosts.lose(HOSTS[0]);
+        self.hosts.run(HOSTS[0], "rm -r /etc/twinsite/*");
+        let replace = self.line("twinsite members replace");
+        self.bring_up(replace, HOSTS[0], 7);
+        self.types("twinsite backup", &[]);
+    }
+
+    fn recover_on_sbg_1(&mut self) {
+        let survivor = HOSTS[2];
+        self.hosts.run(survivor, "systemctl stop twinsite-node");
+        HOSTS.iter().filter(|host| **host != survivor).for_each(|host| self.hosts.lose(host));
+        let recover = self.line("twinsite recover");
+        self.hosts.run(survivor, recover);
+        self.hosts.run(survivor, &self.start);
+        self.wait("members list", "a cluster of one node", |members| members.as_array().unwrap().len() == 1);
+    }
+}
+
+#[test]
+fn the_operators_page_works_as_typed() {
+    if !hosts::are_possible("the commands of the operator's page") {
+        return;
+    }
+    let hosts = Hosts::new();
+    let [_, found, _, bring, start, ask] = commands("## From servers to a cluster").try_into().unwrap();
+    hosts.run(DESK, &(found + &bring));
+    hosts.come_to_life(&start, &ask);
+    let mut operator = Operator { hosts, start, untyped: shell_lines(PAGE).collect() };
+    operator.every_day();
+    operator.change_the_specification();
+    operator.manage_certificates();
+    operator.restart_a_host();
+    operator.change_hosts();
+    operator.recover_on_sbg_1();
+    // The test of the package covers its installation.
+    operator.line("apt install");
+    assert_eq!(operator.untyped, BTreeSet::new());
+}
