@@ -15,7 +15,7 @@ mod socketio;
 pub use lab_support::{in_namespace, lab_is_possible, lab_namespaces, metric, tracked_connections};
 pub use lone::LoneNode;
 pub use machine::DebianContainer;
-pub use managed_redis::{PATIENCE, RedisClient, admitted};
+pub use managed_redis::{REDIS_COMMAND_TIMEOUT, RedisClient, admitted};
 pub use persistent_lab::PersistentLab;
 pub use probe::{http_get, http_ok, retry, wait_until};
 pub use socketio::SocketIo;
@@ -265,8 +265,8 @@ impl TestCluster {
 
     /// Returns `status --json`; `None` while no node with a quorum responds.
     pub fn status(&self) -> Option<Value> {
-        let said = self.ask(&["status", "--json"]);
-        (said.code == 0).then(|| said.json())
+        let output = self.ask(&["status", "--json"]);
+        (output.code == 0).then(|| output.json())
     }
 
     /// Waits until `status` meets a condition.

@@ -48,8 +48,8 @@ impl DebianContainer {
         loop {
             if let Some(init) = first_process(this.container.id()) {
                 this.init = init;
-                let said = this.run("systemctl is-system-running --wait");
-                if ["running", "degraded"].contains(&said.out.trim()) {
+                let output = this.run("systemctl is-system-running --wait");
+                if ["running", "degraded"].contains(&output.out.trim()) {
                     return this;
                 }
             }
@@ -76,9 +76,9 @@ impl DebianContainer {
     /// If it fails.
     #[track_caller]
     pub fn must(&self, script: &str) -> String {
-        let said = self.run(script);
-        assert_eq!(said.code, 0, "{script}: {said:?}\n{}", self.journal());
-        said.out.trim().to_owned()
+        let output = self.run(script);
+        assert_eq!(output.code, 0, "{script}: {output:?}\n{}", self.journal());
+        output.out.trim().to_owned()
     }
 
     /// Retries a shell command until it succeeds.
@@ -88,11 +88,11 @@ impl DebianContainer {
     #[track_caller]
     pub fn wait(&self, script: &str) -> String {
         retry(script, SOON, || {
-            let said = self.run(script);
-            if said.code == 0 {
-                Ok(said.out.trim().to_owned())
+            let output = self.run(script);
+            if output.code == 0 {
+                Ok(output.out.trim().to_owned())
             } else {
-                Err(format!("{said:?}\n{}", self.journal()))
+                Err(format!("{output:?}\n{}", self.journal()))
             }
         })
     }
@@ -105,8 +105,8 @@ impl DebianContainer {
     pub fn network(&self, arguments: &[&str]) {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.init.to_string(), "--net", "--"]).args(arguments);
-        let said = run_command(command);
-        assert_eq!(said.code, 0, "{arguments:?}: {said:?}");
+        let output = run_command(command);
+        assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
     }
 
     fn journal(&self) -> String {

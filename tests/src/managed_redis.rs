@@ -10,8 +10,8 @@ use twinsite_testbed::layout::{ClusterShape, StoreChoice};
 use twinsite_testbed::process::Launcher;
 
 /// How long a command waits for its response while there is no primary.
-pub const PATIENCE: Duration = Duration::from_secs(5);
-/// Read timeout of the test client; far longer than [`PATIENCE`].
+pub const REDIS_COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Read timeout of the test client; far longer than [`REDIS_COMMAND_TIMEOUT`].
 const HANGS_AFTER: Duration = Duration::from_secs(20);
 
 /// A client of a Redis or of an endpoint.

@@ -177,8 +177,8 @@ fn an_address_changes_in_a_running_server() {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(SOON)).unwrap();
     let question = format!("{:<128}", "twinsite-media 1 0123456789abcdef");
-    for asked in ["twinsite-media 1 0123456789abcdef", "something else", &question] {
-        socket.send_to(asked.as_bytes(), ("127.0.0.1", 20_999)).unwrap();
+    for request in ["twinsite-media 1 0123456789abcdef", "something else", &question] {
+        socket.send_to(request.as_bytes(), ("127.0.0.1", 20_999)).unwrap();
     }
     let mut buffer = [0; 256];
     let length = socket.recv(&mut buffer).unwrap();

@@ -81,14 +81,14 @@ async fn status_reports_a_missing_quorum_first(mut lab: TestCluster) {
     let victims: Vec<_> = all.iter().skip(2).map(|node| TestCluster::node(&node.name)).collect();
     lab.cluster.kill_all(&victims).await.unwrap();
     // Even the first request after the loss gets a response.
-    let said = lab.ask(&["status"]);
-    assert_eq!(said.code, 3, "{said:?}");
-    let lines: Vec<_> = said.out.lines().collect();
-    assert!(lines[0].starts_with("NO QUORUM: ") && lines[0].contains(" s old"), "{}", said.out);
+    let output = lab.ask(&["status"]);
+    assert_eq!(output.code, 3, "{output:?}");
+    let lines: Vec<_> = output.out.lines().collect();
+    assert!(lines[0].starts_with("NO QUORUM: ") && lines[0].contains(" s old"), "{}", output.out);
     for node in &all[2..] {
-        assert!(lines[1].contains("missing") && lines[1].contains(node.name.as_str()), "{}", said.out);
+        assert!(lines[1].contains("missing") && lines[1].contains(node.name.as_str()), "{}", output.out);
     }
-    assert!(lines[2].contains("twinsite recover"), "{}", said.out);
+    assert!(lines[2].contains("twinsite recover"), "{}", output.out);
     for question in [
         &["explain"][..],
         &["events"],
@@ -98,9 +98,9 @@ async fn status_reports_a_missing_quorum_first(mut lab: TestCluster) {
         &["spec", "show"],
         &["spec", "history"],
     ] {
-        let said = lab.ask(question);
-        assert_eq!(said.code, 3, "{question:?}: {said:?}");
-        assert!(said.err.starts_with("NO QUORUM: ") && !said.out.is_empty(), "{question:?}: {said:?}");
+        let output = lab.ask(question);
+        assert_eq!(output.code, 3, "{question:?}: {output:?}");
+        assert!(output.err.starts_with("NO QUORUM: ") && !output.out.is_empty(), "{question:?}: {output:?}");
     }
     let json = lab.ask(&["status", "--json"]);
     assert_eq!((json.code, &json.json()["quorum"]), (3, &serde_json::Value::Bool(false)), "{json:?}");

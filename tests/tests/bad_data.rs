@@ -28,10 +28,10 @@ fn a_data_directory_of_another_cluster() {
     node.write("ca.pem", authority.pem());
     node.write("node.pem", &identity.certificate);
     node.write("node.key", &identity.key);
-    let said = node.run();
+    let output = node.run();
     let was = format!("belongs to cluster `{}`, not to `other`", node.layout.cluster);
-    said.assert_one_line(&["data", &was, "name another directory"]);
-    assert_eq!(said.code, 78, "{said:?}");
+    output.assert_one_line(&["data", &was, "name another directory"]);
+    assert_eq!(output.code, 78, "{output:?}");
     for (file, text) in files.iter().zip(&before) {
         node.write(file, text);
     }
@@ -45,9 +45,9 @@ fn a_data_directory_of_a_newer_version() {
     let path = node.path("data/consensus.redb");
     set_format(&path, 99);
     let written = contents(&path);
-    let said = node.run();
-    said.assert_one_line(&["data", "has format 99; this program reads up to 1", "install the newer version"]);
-    assert_eq!(said.code, 78, "{said:?}");
+    let output = node.run();
+    output.assert_one_line(&["data", "has format 99; this program reads up to 1", "install the newer version"]);
+    assert_eq!(output.code, 78, "{output:?}");
     assert_eq!(contents(&path), written, "what a newer version wrote is left alone");
     set_format(&path, 1);
     assert_eq!(node.start_and_stop(), 0, "the newer version could go on with it");
@@ -93,9 +93,9 @@ fn damaged_data() {
     }
     bytes[100] ^= 1;
     fs::write(&path, &bytes).unwrap();
-    let said = node.run();
-    said.assert_one_line(&["data", "new node id"]);
-    assert_eq!(said.code, 78, "{said:?}");
+    let output = node.run();
+    output.assert_one_line(&["data", "new node id"]);
+    assert_eq!(output.code, 78, "{output:?}");
     assert_eq!(fs::read(&path).unwrap(), bytes, "nothing was repaired by guessing");
 }
 
@@ -113,9 +113,9 @@ fn a_full_disk() {
         return;
     }
     node.write_node("small");
-    let said = node.run();
+    let output = node.run();
     drop(std::process::Command::new("umount").arg("-l").arg(&small).status());
-    said.assert_one_line(&["small", "full"]);
+    output.assert_one_line(&["small", "full"]);
 }
 
 #[test]
@@ -127,13 +127,13 @@ fn a_damaged_or_missing_incarnation_counter() {
     let (count, rest) = whole.split_once('\n').unwrap();
     assert_eq!(count, "1");
     fs::write(&path, format!("0\n{rest}")).unwrap();
-    let said = node.run();
-    said.assert_one_line(&["data", "lives", "new node id"]);
-    assert_eq!(said.code, 78, "{said:?}");
+    let output = node.run();
+    output.assert_one_line(&["data", "lives", "new node id"]);
+    assert_eq!(output.code, 78, "{output:?}");
     fs::remove_file(&path).unwrap();
-    let said = node.run();
-    said.assert_one_line(&["data", "lives is missing", "new node id"]);
-    assert_eq!(said.code, 78, "{said:?}");
+    let output = node.run();
+    output.assert_one_line(&["data", "lives is missing", "new node id"]);
+    assert_eq!(output.code, 78, "{output:?}");
     fs::write(&path, whole).unwrap();
     assert_eq!(node.start_and_stop(), 0, "what is whole again is used again");
 }
@@ -154,8 +154,8 @@ async fn an_emptied_disk_under_the_old_id() {
     fs::remove_dir_all(lab.cluster.directory().join(node.name.as_str()).join("data")).unwrap();
     lab.cluster.start_process(&TestCluster::node(&node.name)).unwrap();
     wait_until("the node names the cause", SOON, || ready(metrics).contains("another disk"));
-    let said = ready(metrics);
-    assert!(said.starts_with("HTTP/1.1 503 ") && said.contains("new node id"), "{said}");
+    let response = ready(metrics);
+    assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("new node id"), "{response}");
     lab.cluster.stop().await;
 }
 
@@ -164,9 +164,9 @@ fn a_damaged_recovery_note() {
     let node = LoneNode::standard();
     assert_eq!(node.start_and_stop(), 0);
     fs::write(node.path("data/recovery.json"), "{}\n").unwrap();
-    let said = node.run();
-    said.assert_one_line(&["recovery.json", "remove the file"]);
-    assert_eq!(said.code, 78, "{said:?}");
+    let output = node.run();
+    output.assert_one_line(&["recovery.json", "remove the file"]);
+    assert_eq!(output.code, 78, "{output:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -193,22 +193,22 @@ fn an_operator_without_a_valid_certificate() {
         node.layout.cluster
     );
     node.write("client.toml", &client);
-    let said = twinsite_tests::run(&["status", "--client", &node.path("client.toml").display().to_string()]);
+    let output = twinsite_tests::run(&["status", "--client", &node.path("client.toml").display().to_string()]);
     LoneNode::end(&mut process);
     LoneNode::end(&mut guardian);
-    said.assert_one_line(&["no node answers"]);
-    assert_eq!(said.code, 4, "{said:?}");
+    output.assert_one_line(&["no node answers"]);
+    assert_eq!(output.code, 4, "{output:?}");
 }
 
 #[test]
 fn invalid_command_line_arguments() {
-    let said = twinsite_tests::run(&["switchover", "--client", "/nowhere/client.toml"]);
-    said.assert_one_line(&["/nowhere/client.toml", "check that the path"]);
-    let said = twinsite_tests::run(&["demo", "--scenario", "no-such-thing"]);
-    said.assert_one_line(&["no-such-thing", "owner-killed"]);
-    let said = twinsite_tests::run(&["demo", "--scenario", "wan-lossy"]);
-    said.assert_one_line(&["lab network", "--lab"]);
-    let said = twinsite_tests::run(&["pause", "--for", "soon"]);
-    assert_eq!(said.code, 2, "{said:?}");
-    assert!(said.err.contains("30s"), "{said:?}");
+    let output = twinsite_tests::run(&["switchover", "--client", "/nowhere/client.toml"]);
+    output.assert_one_line(&["/nowhere/client.toml", "check that the path"]);
+    let output = twinsite_tests::run(&["demo", "--scenario", "no-such-thing"]);
+    output.assert_one_line(&["no-such-thing", "owner-killed"]);
+    let output = twinsite_tests::run(&["demo", "--scenario", "wan-lossy"]);
+    output.assert_one_line(&["lab network", "--lab"]);
+    let output = twinsite_tests::run(&["pause", "--for", "soon"]);
+    assert_eq!(output.code, 2, "{output:?}");
+    assert!(output.err.contains("30s"), "{output:?}");
 }

@@ -109,9 +109,9 @@ impl FakeClockCluster {
 
     #[track_caller]
     fn must(&self, arguments: &[&str]) -> String {
-        let said = run_command(self.command(arguments));
-        assert_eq!(said.code, 0, "{arguments:?}: {said:?}");
-        said.out
+        let output = run_command(self.command(arguments));
+        assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
+        output.out
     }
 
     fn has_certificate_alarm(&self) -> bool {
@@ -127,14 +127,14 @@ impl FakeClockCluster {
     #[track_caller]
     fn wait_until_served(&self, heard: usize) -> Value {
         retry("service", SOON, || {
-            let said = self.ask(&["status", "--json"]);
-            let status: Value = serde_json::from_str(&said.out).unwrap_or_default();
+            let output = self.ask(&["status", "--json"]);
+            let status: Value = serde_json::from_str(&output.out).unwrap_or_default();
             let ip = &status["floating_ips"][0];
             let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
             let answers = list(&ip["outside"]).iter().any(|probe| probe["node"].is_string());
             let hears = list(&status["nodes"]).iter().filter(|node| node["heard"] == true).count();
-            let is_served = said.code == 0 && ip["owner"].is_object() && answers && hears == heard;
-            is_served.then_some(status).ok_or(said.out + &said.err)
+            let is_served = output.code == 0 && ip["owner"].is_object() && answers && hears == heard;
+            is_served.then_some(status).ok_or(output.out + &output.err)
         })
     }
 }
@@ -200,10 +200,10 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
 
     // Without a renewal, both sides report the problem.
     years.set_clock(4_300 + 826);
-    let said = years.ask(&["status"]);
-    said.assert_one_line(&["the certificate ended on", "twinsite certificates renew"]);
-    let said = run_command(years.command(&["check", "--config", &config]));
-    assert!(said.code == 1 && said.out.contains("problem: the certificate ended on"), "{said:?}");
+    let output = years.ask(&["status"]);
+    output.assert_one_line(&["the certificate ended on", "twinsite certificates renew"]);
+    let output = run_command(years.command(&["check", "--config", &config]));
+    assert!(output.code == 1 && output.out.contains("problem: the certificate ended on"), "{output:?}");
 }
 
 #[test]

@@ -60,18 +60,18 @@ impl Demo {
     /// Returns the text output of a command, which must succeed.
     #[track_caller]
     fn text(&self, arguments: &[&str]) -> String {
-        let said = self.ask(arguments);
-        assert_eq!(said.code, 0, "{arguments:?}: {said:?}");
-        assert!(!said.out.trim().is_empty(), "{arguments:?} said nothing");
-        said.out
+        let output = self.ask(arguments);
+        assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
+        assert!(!output.out.trim().is_empty(), "{arguments:?} said nothing");
+        output.out
     }
 
     /// Returns the JSON output of a command: one document.
     #[track_caller]
     fn json(&self, arguments: &[&str]) -> Value {
-        let said = self.ask(&[arguments, &["--json"]].concat());
-        assert_eq!(said.code, 0, "{arguments:?}: {said:?}");
-        said.json()
+        let output = self.ask(&[arguments, &["--json"]].concat());
+        assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
+        output.json()
     }
 
     /// Returns the first output line of a command that runs until stopped.
@@ -162,9 +162,9 @@ fn check_read_commands(demo: &Demo) {
     assert!(wan.out.contains("T = 6*election_max + 2*lease + W = 13.9 s"), "{wan:?}");
 
     for shell in ["bash", "zsh", "fish"] {
-        let said = run(&["completion", shell]);
-        assert_eq!(said.code, 0, "{said:?}");
-        assert!(said.out.contains("switchover"), "no word of switchover for {shell}");
+        let output = run(&["completion", shell]);
+        assert_eq!(output.code, 0, "{output:?}");
+        assert!(output.out.contains("switchover"), "no word of switchover for {shell}");
     }
 }
 
@@ -324,10 +324,10 @@ fn every_command_has_help_with_examples() {
     ];
     for command in commands {
         let arguments = if command == ["help"] { vec!["help"] } else { [command, &["--help"]].concat() };
-        let said = run(&arguments);
-        assert_eq!(said.code, 0, "{command:?}: {said:?}");
+        let output = run(&arguments);
+        assert_eq!(output.code, 0, "{command:?}: {output:?}");
         let examples =
-            said.out.split_once("Examples:").unwrap_or_else(|| panic!("{command:?}: {}", said.out)).1;
+            output.out.split_once("Examples:").unwrap_or_else(|| panic!("{command:?}: {}", output.out)).1;
         let own = format!("twinsite {}", if command == ["help"] { String::new() } else { command.join(" ") });
         assert!(examples.contains(own.trim_end()), "{command:?}: {examples}");
     }

@@ -160,6 +160,6 @@ fn an_address_conflict_is_reported() {
     let to = if owner.starts_with("gra") { "sbg" } else { "gra" };
     let moved = running.lab.ask(&["switchover", "--to", to]);
     running.lab.wait("the stranger is found", |status| status["floating_ips"][0]["stranger"] == *hardware);
-    let said = running.lab.ask(&["status"]).out;
-    assert!(said.contains("CONFLICT") && said.contains(&hardware), "{said}; {moved:?}");
+    let output = running.lab.ask(&["status"]).out;
+    assert!(output.contains("CONFLICT") && output.contains(&hardware), "{output}; {moved:?}");
 }

@@ -45,9 +45,9 @@ impl Reports {
     }
 
     fn history(&self) -> Vec<Value> {
-        let said = self.ask(&["history", "--json"]);
-        assert_eq!(said.code, 0, "{said:?}");
-        said.json().as_array().unwrap().clone()
+        let output = self.ask(&["history", "--json"]);
+        assert_eq!(output.code, 0, "{output:?}");
+        output.json().as_array().unwrap().clone()
     }
 }
 
@@ -123,7 +123,7 @@ fn slow_scenario(folder: &Path, topology: &str) -> PathBuf {
 fn a_drill_is_run_kept_and_shown_in_every_format() {
     let reports = Reports::new();
     let [junit, html] = ["junit.xml", "page.html"].map(|file| reports.path().join(file));
-    let said = reports.ask(&[
+    let output = reports.ask(&[
         "run",
         "owner-killed",
         "--no-lab",
@@ -136,7 +136,7 @@ fn a_drill_is_run_kept_and_shown_in_every_format() {
         "--html",
         html.to_str().unwrap(),
     ]);
-    let report = said.json();
+    let report = output.json();
     // A busy machine may exceed a time limit; the exit code must then reflect that.
     let passed = report["verdict"] == "pass";
     let code = match report["verdict"].as_str().unwrap() {
@@ -144,7 +144,7 @@ fn a_drill_is_run_kept_and_shown_in_every_format() {
         "disturbed" => 5,
         _ => 1,
     };
-    assert_eq!(said.code, code, "{said:?}");
+    assert_eq!(output.code, code, "{output:?}");
     assert_eq!((&report["origin"], &report["version"]), (&"loopback".into(), &1.into()));
     assert_eq!(report["audit"]["dual_answer_ms"], 0, "{report:#}");
     let spans = &report["runs"][0]["spans"];
@@ -161,15 +161,15 @@ fn a_drill_is_run_kept_and_shown_in_every_format() {
     let [entry] = history.as_slice() else { panic!("{history:?}") };
     assert_eq!((&entry["scenario"], &entry["verdict"]), (&"owner-killed".into(), &report["verdict"]));
     let id = entry["id"].as_str().unwrap();
-    assert!(said.err.contains(&format!("{id}/report.html")), "{said:?}");
+    assert!(output.err.contains(&format!("{id}/report.html")), "{output:?}");
     let folder = Path::new(entry["folder"].as_str().unwrap());
     let kept = |file: &str| fs::read_to_string(folder.join(file)).unwrap();
     assert!(kept("scenario.toml").contains("name = \"owner-killed\""));
 
     let shown = |format: &str| {
-        let said = reports.ask(&["report", id, "--format", format]);
-        assert_eq!(said.code, 0, "{said:?}");
-        said.out
+        let output = reports.ask(&["report", id, "--format", format]);
+        assert_eq!(output.code, 0, "{output:?}");
+        output.out
     };
     assert_eq!(serde_json::from_str::<Value>(&shown("json")).unwrap(), report);
     assert!(shown("text").contains("limit http_gap"));
@@ -208,8 +208,8 @@ fn xml_is_right(file: &Path, passed: bool) {
         left_out("reading JUnit XML with another program's parser", "python3 is not installed");
         return;
     };
-    let said = String::from_utf8_lossy(&parsed.stdout);
-    assert_eq!(said.trim(), if passed { "passed" } else { "failed" }, "{parsed:?}");
+    let stdout = String::from_utf8_lossy(&parsed.stdout);
+    assert_eq!(stdout.trim(), if passed { "passed" } else { "failed" }, "{parsed:?}");
 }
 
 /// A guardian that thaws with its node finds the lease expired and kills the node. A drill restarts it
@@ -229,9 +229,9 @@ fn a_node_killed_by_its_guardian_is_restarted() {
                 [[step]]\ndo.wait = { until = \"healthy\", within = \"30s\" }\n\
                 [expect]\nowner = \"changed\"\n";
     fs::write(&file, text).unwrap();
-    let said = reports.ask(&["run", file.to_str().unwrap(), "--embedded", "--json"]);
-    let report = said.json();
-    assert_eq!((said.code, &report["broken"]), (0, &Value::Array(Vec::new())), "{}", said.err);
+    let output = reports.ask(&["run", file.to_str().unwrap(), "--embedded", "--json"]);
+    let report = output.json();
+    assert_eq!((output.code, &report["broken"]), (0, &Value::Array(Vec::new())), "{}", output.err);
     let timeline = report["runs"][0]["timeline"].as_array().unwrap();
     let started = timeline
         .iter()
@@ -250,19 +250,19 @@ fn scenario_errors_name_line_and_key() {
     let broken = folder.path().join("broken.toml");
     fs::write(&broken, "version = 1\n[load]\nhttp_pause = 3\n").unwrap();
     let files = [&right, &wrong, &broken].map(|path| path.to_str().unwrap());
-    let said = run(&[&["drill", "check"], &files[..]].concat());
-    assert_eq!(said.code, 2, "{said:?}");
+    let output = run(&[&["drill", "check"], &files[..]].concat());
+    assert_eq!(output.code, 2, "{output:?}");
     for line in [
         "site-loss.toml: right: `site-loss`, 2 steps",
         "wrong.toml:7:1: nodes_per_site: 9: use 1 to 8",
         "wrong.toml:4:1: step 1.do: no earlier step has hit a node",
         "broken.toml:3:14: load.http_pause: ",
     ] {
-        assert!(said.out.contains(line), "{line}: {said:?}");
+        assert!(output.out.contains(line), "{line}: {output:?}");
     }
-    let said = run(&[&["drill", "check", "--json"], &files[..]].concat());
-    assert_eq!(said.code, 2, "{said:?}");
-    let found = said.json();
+    let output = run(&[&["drill", "check", "--json"], &files[..]].concat());
+    assert_eq!(output.code, 2, "{output:?}");
+    let found = output.json();
     assert_eq!((&found[0]["right"], &found[0]["name"]), (&true.into(), &"site-loss".into()));
     assert_eq!(
         (&found[1]["errors"][0]["line"], &found[1]["errors"][0]["key"]),
@@ -285,10 +285,10 @@ fn built_in_and_random_scenarios_can_be_printed() {
     let schema = run(&["schema", "scenario"]).json();
     assert_eq!(schema["properties"]["version"]["const"], 1, "{schema:#}");
     let drawn = |seed: &str| {
-        let said =
+        let output =
             run(&["drill", "random", "--seed", seed, "--minutes", "2", "--no-lab", "--embedded", "--print"]);
-        assert_eq!(said.code, 0, "{said:?}");
-        said.out
+        assert_eq!(output.code, 0, "{output:?}");
+        output.out
     };
     let text = drawn("7");
     assert_eq!(text, drawn("7"));
@@ -395,9 +395,9 @@ fn as_root_a_drill_runs_in_a_lab() {
         return;
     }
     let reports = Reports::new();
-    let said = reports.ask(&["run", "switchover", "--embedded", "--profile", "wan", "--json"]);
-    let report = said.json();
-    assert_eq!(said.code == 0, report["verdict"] == "pass", "{said:?}");
+    let output = reports.ask(&["run", "switchover", "--embedded", "--profile", "wan", "--json"]);
+    let report = output.json();
+    assert_eq!(output.code == 0, report["verdict"] == "pass", "{output:?}");
     assert_eq!(
         (&report["origin"], &report["audit"]["two_hosts_ms"]),
         (&"lab".into(), &0.into()),
@@ -429,7 +429,7 @@ fn without_root_the_error_gives_the_remedy() {
     };
     without_root(&["host-cut"]).assert_one_line(&["`host-cut`", "needs root", "sudo", "--no-lab"]);
     without_root(&["owner-killed", "--lab"]).assert_one_line(&["needs root", "sudo", "--no-lab"]);
-    let said = without_root(&["owner-killed", "--embedded", "--profile", "wan", "--json"]);
-    assert_eq!(said.json()["origin"], "loopback", "{said:?}");
-    assert!(said.err.lines().any(|line| line.starts_with("on loopback addresses; as root,")), "{said:?}");
+    let output = without_root(&["owner-killed", "--embedded", "--profile", "wan", "--json"]);
+    assert_eq!(output.json()["origin"], "loopback", "{output:?}");
+    assert!(output.err.lines().any(|line| line.starts_with("on loopback addresses; as root,")), "{output:?}");
 }

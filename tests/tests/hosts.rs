@@ -63,9 +63,9 @@ impl Host {
         let mut guardian = self.command(&[], &[&program, "guardian", "--config", &config]);
         guardian.stdin(Stdio::null()).stderr(Stdio::null());
         self.guardian = Some(guardian.spawn().unwrap());
-        let said = run_command(self.command(without, &[&program, "node", "--config", &config]));
+        let output = run_command(self.command(without, &[&program, "node", "--config", &config]));
         self.end_guardian();
-        said
+        output
     }
 
     fn check(&self, without: &[&str]) -> CommandOutput {

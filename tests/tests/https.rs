@@ -90,16 +90,16 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
     let status = lab.wait("every node is unable", SOON, |status| unable(status).len() == serving);
     assert_eq!(status["floating_ips"][0]["failover"]["possible"], false, "{status:#}");
     let planned = lab.ask(&["switchover", "--plan"]);
-    let said = format!("{}{}", planned.out, planned.err);
-    assert!(said.contains("`clients` has ended: renew it"), "{planned:?}");
+    let output = format!("{}{}", planned.out, planned.err);
+    assert!(output.contains("`clients` has ended: renew it"), "{planned:?}");
     params.not_after = rcgen::date_time_ymd(4000, 1, 1);
     fs::write(&chain, params.self_signed(&other).unwrap().pem()).unwrap();
     lab.wait("every node is able again", SOON, |status| unable(status).is_empty());
     ask_until_answered(at, &trusting(&chain));
 
     // The status contains no secrets.
-    let said = lab.ask(&["status", "--json"]);
-    assert!(!said.out.contains("secret") && !said.out.contains("ticket"), "{}", said.out);
+    let output = lab.ask(&["status", "--json"]);
+    assert!(!output.out.contains("secret") && !output.out.contains("ticket"), "{}", output.out);
     lab.cluster.stop().await;
 }
 

@@ -23,8 +23,8 @@ fn an_address_moves_between_hosts() {
         return;
     }
     for name in ["owner-killed", "owner-frozen", "switchover", "site-isolated"] {
-        let said = exercise(name);
-        let report = said.json();
+        let output = exercise(name);
+        let report = output.json();
         let audit = &report["audit"];
         for harm in ["dual_answer_ms", "stale_epoch_writes", "split_rooms", "two_hosts_ms", "dark_frames"] {
             assert_eq!(audit[harm], 0, "{name}: {report:#}");
@@ -61,8 +61,8 @@ fn the_nft_program_is_not_needed() {
     let mut command = Command::new(program());
     command.args(["demo", "--lab", "--embedded", "--json", "--scenario", "owner-frozen"]);
     command.env("PATH", folder.path());
-    let said = run_command(command);
-    let report = said.json();
+    let output = run_command(command);
+    let report = output.json();
     assert_eq!(report["audit"]["two_hosts_ms"], 0, "{report:#}");
     let run = &report["runs"][0];
     assert!(run["owner_after"].is_string() && run["owner_before"] != run["owner_after"], "{report:#}");
@@ -70,9 +70,9 @@ fn the_nft_program_is_not_needed() {
 
 /// Runs the comparison once, for one system and one cause.
 fn compared(system: &str, cause: &str) -> serde_json::Value {
-    let said = run(&["compare-failover", "--runs", "1", "--system", system, "--cause", cause]);
-    assert_eq!(said.code, 0, "{said:?}");
-    let comparison = said.json();
+    let output = run(&["compare-failover", "--runs", "1", "--system", system, "--cause", cause]);
+    assert_eq!(output.code, 0, "{output:?}");
+    let comparison = output.json();
     let [cell] = &comparison["cells"].as_array().unwrap()[..] else { panic!("{comparison:#}") };
     assert_eq!(cell["trials"].as_array().unwrap().len(), 1, "{comparison:#}");
     cell.clone()
@@ -116,9 +116,9 @@ fn the_next_lab_cleans_up_a_killed_one() {
     kill_process(Pid::from_child(&first), Signal::KILL).unwrap();
     first.wait().unwrap();
     assert!(!lab_namespaces(first.id()).is_empty(), "nobody was there to remove them");
-    let said = run(&["demo", "--lab", "--embedded", "--profile", "wan", "--scenario", "leader-lost"]);
+    let output = run(&["demo", "--lab", "--embedded", "--profile", "wan", "--scenario", "leader-lost"]);
     // A disturbed run counts too, because this test is not about timing.
-    assert!(matches!(said.code, 0 | CODE_DISTURBED), "{said:?}");
+    assert!(matches!(output.code, 0 | CODE_DISTURBED), "{output:?}");
     assert_eq!(lab_namespaces(first.id()), Vec::<String>::new());
     let names =
         fs::read_dir("/run/netns").unwrap().filter_map(|entry| entry.ok()?.file_name().into_string().ok());

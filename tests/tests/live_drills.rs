@@ -51,13 +51,13 @@ fn is_well(status: &Value) -> bool {
 fn run(lab: &TestCluster, arguments: &[&str]) -> CommandOutput {
     let deadline = Instant::now() + SOON;
     loop {
-        let said = lab.ask(&[&["drill", "run", "--live"], arguments].concat());
+        let output = lab.ask(&[&["drill", "run", "--live"], arguments].concat());
         let for_a_moment = ["has alarms", "the leader is new", "is moving an address", "not heard:"];
-        if said.code == 0
-            || !for_a_moment.iter().any(|why| said.err.contains(why) || said.out.contains(why))
+        if output.code == 0
+            || !for_a_moment.iter().any(|why| output.err.contains(why) || output.out.contains(why))
             || Instant::now() > deadline
         {
-            return said;
+            return output;
         }
         std::thread::sleep(Duration::from_millis(200));
     }
@@ -72,9 +72,9 @@ fn watch(lab: &TestCluster, file: &str, on: &str) -> Child {
 }
 
 fn history(lab: &TestCluster) -> Vec<Value> {
-    let said = lab.ask(&["drill", "history", "--live", "--json"]);
-    assert_eq!(said.code, 0, "{said:?}");
-    said.json().as_array().unwrap().clone()
+    let output = lab.ask(&["drill", "history", "--live", "--json"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    output.json().as_array().unwrap().clone()
 }
 
 fn owner_now(lab: &TestCluster) -> String {
@@ -94,9 +94,9 @@ async fn a_drill_is_planned_run_and_remembered_by_every_node() {
     }
     assert_eq!(history(&lab), Vec::<Value>::new(), "a plan is no drill");
 
-    let said = run(&lab, &[&file, "--json"]);
-    assert_eq!(said.code, 0, "{said:?}");
-    let drill = said.json();
+    let output = run(&lab, &[&file, "--json"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    let drill = output.json();
     assert_eq!(
         (&drill["outcome"], &drill["report"]["origin"]),
         (&"passed".into(), &"live".into()),
@@ -168,9 +168,9 @@ async fn unsafe_live_drills_are_refused_in_one_line() {
     let before = owner_now(&lab);
     let impossible = WIDE.replace("10s", "1ms");
     let file = scenario(&lab, "impossible", &format!("{THERE}{STAY}{impossible}"));
-    let said = run(&lab, &[&file, "--json"]);
-    assert_eq!((said.code, &said.json()["outcome"]), (1, &"aborted".into()), "{said:?}");
-    assert!(said.out.contains("limits.http_gap is 1 ms"), "{}", said.out);
+    let output = run(&lab, &[&file, "--json"]);
+    assert_eq!((output.code, &output.json()["outcome"]), (1, &"aborted".into()), "{output:?}");
+    assert!(output.out.contains("limits.http_gap is 1 ms"), "{}", output.out);
     assert_eq!(owner_now(&lab)[..3], before[..3]);
     lab.cluster.stop().await;
 }
@@ -183,7 +183,7 @@ async fn a_drill_can_be_aborted_even_without_its_runner() {
     let away =
         |status: &Value| owner(status).is_some_and(|owner| owner[..3] != home) && status["drill"].is_object();
 
-    let (said, reason) = std::thread::scope(|scope| {
+    let (output, reason) = std::thread::scope(|scope| {
         let drill = scope.spawn(|| run(&lab, &[&file, "--json"]));
         lab.wait("the address is at the other site", SOON, away);
         let status = lab.ask(&["status"]);
@@ -192,8 +192,8 @@ async fn a_drill_can_be_aborted_even_without_its_runner() {
         lab.ask(&["drill", "abort", "--live", "--reason", "a big meeting"]).assert_success();
         (drill.join().unwrap(), "a big meeting")
     });
-    assert_eq!((said.code, &said.json()["outcome"]), (1, &"aborted".into()), "{said:?}");
-    assert!(said.out.contains(reason), "{}", said.out);
+    assert_eq!((output.code, &output.json()["outcome"]), (1, &"aborted".into()), "{output:?}");
+    assert!(output.out.contains(reason), "{}", output.out);
     assert_eq!(owner_now(&lab)[..3], home);
     lab.wait("all is well", SOON, is_well);
 

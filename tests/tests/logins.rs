@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use twinsite_testbed::process::ProcessName;
 use twinsite_testbed::wan;
-use twinsite_tests::{PATIENCE, SocketIo, TestCluster, admitted, count};
+use twinsite_tests::{REDIS_COMMAND_TIMEOUT, SocketIo, TestCluster, admitted, count};
 
 /// Number of concurrent users. Each request is two or three Redis commands.
 const VISITORS: usize = 20;
@@ -58,7 +58,7 @@ struct Visits {
 
 fn visit(address: SocketAddr, stop: &AtomicBool) -> Visits {
     let mut stream = BufReader::new(TcpStream::connect(address).unwrap());
-    stream.get_ref().set_read_timeout(Some(PATIENCE * 4)).unwrap();
+    stream.get_ref().set_read_timeout(Some(REDIS_COMMAND_TIMEOUT * 4)).unwrap();
     let (mut seen, mut cookie) = (Visits::default(), String::new());
     while !stop.load(Ordering::Relaxed) {
         let began = Instant::now();
@@ -188,12 +188,12 @@ async fn logins_survive_every_redis_fault() {
 
             let longest = seen.iter().map(|visits| visits.longest).max().unwrap();
             assert!(
-                longest <= PATIENCE + Duration::from_millis(100),
+                longest <= REDIS_COMMAND_TIMEOUT + Duration::from_millis(100),
                 "{fault:?}: a request took {longest:?}"
             );
             let forgotten: Vec<_> = seen.iter().flat_map(|visits| &visits.forgotten).copied().collect();
             let last = forgotten.iter().max();
-            let late = |within| forgotten.iter().filter(|at| *last.unwrap() - **at <= within).count();
+            let late = |window| forgotten.iter().filter(|at| *last.unwrap() - **at <= window).count();
             let new: Vec<_> =
                 moves(&lab).into_iter().rev().take_while(|change| Some(change) != before.as_ref()).collect();
             let admitted: usize = new.iter().map(|change| admitted(change, late)).sum();

@@ -10,7 +10,7 @@ use twinsite_model::SiteName;
 use twinsite_model::spec::HumanDuration;
 use twinsite_testbed::process::ProcessName;
 use twinsite_testbed::wan;
-use twinsite_tests::{PATIENCE, RedisClient, TestCluster, admitted, count, run, wait_until};
+use twinsite_tests::{REDIS_COMMAND_TIMEOUT, RedisClient, TestCluster, admitted, count, run, wait_until};
 
 const SOON: Duration = Duration::from_secs(20);
 /// Tolerance on top of the endpoints' timeout.
@@ -31,7 +31,7 @@ struct AcknowledgedWrite {
 #[derive(Debug)]
 struct MissedRead {
     key: String,
-    asked: Instant,
+    requested_at: Instant,
 }
 
 /// Clients on every host that write keys and read each other's.
@@ -95,11 +95,11 @@ impl Clients {
             while !stop.load(Ordering::Relaxed) {
                 let newest = written.lock().unwrap().last().map(|written| written.key.clone());
                 if let Some(key) = newest {
-                    let asked = Instant::now();
+                    let requested_at = Instant::now();
                     let answer = ask(&mut client, &["GET", &key]);
-                    longest = longest.max(asked.elapsed());
+                    longest = longest.max(requested_at.elapsed());
                     if answer == "$-1" {
-                        missed.lock().unwrap().push(MissedRead { key, asked });
+                        missed.lock().unwrap().push(MissedRead { key, requested_at });
                     }
                 }
                 std::thread::sleep(Duration::from_millis(3));
@@ -114,7 +114,7 @@ impl Clients {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
             let longest = thread.join().unwrap();
-            assert!(longest <= PATIENCE + ON_TOP, "a command took {longest:?}");
+            assert!(longest <= REDIS_COMMAND_TIMEOUT + ON_TOP, "a command took {longest:?}");
         }
         let written = self.written.lock().unwrap().clone();
         let mut client = RedisClient::connect(endpoint).unwrap();
@@ -131,14 +131,14 @@ impl Clients {
         assert!(kept.len() > 100, "hardly anything was written: {}", kept.len());
         let shown = lab.ask(&["redis", "show", "--json"]).json();
         let last = lost.iter().map(|write| write.acknowledged).max();
-        let late = |within| lost.iter().filter(|write| last.unwrap() - write.acknowledged <= within).count();
+        let late = |window| lost.iter().filter(|write| last.unwrap() - write.acknowledged <= window).count();
         let moves = shown["moves"].as_array().unwrap();
         let admitted = moves.iter().map(|change| admitted(change, late)).sum::<usize>();
         assert!(lost.len() <= admitted, "{} are lost, {admitted} admitted: {lost:?} {shown:#}", lost.len());
         for missed in self.missed.lock().unwrap().iter() {
             let was_kept = kept.iter().find(|write| write.key == missed.key);
             assert!(
-                was_kept.is_none_or(|write| write.acknowledged > missed.asked),
+                was_kept.is_none_or(|write| write.acknowledged > missed.requested_at),
                 "{missed:?} is there, so another server was asked than the one that had it"
             );
         }
@@ -308,7 +308,7 @@ async fn applied_settings_reach_a_running_redis_endpoint() {
     let start = Instant::now();
     assert_eq!(ask(&mut client, &["GET", "sess:anna"]), "anna");
     assert!(ask(&mut client, &["GET", "sess:bert"]).starts_with("-TRYAGAIN"));
-    assert!(start.elapsed() < PATIENCE, "{:?}", start.elapsed());
+    assert!(start.elapsed() < REDIS_COMMAND_TIMEOUT, "{:?}", start.elapsed());
     wait_until("both causes are shown", SOON, || {
         lab.ask(&["redis", "show"]).out.matches("connection refused; start it").count() == 2
     });

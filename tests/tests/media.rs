@@ -28,8 +28,8 @@ impl Cluster {
             std::thread::spawn(move || {
                 let mut buffer = [0; 256];
                 while let Ok((length, from)) = socket.recv_from(&mut buffer) {
-                    let asked = String::from_utf8_lossy(&buffer[..length]).trim().to_owned();
-                    socket.send_to(format!("{asked} {name}").as_bytes(), from).ok();
+                    let request = String::from_utf8_lossy(&buffer[..length]).trim().to_owned();
+                    socket.send_to(format!("{request} {name}").as_bytes(), from).ok();
                 }
             });
         }

@@ -16,8 +16,8 @@ fn name(node: &str) -> NodeName {
 }
 
 fn members(lab: &TestCluster) -> Vec<Value> {
-    let said = lab.ask(&["members", "list", "--json"]);
-    if said.code == 0 { said.json().as_array().unwrap().clone() } else { Vec::new() }
+    let output = lab.ask(&["members", "list", "--json"]);
+    if output.code == 0 { output.json().as_array().unwrap().clone() } else { Vec::new() }
 }
 
 /// Runs a command with a node's certificate.
@@ -60,8 +60,8 @@ async fn a_removal_keeps_the_quorum_and_revokes_access() {
     wait_until("sbg-2 is not heard", SOON, || {
         members(&lab).iter().any(|member| member["name"] == "sbg-2" && member["heard"] == false)
     });
-    let said = lab.ask(&["members", "remove", "wit-1"]);
-    assert_eq!(said.code, 0, "three remain, and two are heard: {said:?}");
+    let output = lab.ask(&["members", "remove", "wit-1"]);
+    assert_eq!(output.code, 0, "three remain, and two are heard: {output:?}");
     let refused = lab.ask(&["members", "remove", "sbg-1"]);
     refused.assert_one_line(&["sbg-1 cannot be removed", "lose its quorum", "Not heard: sbg-2"]);
     lab.ask(&["members", "remove", "sbg-2"]).assert_success();

@@ -25,7 +25,7 @@ const SOON: Duration = Duration::from_secs(20);
 /// The upstream's response time.
 const WORK: Duration = Duration::from_millis(100);
 /// The clients' timeout.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: meet.example.org\r\n\r\n";
 
 /// A node with its guardian. Both stop on drop.
@@ -167,7 +167,7 @@ async fn read_head(stream: &mut TcpStream) -> Option<Vec<u8>> {
 async fn connect(to: SocketAddr, from: IpAddr) -> Option<TcpStream> {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(SocketAddr::new(from, 0)).unwrap();
-    timeout(PATIENCE, socket.connect(to)).await.ok()?.ok()
+    timeout(CLIENT_TIMEOUT, socket.connect(to)).await.ok()?.ok()
 }
 
 /// Sends one request on this connection. Returns the outcome and the response head.
@@ -176,7 +176,7 @@ async fn ask_on(stream: &mut TcpStream) -> (ClientOutcome, String) {
         stream.write_all(REQUEST).await.ok()?;
         read_head(stream).await
     };
-    match timeout(PATIENCE, exchange).await {
+    match timeout(CLIENT_TIMEOUT, exchange).await {
         Ok(Some(head)) => {
             let head = String::from_utf8_lossy(&head).into_owned();
             let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
@@ -206,8 +206,8 @@ async fn storm(node: &Node, per_second: usize, lasts: Duration) -> Vec<(ClientOu
             let (to, from) = (node.own, node.client(sent));
             sent += 1;
             clients.spawn(async move {
-                let asked = Instant::now();
-                (ask(to, from).await.0, asked.elapsed())
+                let requested_at = Instant::now();
+                (ask(to, from).await.0, requested_at.elapsed())
             });
         }
     }
@@ -243,28 +243,28 @@ async fn tenfold_overload_is_shed() {
     let capacity = ROOM as usize * 1_000 / WORK.as_millis() as usize;
     let before = node.memory("VmRSS");
     let all = storm(&node, 10 * capacity, Duration::from_secs(seconds as u64)).await;
-    let ((good, good_50, good_99), (told, told_50, told_99)) =
+    let ((good, good_50, good_99), (rejected, rejected_50, rejected_99)) =
         (waited(&all, ClientOutcome::Answer(200)), waited(&all, ClientOutcome::Answer(503)));
     let grown = node.memory("VmHWM") - before;
     let ms = |time: Duration| time.as_secs_f64() * 1e3;
     let numbers = json!({
-        "seconds": seconds, "clients": all.len(), "served": good, "told": told, "grown_kb": grown,
-        "served_ms": [ms(good_50), ms(good_99)], "told_ms": [ms(told_50), ms(told_99)],
+        "seconds": seconds, "clients": all.len(), "served": good, "told": rejected, "grown_kb": grown,
+        "served_ms": [ms(good_50), ms(good_99)], "told_ms": [ms(rejected_50), ms(rejected_99)],
     });
     note(&numbers);
     assert!(good > seconds * capacity / 2, "hardly anybody was served: {numbers}");
     assert!(good_99 < WORK + Duration::from_secs(1), "who is let in waits: {numbers}");
-    assert!(told > (all.len() - good) * 8 / 10, "most of the others are not told: {numbers}");
-    assert!(told_99 < Duration::from_secs(1), "they are told late: {numbers}");
+    assert!(rejected > (all.len() - good) * 8 / 10, "most of the others are not told: {numbers}");
+    assert!(rejected_99 < Duration::from_secs(1), "they are told late: {numbers}");
     assert_eq!(waited(&all, ClientOutcome::Nothing).0, 0, "some wait for nothing: {numbers}");
     assert!(grown < u64::from(ROOM + GOODBYES) * KB_EACH, "memory: {numbers}");
     let refused = node.metric("twinsite_proxy_connections_refused_total{why=\"connections_max\"}");
-    assert!(refused >= told as f64, "{refused} were counted: {numbers}");
+    assert!(refused >= rejected as f64, "{refused} were counted: {numbers}");
     assert_eq!(node.log().matches("the node is full").count(), 1 + seconds / 30, "{}", node.log());
 
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     assert_eq!(ask(node.own, node.client(1)).await.0, ClientOutcome::Answer(200), "it is over");
-    assert!(asked.elapsed() < 5 * WORK, "{:?} when it was over", asked.elapsed());
+    assert!(requested_at.elapsed() < 5 * WORK, "{:?} when it was over", requested_at.elapsed());
     node.until("nothing is left of it", async || node.metric("twinsite_proxy_open_connections") == 0.0).await;
 }
 

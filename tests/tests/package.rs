@@ -128,8 +128,8 @@ fn the_package_installs_runs_upgrades_and_purges_cleanly() {
     let mut lintian = Command::new("lintian");
     lintian.args(["--allow-root", "--fail-on", "error,warning"]);
     lintian.arg(shared.path().join(package.trim_start_matches("/mnt/")));
-    let said = run_command(lintian);
-    assert!(said.code == 0, "{}{}", said.out, said.err);
+    let output = run_command(lintian);
+    assert!(output.code == 0, "{}{}", output.out, output.err);
 
     let machine = DebianContainer::boot("gra-1", &root, shared.path());
     let before = machine.must(FILES);
@@ -167,8 +167,8 @@ fn the_image_runs_the_demo() {
             .args(arguments)
             .env("BUILDAH_ISOLATION", "chroot")
             .current_dir(context.path());
-        let said = run_command(command);
-        assert_eq!(said.code, 0, "{arguments:?}: {said:?}");
+        let output = run_command(command);
+        assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
     };
     buildah(&["from", "--name=base", "scratch"]);
     // A small base saves time, because this storage driver copies it for every layer.
@@ -188,8 +188,8 @@ fn runs_the_demo_without_the_tools(machine: &DebianContainer) {
 }
 
 fn installed_without_a_start(machine: &DebianContainer, package: &str) {
-    let said = machine.must(&format!("dpkg --install {package}"));
-    assert!(said.contains("nothing runs yet"), "{said}");
+    let output = machine.must(&format!("dpkg --install {package}"));
+    assert!(output.contains("nothing runs yet"), "{output}");
     for service in SERVICES.into_iter().chain([REDIS_ENDPOINT]) {
         assert_eq!(machine.run(&format!("systemctl is-enabled {service}")).out.trim(), "disabled");
         // Without a configuration the service stays inactive, and does not fail.
@@ -245,8 +245,8 @@ fn serves_as_the_local_redis(machine: &DebianContainer) {
                 s.send(b\"PING\\r\\n\"); print(s.recv(9))";
     for _ in 0..2 {
         machine.must(&format!("systemctl restart {REDIS_ENDPOINT}"));
-        let said = machine.must(&format!("setpriv --reuid=nobody --clear-groups python3 -c '{ping}'"));
-        assert!(said.contains("+PONG"), "{said}");
+        let output = machine.must(&format!("setpriv --reuid=nobody --clear-groups python3 -c '{ping}'"));
+        assert!(output.contains("+PONG"), "{output}");
     }
     machine.must(&format!("systemctl stop {REDIS_ENDPOINT} && test -d /run/twinsite-redis"));
     machine.must("cp --archive /var/tmp/before/*.toml /etc/twinsite && rm --recursive /var/tmp/before");
@@ -285,8 +285,8 @@ fn killed_by_its_guardian_when_it_hangs(machine: &DebianContainer) {
 
 fn survives_an_upgrade(machine: &DebianContainer, package: &str) {
     let processes = SERVICES.map(|service| process(machine, service));
-    let said = machine.must(&format!("dpkg --install {package}"));
-    assert!(said.contains("keeps running the former version"), "{said}");
+    let output = machine.must(&format!("dpkg --install {package}"));
+    assert!(output.contains("keeps running the former version"), "{output}");
     assert_eq!(SERVICES.map(|service| process(machine, service)), processes);
 }
 

@@ -102,8 +102,8 @@ impl Drop for Network {
 fn ip(arguments: &[&str]) {
     let mut command = Command::new("ip");
     command.args(arguments);
-    let said = run_command(command);
-    assert_eq!(said.code, 0, "{arguments:?}: {said:?}");
+    let output = run_command(command);
+    assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
 }
 
 /// Writes the files that operators put beside the playbooks.
@@ -150,13 +150,13 @@ fn play(playbook: &str, shared: &Path) -> CommandOutput {
         .env("ANSIBLE_PIPELINING", "1")
         .stdin(Stdio::null());
     let output = command.output().unwrap();
-    let said = CommandOutput {
+    let result = CommandOutput {
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),
         code: output.status.code().unwrap_or(-1),
     };
-    assert_eq!(said.code, 0, "{playbook}: {}{}", said.out, said.err);
-    said
+    assert_eq!(result.code, 0, "{playbook}: {}{}", result.out, result.err);
+    result
 }
 
 /// Sends one request through the floating IP on a new connection.

@@ -16,7 +16,7 @@ struct Simulator {
     process: Child,
     folder: tempfile::TempDir,
     /// Its first output line, as JSON.
-    said: Value,
+    startup_info: Value,
 }
 
 impl Simulator {
@@ -28,8 +28,8 @@ impl Simulator {
         let mut process = command.spawn().unwrap();
         let mut line = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let said = serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"));
-        Self { process, folder, said }
+        let startup_info = serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"));
+        Self { process, folder, startup_info }
     }
 
     fn ask(&self, arguments: &[&str]) -> CommandOutput {
@@ -38,9 +38,9 @@ impl Simulator {
     }
 
     fn text(&self, arguments: &[&str]) -> String {
-        let said = self.ask(arguments);
-        assert_eq!(said.code, 0, "{arguments:?}: {said:?}");
-        said.out
+        let output = self.ask(arguments);
+        assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
+        output.out
     }
 }
 
@@ -55,11 +55,11 @@ impl Drop for Simulator {
 fn faults_are_injected_shown_and_cleared_from_the_cli() {
     for provider in ["ovh", "hetzner-robot"] {
         let simulator = Simulator::start(provider);
-        assert_eq!(simulator.said["provider"], provider);
+        assert_eq!(simulator.startup_info["provider"], provider);
         assert!(
-            simulator.said["url"].as_str().unwrap().starts_with("https://127.0.0.1:"),
+            simulator.startup_info["url"].as_str().unwrap().starts_with("https://127.0.0.1:"),
             "{}",
-            simulator.said
+            simulator.startup_info
         );
         assert!(simulator.folder.path().join("ca.pem").exists());
         let quiet = simulator.text(&["status"]);
@@ -81,9 +81,9 @@ fn faults_are_injected_shown_and_cleared_from_the_cli() {
             (&["heal", "9"], 1, "no fault 9"),
             (&["end-task", "9"], 1, "no unfinished task 9"),
         ] {
-            let said = simulator.ask(arguments);
-            assert_eq!(said.code, code, "{arguments:?}: {said:?}");
-            said.assert_one_line(&[expected]);
+            let output = simulator.ask(arguments);
+            assert_eq!(output.code, code, "{arguments:?}: {output:?}");
+            output.assert_one_line(&[expected]);
         }
     }
 }
@@ -94,9 +94,9 @@ fn after_ctrl_c_commands_fail_with_a_remedy() {
     let pid = Pid::from_raw(simulator.process.id().try_into().unwrap()).unwrap();
     kill_process(pid, Signal::INT).unwrap();
     assert!(simulator.process.wait().unwrap().success());
-    let said = simulator.ask(&["status"]);
-    assert_eq!(said.code, 4, "{said:?}");
-    said.assert_one_line(&["start one", "--directory"]);
+    let output = simulator.ask(&["status"]);
+    assert_eq!(output.code, 4, "{output:?}");
+    output.assert_one_line(&["start one", "--directory"]);
 }
 
 #[test]
@@ -132,8 +132,8 @@ fn every_command_has_help_with_examples() {
     for command in ["", " ovh", " hetzner-robot", " status", " trouble", " heal", " end-task"] {
         let command = format!("simulate-provider{command}");
         let arguments: Vec<_> = command.split(' ').chain(["--help"]).collect();
-        let said = run(&arguments);
-        let examples = said.out.split_once("Examples:").unwrap_or_else(|| panic!("{command}: {said:?}")).1;
+        let output = run(&arguments);
+        let examples = output.out.split_once("Examples:").unwrap_or_else(|| panic!("{command}: {output:?}")).1;
         assert!(examples.contains(&format!("twinsite {command}")), "{command}: {examples}");
     }
 }

@@ -8,9 +8,9 @@ use twinsite_tests::{left_out, run};
 fn rendered(what: &str, name: &str) -> String {
     let example =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/example/node.toml").display().to_string();
-    let said = run(&["render", what, name, "--config", &example]);
-    assert_eq!(said.code, 0, "{said:?}");
-    said.out
+    let output = run(&["render", what, name, "--config", &example]);
+    assert_eq!(output.code, 0, "{output:?}");
+    output.out
 }
 
 fn feed(command: &mut Command, text: &str) -> String {
@@ -63,10 +63,10 @@ fn prometheus_finds_the_nodes() {
     let example =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/example/node.toml").display().to_string();
     let output = folder.path().display().to_string();
-    let said = run(&["render", "prometheus", "--config", &example, "--output", &output]);
-    assert_eq!(said.code, 0, "{said:?}");
+    let result = run(&["render", "prometheus", "--config", &example, "--output", &output]);
+    assert_eq!(result.code, 0, "{result:?}");
     let mut promtool = Command::new("promtool");
-    feed(promtool.args(["check", "config", said.out.trim()]), "");
+    feed(promtool.args(["check", "config", result.out.trim()]), "");
 }
 
 #[test]

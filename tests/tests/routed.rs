@@ -145,8 +145,8 @@ fn add_address(lab: &PersistentLab) -> ClusterSpec {
     fs::write(&file, spec::to_toml(&spec).unwrap()).unwrap();
     // A new cluster first commits the newest format.
     retry("apply", SOON, || {
-        let said = lab.ask(&["apply", file.to_str().unwrap()]);
-        if said.code == 0 { Ok(()) } else { Err(said.out + &said.err) }
+        let output = lab.ask(&["apply", file.to_str().unwrap()]);
+        if output.code == 0 { Ok(()) } else { Err(output.out + &output.err) }
     });
     spec
 }

@@ -85,11 +85,11 @@ fn the_endpoint_follows_the_sentinels() {
 
     let mut client = RedisClient::connect(address).unwrap();
     assert_eq!(client.ask(&["SET", "a", "1"]).unwrap(), "+OK");
-    let asked = |port: u16, words: &[&str]| {
+    let query = |port: u16, words: &[&str]| {
         RedisClient::connect(([127, 0, 0, 1], port).into()).unwrap().ask(words).unwrap()
     };
-    wait("a replica that has it", || asked(second, &["GET", "a"]) == "1");
-    wait("a Sentinel that knows the replica", || asked(sentinel, &["INFO", "sentinel"]).contains("slaves=1"));
+    wait("a replica that has it", || query(second, &["GET", "a"]) == "1");
+    wait("a Sentinel that knows the replica", || query(sentinel, &["INFO", "sentinel"]).contains("slaves=1"));
     let mut beside = UnixStream::connect(&socket).unwrap();
     beside.write_all(b"GET a\r\n").unwrap();
     let mut answer = [0; 7];
@@ -98,5 +98,5 @@ fn the_endpoint_follows_the_sentinels() {
     drop(primary);
     // The connection stays the same, as for a meeting server.
     assert_eq!(client.ask(&["SET", "a", "2"]).unwrap(), "+OK");
-    assert_eq!(asked(second, &["GET", "a"]), "2");
+    assert_eq!(query(second, &["GET", "a"]), "2");
 }

@@ -53,12 +53,12 @@ async fn rooms_go_to_the_other_site_one_after_the_other() {
     }
 
     let moving = ["sessions", "move", "--to", "sbg", "--within", "1s", "--over", "2s", "--json"];
-    let said = lab.ask(&moving);
-    assert_eq!(said.code, 0, "{said:?}");
+    let output = lab.ask(&moving);
+    assert_eq!(output.code, 0, "{output:?}");
     let expected = serde_json::json!({
         "ended": 0, "moved": ROOMS, "lost": 0, "left": 0, "people_moved": PARTICIPANTS,
     });
-    assert_eq!(said.json(), expected);
+    assert_eq!(output.json(), expected);
     let begun = Instant::now();
     while seen(&lab, "sbg") != whole {
         assert!(begun.elapsed() < SOON, "{:?}", seen(&lab, "sbg"));

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// A generous timeout.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A service that reports itself healthy until it is aborted.
 async fn service(address: SocketAddr) -> JoinHandle<()> {
@@ -42,7 +42,7 @@ async fn line_about(lines: &mut Lines<BufReader<ChildStdout>>, kind: &str, part:
         }
         panic!("it ended, and never said {part:?}");
     };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("it never said {part:?}"))
+    timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("it never said {part:?}"))
 }
 
 #[tokio::test]

@@ -90,10 +90,10 @@ impl Service {
         let mut child = command.spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let events = Arc::new(Mutex::new(Vec::new()));
-        let told = Arc::clone(&events);
+        let event_sink = Arc::clone(&events);
         thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
-                told.lock().unwrap().push(serde_json::from_str::<Event>(&line).unwrap());
+                event_sink.lock().unwrap().push(serde_json::from_str::<Event>(&line).unwrap());
             }
         });
         Participants { child, events }

@@ -167,15 +167,15 @@ fn files_are_applied(lab: &Lab) {
 
 fn it_is_entered(lab: &Lab) {
     let there = |host: &str, script: &str| lab.control("shell", &[host, "--", "sh", "-c", script]);
-    let said =
+    let output =
         there("sbg-2", "ip -oneline -4 address show eth0; echo $TWINSITE_LAB $TWINSITE_LAB_HOST; exit 7");
-    assert_eq!(said.code, 7, "{said:?}");
+    assert_eq!(output.code, 7, "{output:?}");
     assert!(
-        said.out.contains("10.88.2.2/16") && said.out.contains(&format!("{} sbg-2", lab.name)),
-        "{said:?}"
+        output.out.contains("10.88.2.2/16") && output.out.contains(&format!("{} sbg-2", lab.name)),
+        "{output:?}"
     );
-    let said = there("clients", "twinsite status --json");
-    assert_eq!((said.code, &said.json()["cluster"]), (0, &Value::from(lab.name.as_str())), "{said:?}");
+    let output = there("clients", "twinsite status --json");
+    assert_eq!((output.code, &output.json()["cluster"]), (0, &Value::from(lab.name.as_str())), "{output:?}");
     let mut shell = Command::new(program());
     shell.args(["lab", "shell", "--name", &lab.name, "redis"]).env("SHELL", "/bin/sh");
     let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -261,8 +261,8 @@ fn its_links_are_changed(lab: &Lab) {
         &["--all"],
     ];
     for arguments in wrong {
-        let said = lab.control("link", arguments);
-        assert_eq!(said.code, 2, "{said:?}");
+        let output = lab.control("link", arguments);
+        assert_eq!(output.code, 2, "{output:?}");
     }
 }
 
@@ -300,12 +300,12 @@ fn a_killed_lab_is_reported_and_can_be_removed() {
     kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), Signal::KILL).unwrap();
     wait_until("all its processes have ended with it", SOON, || lived.iter().all(|life| !life.is_alive()));
     assert!(!lab_namespaces(pid).is_empty(), "nobody was there to remove them");
-    let said = lab.control("status", &[]);
-    said.assert_one_line(&[&name, "is gone", "lab down"]);
-    assert_eq!(said.code, 4);
-    assert!(said.out.contains("NOBODY KEEPS IT"), "{said:?}");
-    let said = lab.control("status", &["--json"]);
-    assert_eq!((&said.json()["state"], said.code), (&Value::from("killed"), 4));
+    let output = lab.control("status", &[]);
+    output.assert_one_line(&[&name, "is gone", "lab down"]);
+    assert_eq!(output.code, 4);
+    assert!(output.out.contains("NOBODY KEEPS IT"), "{output:?}");
+    let output = lab.control("status", &["--json"]);
+    assert_eq!((&output.json()["state"], output.code), (&Value::from("killed"), 4));
     lab.control("shell", &["gra-1", "--", "true"]).assert_one_line(&["is gone", "lab down"]);
 
     assert!(lab.done("down", &[]).contains("what was left"));
@@ -324,9 +324,9 @@ fn a_failed_start_is_cleaned_up() {
     up.args(["lab", "up", "--embedded", "--name", &name]).stdin(Stdio::null());
     let mut up = up.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut words = BufReader::new(up.stderr.take().unwrap());
-    let mut said = String::new();
-    while !said.contains("meeting instances") {
-        assert_ne!(words.read_line(&mut said).unwrap(), 0, "{said}");
+    let mut progress = String::new();
+    while !progress.contains("meeting instances") {
+        assert_ne!(words.read_line(&mut progress).unwrap(), 0, "{progress}");
     }
     let record = fs::read_to_string(Path::new(ROOT).join(&name).join("lab.json")).unwrap();
     let record: Value = serde_json::from_str(&record).unwrap();
@@ -334,7 +334,7 @@ fn a_failed_start_is_cleaned_up() {
     assert!(!lab_namespaces(pid).is_empty());
     kill_process(Pid::from_child(&up), Signal::INT).unwrap();
     assert_eq!(up.wait().unwrap().code(), Some(1));
-    drop(words.read_to_string(&mut said));
+    drop(words.read_to_string(&mut progress));
     assert_gone(&name, pid, &[]);
 
     let name = Lab::name("broken");
@@ -346,10 +346,10 @@ fn a_failed_start_is_cleaned_up() {
     command.args(["lab", "up", "--redis", "--name", &name]);
     let path = std::env::var("PATH").unwrap();
     command.env("PATH", format!("{}:{path}", folder.path().display()));
-    let said = run_command(command);
-    assert_eq!(said.code, 1, "{said:?}");
+    let output = run_command(command);
+    assert_eq!(output.code, 1, "{output:?}");
     for part in ["redis ended (exit status: 3)", "no memory for this"] {
-        assert!(said.err.contains(part), "{part}: {said:?}");
+        assert!(output.err.contains(part), "{part}: {output:?}");
     }
     assert!(!Path::new(ROOT).join(&name).exists() && !Path::new(ROOT).join(format!("{name}.log")).exists());
 }

@@ -42,8 +42,8 @@ async fn ask(
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let codec = ProstCodec::<(), ()>::default();
-    let asked = client.unary(tonic::Request::new(()), PathAndQuery::from_static(what), codec);
-    asked.await.map(drop)
+    let response = client.unary(tonic::Request::new(()), PathAndQuery::from_static(what), codec);
+    response.await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -92,8 +92,8 @@ async fn foreign_certificates_get_no_answer(lab: &TestCluster) {
 async fn recording_relay(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
-    let said = Arc::new(Mutex::new(Vec::new()));
-    let into = Arc::clone(&said);
+    let recording = Arc::new(Mutex::new(Vec::new()));
+    let into = Arc::clone(&recording);
     tokio::spawn(async move {
         let (mut client, _) = listener.accept().await.unwrap();
         let mut server = TcpStream::connect(to).await.unwrap();
@@ -111,14 +111,14 @@ async fn recording_relay(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
             _ended = tokio::io::copy(&mut from_server, &mut to_client) => {}
         }
     });
-    (at, said)
+    (at, recording)
 }
 
 async fn a_replayed_call_has_no_effect(lab: &TestCluster) {
     let leader = lab.wait("somebody leads", SOON, |status| status["leader"].is_string());
     let leader = leader["leader"].as_str().unwrap().parse().unwrap();
     let api = lab.cluster.layout().api(lab.cluster.layout().node(&leader).unwrap());
-    let (relay, said) = recording_relay(api).await;
+    let (relay, recording) = recording_relay(api).await;
     let client = lab.cluster.directory().join("overheard.toml");
     let text = std::fs::read_to_string(lab.cluster.directory().join("client.toml")).unwrap();
     let endpoints = text.lines().find(|line| line.starts_with("endpoints")).unwrap();
@@ -129,7 +129,7 @@ async fn a_replayed_call_has_no_effect(lab: &TestCluster) {
     let before = lab.wait("it is over", SOON, |status| status["paused"].is_null());
 
     let mut again = TcpStream::connect(api).await.unwrap();
-    let words = said.lock().unwrap().clone();
+    let words = recording.lock().unwrap().clone();
     assert!(words.len() > 1_000, "{}", words.len());
     drop(again.write_all(&words).await); // the server may close the connection early
     let mut answer = Vec::new();

@@ -56,14 +56,14 @@ async fn a_floating_port_in_use() {
     let before: Vec<_> = holders.iter().map(|node| length(&log(&lab, node))).collect();
     lab.start_missing();
     let address = layout.floating.to_string();
-    let said = retry("a report of the port in use", SOON, || {
+    let message = retry("a report of the port in use", SOON, || {
         let find = |(node, before): (&&NodeLayout, &usize)| {
             find_line(&log(&lab, node), *before, &["cannot hold", &address]).ok()
         };
         holders.iter().zip(&before).find_map(find).ok_or("no log has one")
     });
     for part in ["in use", "end whatever else listens there"] {
-        assert!(said.contains(part), "{part:?} is not in {said}");
+        assert!(message.contains(part), "{part:?} is not in {message}");
     }
     drop(taken);
     // Freeing the port is the only repair needed.
@@ -101,8 +101,8 @@ async fn a_node_without_a_valid_certificate() {
         assert!(!is_reporting(&status, place.name.as_str()), "a stranger is heard: {status:#}");
         assert_eq!(status["generation"], before["generation"]);
     }
-    let said = lab.ask(&["upstream", "drain", layout.instances[0].name.as_str()]);
-    assert_eq!(said.code, 0, "the others take commands: {said:?}");
+    let output = lab.ask(&["upstream", "drain", layout.instances[0].name.as_str()]);
+    assert_eq!(output.code, 0, "the others take commands: {output:?}");
 
     lab.cluster.kill_all(std::slice::from_ref(&process)).await.unwrap();
     for (file, text) in files.iter().zip(good) {
@@ -179,13 +179,13 @@ async fn a_disk_that_fills_while_the_node_runs() {
     let deadline = Instant::now() + Duration::from_mins(2);
     while lab.cluster.runs(&process) {
         drain = !drain;
-        let said = lab.ask(&["upstream", if drain { "drain" } else { "undrain" }, upstream]);
-        assert_eq!(said.code, 0, "the others go on: {said:?}");
+        let output = lab.ask(&["upstream", if drain { "drain" } else { "undrain" }, upstream]);
+        assert_eq!(output.code, 0, "the others go on: {output:?}");
         assert!(Instant::now() < deadline, "it runs on with a full disk");
     }
     let log_text = fs::read_to_string(log(&lab, &place)).unwrap();
-    let said: Vec<_> = log_text[beyond..].lines().filter(|line| line.starts_with("twinsite: ")).collect();
-    let [line] = said.as_slice() else { panic!("one line, please: {}", &log_text[beyond..]) };
+    let messages: Vec<_> = log_text[beyond..].lines().filter(|line| line.starts_with("twinsite: ")).collect();
+    let [line] = messages.as_slice() else { panic!("one line, please: {}", &log_text[beyond..]) };
     for part in [&data.display().to_string(), "is full", "make room, then start again"] {
         assert!(line.contains(part), "{part:?} is not in {line}");
     }

@@ -17,7 +17,7 @@ const SOON: Duration = Duration::from_secs(30);
 pub(crate) struct Guests {
     child: Child,
     orders: ChildStdin,
-    told: Receiver<RoomReport>,
+    reports: Receiver<RoomReport>,
 }
 
 /// Report that every guest has received intact messages from all others.
@@ -48,19 +48,19 @@ impl Guests {
         command.args(["--via", &service.nodes().map(|node| node.to_string()).join(",")]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let (tell, told) = channel();
+        let (sender, reports) = channel();
         std::thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
-                drop(tell.send(serde_json::from_str(&line).unwrap()));
+                drop(sender.send(serde_json::from_str(&line).unwrap()));
             }
         });
-        Self { orders: child.stdin.take().unwrap(), child, told }
+        Self { orders: child.stdin.take().unwrap(), child, reports }
     }
 
     /// Waits until all guests are (re)united: two per transport mode, with different addresses and nodes.
     pub(crate) fn together(&self) -> RoomReport {
-        let told = self.told.recv_timeout(SOON);
-        let together = told.unwrap_or_else(|error| panic!("the guests are not together: {error}"));
+        let report = self.reports.recv_timeout(SOON);
+        let together = report.unwrap_or_else(|error| panic!("the guests are not together: {error}"));
         let ways: Vec<_> = together.guests.iter().map(|guest| guest.transport.as_str()).collect();
         assert_eq!(ways, ["polling", "websocket", "websocket"].repeat(2));
         together

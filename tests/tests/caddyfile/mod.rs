@@ -352,9 +352,9 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     file.cover("lb_try_duration 2s");
     service.lab.cluster.kill(&ProcessName::Instance(first.name.clone())).await.unwrap();
     let silent = FullListener::at(first.address).await;
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     assert_eq!(service.through(one, "/").await.instance(), second_name, "another is tried");
-    let waited = asked.elapsed();
+    let waited = requested_at.elapsed();
     assert!((1_900..10_000).contains(&waited.as_millis()), "not taken within 2 s: {waited:?}");
     drop(silent);
     assert_ne!(guests.together().instance, first_name);
@@ -372,8 +372,8 @@ impl FullListener {
         let listener = socket.listen(1).unwrap().into_std().unwrap();
         let mut waiting = Vec::new();
         // Keep every connection that succeeds. The first timeout shows that the queue is full.
-        let patience = Duration::from_millis(300);
-        while let Ok(stream) = tokio::time::timeout(patience, TcpStream::connect(address)).await {
+        let connect_timeout = Duration::from_millis(300);
+        while let Ok(stream) = tokio::time::timeout(connect_timeout, TcpStream::connect(address)).await {
             waiting.push(stream.unwrap());
         }
         Self((listener, waiting))

@@ -21,7 +21,7 @@ use twinsite_testbed::process::{ClusterOptions, Launcher, MeetingProgram};
 use twinsite_tests::{CommandOutput, SocketIo, TestCluster, left_out, program, run_command};
 
 /// Timeout for any response.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The cluster, and data about its Caddyfile.
 pub(crate) struct Service {
@@ -101,12 +101,12 @@ impl Service {
 
     /// Waits until the cluster has these verdicts on these upstreams of the file.
     pub(crate) fn wait_for_verdicts(&self, wanted: &[(&str, &str)]) {
-        self.lab.wait(&format!("{wanted:?}"), PATIENCE, |status| {
+        self.lab.wait(&format!("{wanted:?}"), RESPONSE_TIMEOUT, |status| {
             let upstreams = status["upstreams"].as_array().into_iter().flatten();
-            let said: Vec<_> = upstreams
+            let verdicts: Vec<_> = upstreams
                 .map(|one| (one["name"].as_str().unwrap(), one["verdict"].as_str().unwrap()))
                 .collect();
-            wanted.iter().all(|verdict| said.contains(verdict))
+            wanted.iter().all(|verdict| verdicts.contains(verdict))
         });
     }
 
@@ -162,9 +162,9 @@ impl Service {
         let PageRequest { path, from, via, headers, in_clear } = asking;
         let via = via.unwrap_or(self.lab.cluster.layout().floating.ip());
         let to = SocketAddr::new(via, if in_clear { HTTP_PORT } else { HTTPS_PORT });
-        let stream = connect(self.client(from), to, PATIENCE).await.unwrap().into_std().unwrap();
+        let stream = connect(self.client(from), to, RESPONSE_TIMEOUT).await.unwrap().into_std().unwrap();
         stream.set_nonblocking(false).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
         let domain = self.domain;
         let request = format!("GET {path} HTTP/1.1\r\nHost: {domain}\r\nConnection: close\r\n{headers}\r\n");
         let answer = if in_clear {

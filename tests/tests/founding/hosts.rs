@@ -148,13 +148,13 @@ impl Hosts {
     #[track_caller]
     pub(super) fn run(&self, host: &str, line: &str) -> String {
         let output = self.shell(host, line);
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(
             output.status.success(),
-            "on {host}: {line}\n{said}\n{}",
+            "on {host}: {line}\n{stdout}\n{}",
             String::from_utf8_lossy(&output.stderr)
         );
-        said
+        stdout
     }
 }
 

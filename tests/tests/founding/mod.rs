@@ -25,10 +25,10 @@ impl Hosts {
             self.run(host, start);
         }
         retry("an owner", SOON, || {
-            let said = self.shell(DESK, &ask.replace("status", "status --json"));
-            let status: Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
-            let is_owned = said.status.success() && status["floating_ips"][0]["owner"]["node"].is_string();
-            is_owned.then_some(status).ok_or(format!("{said:?}"))
+            let output = self.shell(DESK, &ask.replace("status", "status --json"));
+            let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let is_owned = output.status.success() && status["floating_ips"][0]["owner"]["node"].is_string();
+            is_owned.then_some(status).ok_or(format!("{output:?}"))
         })
     }
 
@@ -41,8 +41,8 @@ impl Hosts {
         let line =
             format!("nft '{narrow}'; {check} || refused=$?; nft delete table inet narrow; exit $refused");
         let refused = self.shell(host, &line);
-        let said = String::from_utf8_lossy(&refused.stdout).into_owned();
-        assert!(refused.status.code() == Some(1) && said.contains("large ones do not"), "{refused:?}");
+        let stdout = String::from_utf8_lossy(&refused.stdout).into_owned();
+        assert!(refused.status.code() == Some(1) && stdout.contains("large ones do not"), "{refused:?}");
     }
 
     /// Runs a command that waits for a new host. Calls `join` with the command that it prints, and returns its output.
@@ -67,8 +67,8 @@ impl Hosts {
     /// Replaces a dead host with one command, and waits until the new one votes.
     fn replace_sbg_2(&self, start: &str) {
         self.lose("10.2.0.2");
-        let said = self.run(DESK, "twinsite members replace sbg-2 --folder meet --yes");
-        self.run(DESK, said.lines().find(|line| line.contains("scp -r")).unwrap());
+        let output = self.run(DESK, "twinsite members replace sbg-2 --folder meet --yes");
+        self.run(DESK, output.lines().find(|line| line.contains("scp -r")).unwrap());
         self.run("10.2.0.2", start);
         wait_until("the new node votes", SOON, || {
             let listed =
@@ -123,8 +123,8 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
     let client = "--client meet/people/eva/client.toml";
     hosts.run(DESK, &format!("twinsite status {client} && twinsite switchover --to sbg --plan {client}"));
     let refused = hosts.shell(DESK, &format!("twinsite pause --for 1m {client}"));
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(refused.status.code() == Some(1) && said.contains("viewer eva may not do this"), "{said}");
+    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(refused.status.code() == Some(1) && stderr.contains("viewer eva may not do this"), "{stderr}");
 
     hosts.replace_sbg_2(&start);
 
