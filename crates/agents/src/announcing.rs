@@ -54,7 +54,7 @@ pub struct AnnouncementTask<M: NodeRuntime, I: InstanceClient, O: ExternalProbes
     /// Drivers of the floating IPs that this node may hold.
     pub ip_driver: FloatingIpHandles,
     /// Provider routing as observed by this node.
-    pub errands: ProviderStatusMap,
+    pub provider_statuses: ProviderStatusMap,
     /// Provider routing as reported by the leader. Used when this node has no observation of its own.
     pub routes: Routes,
     /// The instances that receive the announcement.
@@ -70,7 +70,7 @@ pub struct AnnouncementTask<M: NodeRuntime, I: InstanceClient, O: ExternalProbes
 impl<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> AnnouncementTask<M, I, O> {
     /// Delivers announcements until cancelled.
     pub async fn run(mut self, stop: CancellationToken) {
-        let mut told = self.routes.changes();
+        let mut route_changes = self.routes.changes();
         let mut failures = BTreeMap::new();
         loop {
             if let Some(wanted) = self.desired_announcement() {
@@ -82,7 +82,7 @@ impl<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> AnnouncementTask<M, I
                 () = stop.cancelled() => return,
                 () = self.again.notified() => {}
                 () = self.outside.changed() => {}
-                Ok(()) = told.changed() => {}
+                Ok(()) = route_changes.changed() => {}
                 () = M::sleep(COMPARE_EVERY) => {}
             }
         }
@@ -129,7 +129,7 @@ impl<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> AnnouncementTask<M, I
                 self.ip_driver.of(ip).and_then(|ip_driver| ip_driver.observe().attached)
             },
             outside: self.outside.answers(&spec.cluster),
-            routed_to: |ip: &FloatingIpName| match self.errands.of::<M>(ip).routing {
+            routed_to: |ip: &FloatingIpName| match self.provider_statuses.of::<M>(ip).routing {
                 Some(seen) => seen.to,
                 None => self.routes.of::<M>(ip, spec.timing().lease),
             },

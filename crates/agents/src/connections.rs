@@ -131,20 +131,20 @@ struct LocalLog {
 /// Replication state of one peer for one log.
 #[derive(Default)]
 struct PeerSyncState {
-    told: PeerCursor,
-    said_at: BootTime,
+    cursor: PeerCursor,
+    sent_at: BootTime,
     /// The peer did not respond, or responded with an unexpected position.
     silent: bool,
 }
 
 impl PeerSyncState {
     fn is_due(&self, connection_log: &ConnectionLog, now: BootTime) -> bool {
-        let every = match (self.silent, self.told.is_up_to_date(connection_log)) {
+        let every = match (self.silent, self.cursor.is_up_to_date(connection_log)) {
             (true, _) => TRY_AGAIN,
             (false, true) => SAY_AGAIN,
             (false, false) => Duration::ZERO,
         };
-        now.since(self.said_at) >= every
+        now.since(self.sent_at) >= every
     }
 }
 
@@ -239,9 +239,9 @@ impl Connections {
             let listener = listeners.entry(to).or_default();
             listener.is_due(connection_log, now).then_some((key, connection_log, listener))
         });
-        let ((ip, token), connection_log, listener) = due.min_by_key(|(.., listener)| listener.said_at)?;
-        listener.said_at = now;
-        Some(SyncMessage { ip: ip.clone(), token: *token, piece: listener.told.next(connection_log) })
+        let ((ip, token), connection_log, listener) = due.min_by_key(|(.., listener)| listener.sent_at)?;
+        listener.sent_at = now;
+        Some(SyncMessage { ip: ip.clone(), token: *token, piece: listener.cursor.next(connection_log) })
     }
 
     /// Records a peer's response; `has` is `None` if there was none.
@@ -250,9 +250,9 @@ impl Connections {
         let own = known.connection_logs.get_mut(&(call.ip.clone(), call.token));
         let Some(listener) = own.and_then(|own| own.listeners.get_mut(&by)) else { return };
         listener.silent = match has {
-            Some(has) => !listener.told.record_ack(&call.piece, has),
+            Some(has) => !listener.cursor.record_ack(&call.piece, has),
             None => {
-                listener.told.record_failure();
+                listener.cursor.record_failure();
                 true
             }
         };

@@ -228,18 +228,18 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     fn renew(&self, renewal: Renewal, results: mpsc::Sender<LeaseClientInput>) {
         let (controller_task, peers) = (self.controller_task.clone(), self.peers.clone());
         let leader = self.leader();
-        let (me, within) = (self.identity.node, self.timing.lease);
+        let (me, timeout) = (self.identity.node, self.timing.lease);
         drop(M::spawn(async move {
             let (token, seq) = (renewal.token, renewal.seq);
             let answer = match leader {
                 None => return,
                 Some(leader) if leader == me => {
-                    match M::timeout(within, controller_task.renew(renewal)).await {
+                    match M::timeout(timeout, controller_task.renew(renewal)).await {
                         Ok(Ok(answer)) => answer,
                         Ok(Err(_)) | Err(_) => return,
                     }
                 }
-                Some(leader) => match peers.renew(leader, renewal, within).await {
+                Some(leader) => match peers.renew(leader, renewal, timeout).await {
                     Ok(answer) => answer,
                     Err(error) => {
                         tracing::debug!(%error, "lease renewal failed");
@@ -263,12 +263,12 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     /// Sends a release to the leader. The lease client repeats it until the state shows another owner.
     fn release(&self, release: Release) {
         let (controller_task, peers) = (self.controller_task.clone(), self.peers.clone());
-        let (me, leader, within) = (self.identity.node, self.leader(), self.timing.lease);
+        let (me, leader, timeout) = (self.identity.node, self.leader(), self.timing.lease);
         drop(M::spawn(async move {
             match leader {
                 Some(leader) if leader == me => drop(controller_task.released(release).await),
                 Some(leader) => {
-                    if let Err(error) = peers.release(leader, &release, within).await {
+                    if let Err(error) = peers.release(leader, &release, timeout).await {
                         tracing::debug!(%error, "release notice failed");
                     }
                 }

@@ -1,7 +1,7 @@
 //! Polls the provider of a routed address, and makes the provider calls that the leader assigns to this node.
 //!
 //! Before each call, a quorum confirms that the call is still wanted. This node may have been partitioned or
-//! stalled, so its state may be stale. [`ProviderCall::within`] counts from before that check. After it, no call
+//! stalled, so its state may be stale. [`ProviderCall::timeout`] counts from before that check. After it, no call
 //! starts and a running one is abandoned. A leader that cancels the call and waits that long therefore knows
 //! that none is in flight.
 
@@ -43,7 +43,7 @@ pub struct ProviderCallStatus {
     /// End of the validity of `routing`. A running node has queried the provider again by then; a suspended one has not.
     routing_expires: BootTime,
     /// The last finished provider call and its outcome.
-    pub errand: Option<(ProviderCallId, ProviderCallOutcome)>,
+    pub call: Option<(ProviderCallId, ProviderCallOutcome)>,
     /// Error of the last routing query.
     unseen: Option<String>,
     /// Error of the last provider call. Cleared once the address is routed to its owner.
@@ -73,32 +73,32 @@ impl ProviderStatusMap {
 
     /// Returns the status of one address.
     pub fn of<M: NodeRuntime>(&self, ip: &FloatingIpName) -> ProviderCallStatus {
-        self.all().get(ip).map(|said| said.at(M::boot_now())).unwrap_or_default()
+        self.all().get(ip).map(|status| status.at(M::boot_now())).unwrap_or_default()
     }
 
     /// Returns the status of every address for which this node has a provider client.
     pub fn each<M: NodeRuntime>(&self) -> BTreeMap<FloatingIpName, ProviderCallStatus> {
-        self.all().iter().map(|(ip, said)| (ip.clone(), said.at(M::boot_now()))).collect()
+        self.all().iter().map(|(ip, status)| (ip.clone(), status.at(M::boot_now()))).collect()
     }
 
     /// Stores the findings of a preflight check; an empty list means that it passed. Returns whether the status changed.
     pub fn set_findings(&self, ip: &FloatingIpName, findings: Vec<String>) -> bool {
-        self.update_status(ip, |said| said.found = findings)
+        self.update_status(ip, |status| status.found = findings)
     }
 
     /// Clears the status of an address whose provider client was removed. Keeps the outcome of the last call.
     pub fn forget(&self, ip: &FloatingIpName) {
-        if let Some(said) = self.all().get_mut(ip) {
-            *said = ProviderCallStatus { errand: said.errand, ..ProviderCallStatus::default() };
+        if let Some(status) = self.all().get_mut(ip) {
+            *status = ProviderCallStatus { call: status.call, ..ProviderCallStatus::default() };
         }
     }
 
     fn update_status(&self, ip: &FloatingIpName, change: impl FnOnce(&mut ProviderCallStatus)) -> bool {
         let mut all = self.all();
-        let said = all.entry(ip.clone()).or_default();
-        let before = said.clone();
-        change(said);
-        *said != ProviderCallStatus { routing_expires: said.routing_expires, ..before }
+        let status = all.entry(ip.clone()).or_default();
+        let before = status.clone();
+        change(status);
+        *status != ProviderCallStatus { routing_expires: status.routing_expires, ..before }
     }
 }
 
@@ -117,7 +117,7 @@ pub struct ProviderCallRunner<M: NodeRuntime, P: PeerRpc> {
     /// Client for the provider's API.
     pub api: Arc<dyn RoutedApi>,
     /// Stores the status for this node's reports.
-    pub errands: ProviderStatusMap,
+    pub provider_statuses: ProviderStatusMap,
     /// Notified when the status changes.
     pub changed: Arc<Notify>,
 }
@@ -128,11 +128,11 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let (_, mut changes) = self.raft.subscribe();
         loop {
             let state = self.raft.state();
-            if let Some(errand) = self.assigned_call(&state) {
-                let span = tracing::debug_span!("provider_call", ip = %self.ip, call = %errand.id);
-                let end = self.make_call(&errand).instrument(span).await;
-                tracing::info!(ip = %self.ip, errand = %errand.id, end = end.as_str(), "provider call ended");
-                self.update_status(|said| said.errand = Some((errand.id, end)));
+            if let Some(call) = self.assigned_call(&state) {
+                let span = tracing::debug_span!("provider_call", ip = %self.ip, call = %call.id);
+                let end = self.make_call(&call).instrument(span).await;
+                tracing::info!(ip = %self.ip, errand = %call.id, end = end.as_str(), "provider call ended");
+                self.update_status(|status| status.call = Some((call.id, end)));
                 continue;
             }
             // Without a committed specification, a query has no use and its timeout is unknown.
@@ -158,39 +158,39 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
     }
 
     fn update_status(&self, change: impl FnOnce(&mut ProviderCallStatus)) {
-        if self.errands.update_status(&self.ip, change) {
+        if self.provider_statuses.update_status(&self.ip, change) {
             self.changed.notify_one();
         }
     }
 
     /// Returns the call that is assigned to this incarnation and has not been made yet.
     fn assigned_call(&self, state: &State) -> Option<ProviderCall> {
-        let errand = state.floating_ips.get(&self.ip)?.errand.as_ref()?;
-        let mine = (errand.by, errand.incarnation) == (self.me, self.incarnation);
-        let gone = self.errands.of::<M>(&self.ip).errand.is_some_and(|(last, _)| last >= errand.id);
-        (mine && !gone).then(|| errand.clone())
+        let call = state.floating_ips.get(&self.ip)?.call.as_ref()?;
+        let mine = (call.by, call.incarnation) == (self.me, self.incarnation);
+        let gone = self.provider_statuses.of::<M>(&self.ip).call.is_some_and(|(last, _)| last >= call.id);
+        (mine && !gone).then(|| call.clone())
     }
 
     /// Returns the latest call ID, the pending call and the owner of the address.
     fn call_state(&self, state: &State) -> (ProviderCallId, Option<ProviderCallId>, Option<NodeId>) {
         let entry = state.floating_ips.get(&self.ip);
-        let errand = entry.and_then(|entry| entry.errand.as_ref()).map(|errand| errand.id);
+        let pending = entry.and_then(|entry| entry.call.as_ref()).map(|call| call.id);
         let owner = entry.and_then(|entry| entry.owner.as_ref()).map(|owner| owner.node);
-        (entry.map_or(ProviderCallId(0), |entry| entry.errands), errand, owner)
+        (entry.map_or(ProviderCallId(0), |entry| entry.last_call), pending, owner)
     }
 
     /// Whether a routing change is in progress or about to be requested.
     fn is_change_expected(&self, state: &State) -> bool {
         let Some(entry) = state.floating_ips.get(&self.ip) else { return false };
         let owner = entry.owner.as_ref().map(|owner| owner.node);
-        let seen = self.errands.of::<M>(&self.ip).routing;
-        entry.errand.is_some() || seen.is_none_or(|seen| seen.busy || seen.to != owner)
+        let seen = self.provider_statuses.of::<M>(&self.ip).routing;
+        entry.call.is_some() || seen.is_none_or(|seen| seen.busy || seen.to != owner)
     }
 
     async fn poll_routing(&self, state: &State, timeout: Duration) {
-        let (errands, under_way, owner) = self.call_state(state);
+        let (last_call, under_way, owner) = self.call_state(state);
         // Routing observed during a call does not show the result of that call.
-        let after = if under_way.is_some() { ProviderCallId(errands.0.saturating_sub(1)) } else { errands };
+        let after = if under_way.is_some() { ProviderCallId(last_call.0.saturating_sub(1)) } else { last_call };
         // Time for this query, the pause, a call and the next query.
         let expires = M::boot_now() + (3 * timeout + self.api.poll_interval(false).max(timeout / LOOK_SHARE));
         let seen = match M::timeout(timeout, self.api.routing()).await {
@@ -198,15 +198,15 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("the provider did not respond within {} ms", timeout.as_millis())),
         };
-        self.update_status(|said| {
+        self.update_status(|status| {
             // Log only the first failure, because the error text may differ each time.
-            if let Some(why) = seen.as_ref().err().filter(|_| said.unseen.is_none()) {
+            if let Some(why) = seen.as_ref().err().filter(|_| status.unseen.is_none()) {
                 tracing::warn!(ip = %self.ip, %why, "cannot read the route of a floating IP from its provider");
             }
             let is_done = seen.as_ref().is_ok_and(|seen| seen.to.is_some() && seen.to == owner);
-            said.undone = said.undone.take().filter(|_| !is_done);
-            said.routing_expires = expires;
-            (said.routing, said.unseen) = match seen {
+            status.undone = status.undone.take().filter(|_| !is_done);
+            status.routing_expires = expires;
+            (status.routing, status.unseen) = match seen {
                 Ok(seen) => (Some(seen), None),
                 Err(why) => (None, Some(why)),
             };
@@ -214,15 +214,15 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
     }
 
     /// Makes one provider call, if it is still wanted.
-    async fn make_call(&self, errand: &ProviderCall) -> ProviderCallOutcome {
-        let until = M::boot_now() + errand.within;
+    async fn make_call(&self, call: &ProviderCall) -> ProviderCallOutcome {
+        let until = M::boot_now() + call.timeout;
         if !DisabledRules::for_thread().has(DisabledRule::ErrandWithoutRecheck)
-            && !self.is_still_wanted(errand, until).await
+            && !self.is_still_wanted(call, until).await
         {
             return ProviderCallOutcome::NotMade;
         }
         let until = if DisabledRules::for_thread().has(DisabledRule::ErrandWithoutEnd) {
-            until + 20 * errand.within
+            until + 20 * call.timeout
         } else {
             until
         };
@@ -230,12 +230,12 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         if rest.is_zero() {
             return ProviderCallOutcome::NotMade;
         }
-        let late = || RoutedError::Unanswered(format!("within {} ms", errand.within.as_millis()));
-        let called = M::timeout(rest, self.api.route(errand, until)).await.unwrap_or_else(|_| Err(late()));
+        let late = || RoutedError::Unanswered(format!("within {} ms", call.timeout.as_millis()));
+        let called = M::timeout(rest, self.api.route(call, until)).await.unwrap_or_else(|_| Err(late()));
         if let Err(error) = &called {
-            tracing::warn!(ip = %self.ip, errand = %errand.id, %error, "provider call failed");
+            tracing::warn!(ip = %self.ip, errand = %call.id, %error, "provider call failed");
         }
-        self.update_status(|said| said.undone = called.as_ref().err().map(ToString::to_string));
+        self.update_status(|status| status.undone = called.as_ref().err().map(ToString::to_string));
         match called {
             Ok(()) => ProviderCallOutcome::Accepted,
             Err(RoutedError::Refused(_)) => ProviderCallOutcome::Refused,
@@ -244,14 +244,14 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
     }
 
     /// Checks through a fresh quorum round that the call is not cancelled and that its token is still the owner's.
-    async fn is_still_wanted(&self, errand: &ProviderCall, until: BootTime) -> bool {
-        let within = until.since(M::boot_now());
-        let Some(state) = confirmed_state(&self.raft, &self.peers, self.me, within).await else {
+    async fn is_still_wanted(&self, call: &ProviderCall, until: BootTime) -> bool {
+        let timeout = until.since(M::boot_now());
+        let Some(state) = confirmed_state(&self.raft, &self.peers, self.me, timeout).await else {
             return false;
         };
         let Some(entry) = state.floating_ips.get(&self.ip) else { return false };
-        let known = entry.errand.as_ref().is_some_and(|known| known.id == errand.id && !known.recalled);
-        let owned = entry.owner.as_ref().is_some_and(|owner| owner.token == errand.token && !owner.revoked);
+        let known = entry.call.as_ref().is_some_and(|known| known.id == call.id && !known.recalled);
+        let owned = entry.owner.as_ref().is_some_and(|owner| owner.token == call.token && !owner.revoked);
         known && owned
     }
 }

@@ -21,9 +21,9 @@ const AGAIN_MAX: Duration = Duration::from_secs(1);
 /// delay the others.
 pub async fn broadcast_release<M: NodeRuntime, P: PeerRpc>(peers: P, release: Release) {
     let nodes = peers.all_nodes().into_iter();
-    let mut told: FuturesUnordered<_> =
+    let mut senders: FuturesUnordered<_> =
         nodes.map(|node| send_until_superseded::<M, P>(&peers, node, &release)).collect();
-    told.next().await;
+    senders.next().await;
 }
 
 async fn send_until_superseded<M: NodeRuntime, P: PeerRpc>(peers: &P, node: NodeId, release: &Release) {
@@ -57,7 +57,7 @@ mod tests {
     /// Three peers: one hangs, one is unreachable, and one becomes leader after a few attempts.
     #[derive(Clone, Default)]
     struct FailoverPeers {
-        told_next_leader: Arc<AtomicU32>,
+        next_leader_attempts: Arc<AtomicU32>,
     }
 
     impl PeerRpc for FailoverPeers {
@@ -97,10 +97,10 @@ mod tests {
                 SILENT => std::future::pending().await,
                 REFUSING => Err(NoPeersError),
                 _ => {
-                    let told = self.told_next_leader.fetch_add(1, Ordering::Relaxed);
+                    let attempt = self.next_leader_attempts.fetch_add(1, Ordering::Relaxed);
                     // It is the leader from the third attempt, and has acted on the release by the fifth.
-                    let current = if told < 4 { release.token } else { Token::new(1, 2) };
-                    Ok(ReleaseAck { leads: told >= 2, current: Some(current) })
+                    let current = if attempt < 4 { release.token } else { Token::new(1, 2) };
+                    Ok(ReleaseAck { leads: attempt >= 2, current: Some(current) })
                 }
             }
         }
@@ -116,8 +116,8 @@ mod tests {
             token: Token::new(1, 1),
             by: ReleaseSource::Guardian,
         };
-        let told = broadcast_release::<TokioRuntime, _>(peers.clone(), release);
-        tokio::time::timeout(WITHIN, told).await.unwrap();
-        assert_eq!(peers.told_next_leader.load(Ordering::Relaxed), 5, "until it knows a later token");
+        let broadcast = broadcast_release::<TokioRuntime, _>(peers.clone(), release);
+        tokio::time::timeout(WITHIN, broadcast).await.unwrap();
+        assert_eq!(peers.next_leader_attempts.load(Ordering::Relaxed), 5, "until it knows a later token");
     }
 }

@@ -58,7 +58,7 @@ struct VoteVersions {
 
 /// A list of health votes in flight.
 struct PendingVotes {
-    told: VoteTracker,
+    tracker: VoteTracker,
     leader_term: Option<(NodeId, u64)>,
     version: u64,
 }
@@ -82,14 +82,14 @@ impl VoteTracker {
 
     /// Returns a tracker for the votes that are about to be collected and sent.
     fn sending(&self, leader_term: Option<(NodeId, u64)>) -> PendingVotes {
-        PendingVotes { told: self.clone(), leader_term, version: self.taken().version }
+        PendingVotes { tracker: self.clone(), leader_term, version: self.taken().version }
     }
 }
 
 impl PendingVotes {
     fn taken(self) {
         if let Some(leader_term) = self.leader_term {
-            let mut taken = self.told.taken();
+            let mut taken = self.tracker.taken();
             // An acknowledgement from an earlier term, or of an earlier version, may arrive late.
             let rank = |by: ((NodeId, u64), u64)| (by.0.1, by.1);
             let given = (leader_term, self.version);
@@ -123,7 +123,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
     pub async fn run(mut self, stop: CancellationToken) {
         let mut status = self.raft.status();
         let mut seq = 0;
-        let told = VoteTracker::default();
+        let tracker = VoteTracker::default();
         let mut next_full = BootTime::default();
         loop {
             let timing = timing(&self.raft);
@@ -132,12 +132,12 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 let status = status.borrow_and_update();
                 (status.leader, status.leader.map(|leader| (leader, status.term)))
             };
-            let is_due = told.needs_sending(leader_term)
+            let is_due = tracker.needs_sending(leader_term)
                 || (seq % FULL_EVERY == 0
                     && !DisabledRules::for_thread().has(DisabledRule::OpinionsToldOnce));
             let full = is_due && M::boot_now() >= next_full;
             // Take the version before collecting the votes, so that a change in between is sent again.
-            let sent = full.then(|| told.sending(leader_term));
+            let sent = full.then(|| tracker.sending(leader_term));
             let report = self.observations.report(&self.raft.state(), seq, full);
             if let Some(opinions) = &report.upstreams {
                 let count = u32::try_from(opinions.len()).unwrap_or(u32::MAX);
@@ -155,7 +155,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                     () = stop.cancelled() => return,
                     changed = self.observations.changed() => match changed {
                         ObservationChange::Opinions => {
-                            told.changed();
+                            tracker.changed();
                             next = next.min(next_full);
                         }
                         ObservationChange::Rest => break,
@@ -186,9 +186,9 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             }));
             return;
         }
-        let (peers, quorum, within) = (self.peers.clone(), self.quorum.clone(), timing.lease);
+        let (peers, quorum, timeout) = (self.peers.clone(), self.quorum.clone(), timing.lease);
         drop(M::spawn(async move {
-            let Ok(heard) = peers.report(leader, report, within).await else { return };
+            let Ok(heard) = peers.report(leader, report, timeout).await else { return };
             if heard.has_quorum {
                 quorum.record_quorum::<M>();
             }
@@ -214,26 +214,26 @@ mod tests {
 
     #[test]
     fn votes_are_resent_until_the_current_leader_has_them() {
-        let told = VoteTracker::default();
+        let tracker = VoteTracker::default();
         let (first, second) = (Some((NodeId(1), 5)), Some((NodeId(1), 6)));
-        assert!(told.needs_sending(first));
-        drop(told.sending(first));
-        assert!(told.needs_sending(first), "lost on its way");
-        told.sending(first).taken();
-        assert!(!told.needs_sending(first));
+        assert!(tracker.needs_sending(first));
+        drop(tracker.sending(first));
+        assert!(tracker.needs_sending(first), "lost on its way");
+        tracker.sending(first).taken();
+        assert!(!tracker.needs_sending(first));
 
-        let late = told.sending(first);
-        told.changed();
+        let late = tracker.sending(first);
+        tracker.changed();
         late.taken();
-        assert!(told.needs_sending(first), "what was taken is older than the change");
-        told.sending(first).taken();
-        assert!(!told.needs_sending(first));
+        assert!(tracker.needs_sending(first), "what was taken is older than the change");
+        tracker.sending(first).taken();
+        assert!(!tracker.needs_sending(first));
 
-        assert!(told.needs_sending(second), "the same node's new tenure knows nothing");
-        let late = told.sending(first);
-        told.sending(second).taken();
+        assert!(tracker.needs_sending(second), "the same node's new tenure knows nothing");
+        let late = tracker.sending(first);
+        tracker.sending(second).taken();
         late.taken();
-        assert!(!told.needs_sending(second), "a late answer of the term before changes nothing");
-        assert!(told.needs_sending(None), "nobody leads");
+        assert!(!tracker.needs_sending(second), "a late answer of the term before changes nothing");
+        assert!(tracker.needs_sending(None), "nobody leads");
     }
 }

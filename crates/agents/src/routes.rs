@@ -20,18 +20,18 @@ struct RoutingSnapshot {
 impl Routes {
     /// Stores the leader's response. Its age counts from the request, because this node may have been suspended in between.
     pub fn update(&self, requested: BootTime, to: BTreeMap<FloatingIpName, NodeId>) {
-        self.0.send_if_modified(|told| {
-            told.at = requested;
-            let changed = told.to != to;
-            told.to = to;
+        self.0.send_if_modified(|snapshot| {
+            snapshot.at = requested;
+            let changed = snapshot.to != to;
+            snapshot.to = to;
             changed
         });
     }
 
     /// Returns the node to which an address is routed, if that information is no older than `ago`.
     pub fn of<M: NodeRuntime>(&self, ip: &FloatingIpName, ago: Duration) -> Option<NodeId> {
-        let told = self.0.borrow();
-        told.to.get(ip).copied().filter(|_| M::boot_now().since(told.at) <= ago)
+        let snapshot = self.0.borrow();
+        snapshot.to.get(ip).copied().filter(|_| M::boot_now().since(snapshot.at) <= ago)
     }
 
     /// Subscribes to routing changes.

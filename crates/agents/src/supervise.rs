@@ -86,8 +86,8 @@ impl Supervisor {
 }
 
 fn panicked(panic: &(dyn Any + Send)) -> String {
-    let said = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(|s| &**s));
-    format!("panicked ({})", said.unwrap_or("no message"))
+    let message = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(|s| &**s));
+    format!("panicked ({})", message.unwrap_or("no message"))
 }
 
 #[cfg(test)]
@@ -102,15 +102,15 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_exit_or_panic_is_reported() {
-        for (task, said) in [
+        for (task, expected) in [
             (async { panic!("the sky fell") }.boxed(), "the brain panicked (the sky fell)"),
             (async {}.boxed(), "the brain ended"),
         ] {
             let supervisor = Supervisor::new(CancellationToken::new());
             tokio::spawn(supervisor.permanent("the brain", task)).await.unwrap();
             supervisor.permanent("another", async {}).await;
-            let told = next_failure(&supervisor).await.unwrap();
-            assert!(told.starts_with(said), "{told}");
+            let failure = next_failure(&supervisor).await.unwrap();
+            assert!(failure.starts_with(expected), "{failure}");
         }
     }
 

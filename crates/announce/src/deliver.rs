@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use twinsite_model::UpstreamName;
 
 /// Timeout for acquiring the file lock.
-const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between attempts to acquire the lock.
 const LOCK_RETRY: Duration = Duration::from_millis(2);
 
@@ -136,7 +136,7 @@ fn beside(path: &Path, ending: &str) -> PathBuf {
 
 /// Locks a file until the result is dropped or the process exits.
 ///
-/// Returns `None` after [`LOCK_PATIENCE`], because a stalled lock holder must not block all updates. If that
+/// Returns `None` after [`LOCK_TIMEOUT`], because a stalled lock holder must not block all updates. If that
 /// holder later writes a stale value, the next comparison repairs it.
 fn lock(path: &Path) -> Result<Option<File>, AnnounceError> {
     let path = beside(path, ".lock");
@@ -146,7 +146,7 @@ fn lock(path: &Path) -> Result<Option<File>, AnnounceError> {
     loop {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(Some(file)),
-            Err(Errno::WOULDBLOCK) if begun.elapsed() < LOCK_PATIENCE => std::thread::sleep(LOCK_RETRY),
+            Err(Errno::WOULDBLOCK) if begun.elapsed() < LOCK_TIMEOUT => std::thread::sleep(LOCK_RETRY),
             Err(Errno::WOULDBLOCK) => return Ok(None),
             Err(Errno::INTR) => {}
             Err(error) => return Err(failed(error.into())),
@@ -293,10 +293,10 @@ mod tests {
         let held = lock(&path).unwrap().unwrap();
         let begun = Instant::now();
         assert!(write(&mut announcer(&path), announcement(1, 5)).unwrap());
-        assert!(begun.elapsed() >= LOCK_PATIENCE, "it stands still: {:?}", begun.elapsed());
+        assert!(begun.elapsed() >= LOCK_TIMEOUT, "it stands still: {:?}", begun.elapsed());
         drop(held);
         let begun = Instant::now();
         assert!(write(&mut announcer(&path), announcement(2, 6)).unwrap());
-        assert!(begun.elapsed() < LOCK_PATIENCE, "nobody holds it: {:?}", begun.elapsed());
+        assert!(begun.elapsed() < LOCK_TIMEOUT, "nobody holds it: {:?}", begun.elapsed());
     }
 }

@@ -42,7 +42,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub struct AnnounceEndpoint {
     published: watch::Sender<BTreeMap<UpstreamName, Option<String>>>,
-    told: watch::Sender<BTreeMap<UpstreamName, InstanceReport>>,
+    reports: watch::Sender<BTreeMap<UpstreamName, InstanceReport>>,
 }
 
 /// The address that an instance reported it announces.
@@ -63,7 +63,7 @@ impl AnnounceEndpoint {
     /// Creates an endpoint for these instances, with no address published yet.
     pub fn new(instances: impl IntoIterator<Item = UpstreamName>) -> Self {
         let published = instances.into_iter().map(|upstream| (upstream, None)).collect();
-        Self { published: watch::Sender::new(published), told: watch::Sender::default() }
+        Self { published: watch::Sender::new(published), reports: watch::Sender::default() }
     }
 
     /// Sets the address or host name that an instance should announce.
@@ -85,16 +85,16 @@ impl AnnounceEndpoint {
 
     /// Subscribes to the instances' reports.
     pub fn reports(&self) -> watch::Receiver<BTreeMap<UpstreamName, InstanceReport>> {
-        self.told.subscribe()
+        self.reports.subscribe()
     }
 
     /// Records the address that an instance announces. The report expires after `timeout`.
     pub fn record_report(&self, upstream: &UpstreamName, announces: String, timeout: Duration) {
-        let told = InstanceReport { announces, until: Instant::now() + timeout };
-        self.told.send_if_modified(|all| {
-            let is_news = |before: &InstanceReport| before.announces() != Some(&*told.announces);
+        let report = InstanceReport { announces, until: Instant::now() + timeout };
+        self.reports.send_if_modified(|all| {
+            let is_news = |before: &InstanceReport| before.announces() != Some(&*report.announces);
             let news = all.get(upstream).is_none_or(is_news);
-            all.insert(upstream.clone(), told.clone());
+            all.insert(upstream.clone(), report.clone());
             news
         });
     }
@@ -142,10 +142,10 @@ impl AnnounceEndpoint {
 
     async fn answer(
         self,
-        asked: Result<(AnnounceQuery, bool), (StatusCode, String)>,
+        parsed: Result<(AnnounceQuery, bool), (StatusCode, String)>,
     ) -> Response<Full<Bytes>> {
-        let (question, as_text) = match asked {
-            Ok(asked) => asked,
+        let (question, as_text) = match parsed {
+            Ok(parsed) => parsed,
             Err((status, why)) => return refuse(status, why),
         };
         let upstream = &question.upstream;

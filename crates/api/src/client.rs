@@ -47,7 +47,7 @@ pub struct ClientOptions {
     /// Address translations.
     pub dial: DialMap,
     /// Timeout of a whole call, across all nodes.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Timeout of one attempt at one node.
     pub per_node: Duration,
 }
@@ -55,8 +55,8 @@ pub struct ClientOptions {
 impl ClientOptions {
     /// Returns options for interactive use: timeouts of 5 seconds per call and 1.5 seconds per node.
     pub fn new(endpoints: Vec<SocketAddr>, tls: ClientTls, domain: String) -> Self {
-        let (patience, per_node) = (Duration::from_secs(5), Duration::from_millis(1_500));
-        Self { endpoints, tls, domain, dial: DialMap::default(), patience, per_node }
+        let (timeout, per_node) = (Duration::from_secs(5), Duration::from_millis(1_500));
+        Self { endpoints, tls, domain, dial: DialMap::default(), timeout, per_node }
     }
 }
 
@@ -129,7 +129,7 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>> + Send,
     {
-        let deadline = Instant::now() + self.inner.options.patience;
+        let deadline = Instant::now() + self.inner.options.timeout;
         let mut last: Option<ApiError> = None;
         loop {
             let mut hint = None;
@@ -244,7 +244,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     /// Returns a client of two unused addresses. The test supplies the responses.
-    fn client(patience: Duration) -> Client {
+    fn client(timeout: Duration) -> Client {
         let nothing = ClientTls { ca: Vec::new(), cert: Vec::new(), key: Vec::new() };
         let endpoints = vec![SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 2))];
         let nodes = endpoints.iter().map(|address| {
@@ -252,7 +252,7 @@ mod tests {
             Node { address: *address, channel: endpoint.connect_lazy() }
         });
         let nodes = nodes.collect();
-        let options = ClientOptions { patience, ..ClientOptions::new(endpoints, nothing, String::new()) };
+        let options = ClientOptions { timeout, ..ClientOptions::new(endpoints, nothing, String::new()) };
         Client::of(options, nodes, Consistency::Linearizable)
     }
 
@@ -262,10 +262,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_change_whose_outcome_is_unknown_is_repeated() {
-        let asked = AtomicUsize::new(0);
+        let attempts = AtomicUsize::new(0);
         let client = client(Duration::from_secs(5));
         let answer = client.call_with_retries(|_| async {
-            match asked.fetch_add(1, Ordering::Relaxed) {
+            match attempts.fetch_add(1, Ordering::Relaxed) {
                 0 => refused(ErrorReason::OutcomeUnknown),
                 1 => refused(ErrorReason::NoQuorum),
                 _ => Ok(7),
@@ -276,27 +276,27 @@ mod tests {
 
     #[tokio::test]
     async fn an_unknown_outcome_outranks_other_errors() {
-        let asked = AtomicUsize::new(0);
+        let attempts = AtomicUsize::new(0);
         let client = client(Duration::from_millis(200));
         let answer = client.call_with_retries(|_| async {
-            match asked.fetch_add(1, Ordering::Relaxed) {
+            match attempts.fetch_add(1, Ordering::Relaxed) {
                 0 => refused(ErrorReason::OutcomeUnknown),
                 _ => refused(ErrorReason::NoQuorum),
             }
         });
         assert_eq!(answer.await.unwrap_err().reason, ErrorReason::OutcomeUnknown);
-        assert!(asked.load(Ordering::Relaxed) > 2, "it was not asked again");
+        assert!(attempts.load(Ordering::Relaxed) > 2, "it was not asked again");
     }
 
     #[tokio::test]
     async fn a_permanent_error_is_not_retried() {
-        let asked = AtomicUsize::new(0);
+        let attempts = AtomicUsize::new(0);
         let client = client(Duration::from_secs(5));
         let answer = client.call_with_retries(|_| async {
-            asked.fetch_add(1, Ordering::Relaxed);
+            attempts.fetch_add(1, Ordering::Relaxed);
             refused(ErrorReason::RuleForbids)
         });
         assert_eq!(answer.await.unwrap_err().reason, ErrorReason::RuleForbids);
-        assert_eq!(asked.into_inner(), 1);
+        assert_eq!(attempts.into_inner(), 1);
     }
 }

@@ -91,16 +91,16 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
             format!("room {} is on {upstream}", &room.to_string()[..8])
         }
         Event::RoomsExpired { count } => format!("{count} unused rooms were forgotten"),
-        Event::ErrandSent { ip, errand } => format!(
+        Event::ErrandSent { ip, call } => format!(
             "{ip}: {} calls the provider to route it to {} (call {}, token {})",
-            names.name(errand.by),
-            names.name(errand.to),
-            errand.id,
-            errand.token
+            names.name(call.by),
+            names.name(call.to),
+            call.id,
+            call.token
         ),
-        Event::ErrandRecalled { ip, errand } => format!("{ip}: provider call {errand} was cancelled"),
-        Event::ErrandEnded { ip, errand, end } => {
-            format!("{ip}: provider call {errand} ended: {}", end.as_str())
+        Event::ErrandRecalled { ip, call } => format!("{ip}: provider call {call} was cancelled"),
+        Event::ErrandEnded { ip, call, end } => {
+            format!("{ip}: provider call {call} ended: {}", end.as_str())
         }
         Event::DrillBegan { drill, name, by, runner, until } => {
             format!(

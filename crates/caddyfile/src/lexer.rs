@@ -187,12 +187,12 @@ mod tests {
 
     /// Formats words as `line:column:text`. `"` marks a quoted word, and `>` the first word of a line.
     fn format_words(text: &str) -> Vec<String> {
-        let said = |word: &Word| {
+        let format_word = |word: &Word| {
             let (begin, quote) =
                 (if word.begins_line { ">" } else { "" }, if word.is_quoted { "\"" } else { "" });
             format!("{}:{}:{begin}{quote}{}{quote}", word.place.line, word.place.column, word.text)
         };
-        cut(text).unwrap().iter().map(said).collect()
+        cut(text).unwrap().iter().map(format_word).collect()
     }
 
     #[test]

@@ -156,16 +156,16 @@ impl Connector {
         }
     }
 
-    /// Probes for HTTP/2 support on `asked`, discards that connection, and opens a new one.
+    /// Probes for HTTP/2 support on `probe_stream`, discards that connection, and opens a new one.
     async fn discover(
         &self,
         target: &ConnectTarget,
-        asked: TcpStream,
+        probe_stream: TcpStream,
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
         // The other half of the time is reserved for the real connection.
-        let said = speaks_http2(asked, timeout / 2).await?;
-        if let Some(speaks) = said
+        let probe_result = speaks_http2(probe_stream, timeout / 2).await?;
+        if let Some(speaks) = probe_result
             && self.discovered.note(&target.address, speaks)
             && !speaks
         {
@@ -175,7 +175,7 @@ impl Connector {
             );
         }
         // If the probe timed out, use HTTP/1.1 now and probe again on the next connection.
-        Ok((Stream::Left(self.dial_target(target, timeout).await?), http_version(said == Some(true))))
+        Ok((Stream::Left(self.dial_target(target, timeout).await?), http_version(probe_result == Some(true))))
     }
 
     async fn dial_target(
@@ -289,9 +289,9 @@ mod tests {
             match connected {
                 Ok((mut stream, HttpVersion::Http1)) => {
                     assert!(works, "{tls:?}");
-                    let mut said = Vec::new();
-                    stream.read_to_end(&mut said).await.unwrap();
-                    assert_eq!(said, b"hello");
+                    let mut received = Vec::new();
+                    stream.read_to_end(&mut received).await.unwrap();
+                    assert_eq!(received, b"hello");
                 }
                 Err(ConnectError::Tls(_)) => assert!(!works, "{tls:?}"),
                 other => panic!("{other:?}"),
@@ -303,8 +303,8 @@ mod tests {
     async fn an_upstream_without_http2_is_probed_once_and_gets_http1() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let asked = Arc::new(AtomicUsize::new(0));
-        let counted = Arc::clone(&asked);
+        let probes = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&probes);
         tokio::spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -324,7 +324,7 @@ mod tests {
             let (_, spoken) = connector.connect(&target, Purpose::Requests, SOON).await.unwrap();
             assert_eq!(spoken, HttpVersion::Http1);
         }
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
+        assert_eq!(probes.load(Ordering::Relaxed), 1);
         let (_, spoken) = connector.connect(&target, Purpose::Upgrade, SOON).await.unwrap();
         assert_eq!(spoken, HttpVersion::Http1);
     }
@@ -347,10 +347,10 @@ mod tests {
         let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let bad = closed.local_addr().unwrap();
         drop(closed);
-        let within = Duration::from_secs(5);
-        let stream = race_addresses(&DialMap::default(), &[bad, good], within).await.unwrap();
+        let timeout = Duration::from_secs(5);
+        let stream = race_addresses(&DialMap::default(), &[bad, good], timeout).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
-        let error = race_addresses(&DialMap::default(), &[bad, bad], within).await.unwrap_err();
+        let error = race_addresses(&DialMap::default(), &[bad, bad], timeout).await.unwrap_err();
         assert!(matches!(error, ConnectError::Refused(_)), "{error}");
     }
 
@@ -360,9 +360,9 @@ mod tests {
         let good = listener.local_addr().unwrap();
         // A listener whose queue is full answers no more connection attempts.
         let silent = socket_with_full_queue();
-        let within = Duration::from_secs(2);
+        let timeout = Duration::from_secs(2);
         let begun = Instant::now();
-        let stream = race_addresses(&DialMap::default(), &[silent.address, good], within).await.unwrap();
+        let stream = race_addresses(&DialMap::default(), &[silent.address, good], timeout).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
         assert!(begun.elapsed() >= ATTEMPT_DELAY, "the first one answered: {:?}", begun.elapsed());
     }

@@ -15,7 +15,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The frame type that a server must send first.
 const SETTINGS: u8 = 4;
 /// Maximum wait for a response. An HTTP/2 server responds immediately.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a negative result is cached. Another program may later serve the address.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
@@ -28,7 +28,7 @@ pub(crate) async fn speaks_http2<S: AsyncRead + AsyncWrite + Unpin>(
     stream.write_all(PREFACE).await?;
     stream.flush().await?;
     let mut head = [0; 9];
-    match tokio::time::timeout(PATIENCE.min(timeout), stream.read_exact(&mut head)).await {
+    match tokio::time::timeout(PROBE_TIMEOUT.min(timeout), stream.read_exact(&mut head)).await {
         Ok(Ok(_)) => Ok(Some(head[3] == SETTINGS && head[5..] == [0; 4])),
         // The peer closed the connection.
         Ok(Err(_)) => Ok(Some(false)),
@@ -66,9 +66,9 @@ mod tests {
     async fn answered(answer: &'static [u8]) -> Option<bool> {
         let (here, mut there) = tokio::io::duplex(1_024);
         let server = async {
-            let mut asked = vec![0; PREFACE.len()];
-            there.read_exact(&mut asked).await.unwrap();
-            assert_eq!(asked, PREFACE);
+            let mut received = vec![0; PREFACE.len()];
+            there.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, PREFACE);
             there.write_all(answer).await.unwrap();
             let _silent = (!answer.is_empty()).then_some(there); // otherwise the connection closes
             std::future::pending::<()>().await;
@@ -115,7 +115,7 @@ mod tests {
         ])) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
             let stream = tokio::io::join(&bytes[..], tokio::io::sink());
-            let found = runtime.block_on(speaks_http2(stream, PATIENCE)).unwrap();
+            let found = runtime.block_on(speaks_http2(stream, PROBE_TIMEOUT)).unwrap();
             let settings = bytes.len() >= 9 && bytes[3] == SETTINGS && bytes[5..9].iter().all(|byte| *byte == 0);
             proptest::prop_assert_eq!(found, Some(settings));
         }

@@ -99,13 +99,13 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         return if roots.is_empty() { Err(TlsSetupError::NoAuthorities) } else { Ok(roots) };
     };
-    let told = |problem: String| TlsSetupError::Authorities { path: path.to_owned(), problem };
-    let pem = std::fs::read(path).map_err(|error| told(error.to_string()))?;
+    let to_error = |problem: String| TlsSetupError::Authorities { path: path.to_owned(), problem };
+    let pem = std::fs::read(path).map_err(|error| to_error(error.to_string()))?;
     for certificate in CertificateDer::pem_slice_iter(twinsite_text::without_byte_order_mark(&pem)) {
-        let certificate = certificate.map_err(|error| told(format!("not PEM: {}", pem_problem(&error))))?;
-        roots.add(certificate).map_err(|error| told(error.to_string()))?;
+        let certificate = certificate.map_err(|error| to_error(format!("not PEM: {}", pem_problem(&error))))?;
+        roots.add(certificate).map_err(|error| to_error(error.to_string()))?;
     }
-    if roots.is_empty() { Err(told("there is no certificate in it".to_owned())) } else { Ok(roots) }
+    if roots.is_empty() { Err(to_error("there is no certificate in it".to_owned())) } else { Ok(roots) }
 }
 
 /// Returns a verifier that accepts any certificate.

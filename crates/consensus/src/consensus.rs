@@ -135,8 +135,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// Meanwhile it asks the members whether a forced recovery has excluded this node.
     async fn begin<T: Transport>(self, peers: Vec<Peer<RT, T>>) {
         // Twice the lease. A peer that has not responded by then counts as down and is checked on later contact.
-        let patience = 2 * self.shared.options.timing.election_max;
-        let greetings = join_all(peers.iter().map(|peer| peer.handshake(patience)));
+        let timeout = 2 * self.shared.options.timing.election_max;
+        let greetings = join_all(peers.iter().map(|peer| peer.handshake(timeout)));
         join(RT::sleep(self.shared.options.start_delay), greetings).await;
         let mut ready = self.shared.ready.subscribe();
         let stopped = self.shared.published.until_stopped();

@@ -35,7 +35,7 @@ struct ElectionTimer<Instant> {
     /// Time at which this node last supported another node's election.
     helped: Option<Instant>,
     /// Time of the first pre-vote request from another node since the last leader contact.
-    asked: Option<Instant>,
+    pre_vote_at: Option<Instant>,
 }
 
 impl<Instant: openraft::Instant> ElectionTimer<Instant> {
@@ -68,7 +68,7 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
         let (_, heard) = self.heard?;
         let behind = timing.heartbeat * self.position();
         let first = heard + timing.election_max + timing.heartbeat + behind;
-        let another = self.helped.max(self.asked.filter(|asked| *asked > heard));
+        let another = self.helped.max(self.pre_vote_at.filter(|pre_vote_at| *pre_vote_at > heard));
         let after_help = another.map(|another| another + 2 * timing.heartbeat + behind);
         let again = stood.filter(|stood| *stood > heard);
         let again = again.map(|stood| stood + timing.heartbeat.max((stood - heard) / 8));
@@ -86,7 +86,7 @@ impl<RT: AsyncRuntime> ElectionSchedule<RT> {
             order: Arc::default(),
             heard: None,
             helped: None,
-            asked: None,
+            pre_vote_at: None,
         }))
     }
 
@@ -98,10 +98,10 @@ impl<RT: AsyncRuntime> ElectionSchedule<RT> {
     /// Records a pre-vote request from another node.
     pub(crate) fn record_pre_vote_request(&self) {
         self.0.send_if_modified(|turn| {
-            let is_first = turn.asked.is_none_or(|asked| turn.heard.is_some_and(|(_, heard)| asked <= heard));
+            let is_first = turn.pre_vote_at.is_none_or(|pre_vote_at| turn.heard.is_some_and(|(_, heard)| pre_vote_at <= heard));
             if is_first {
                 tracing::debug!("another node requested a pre-vote");
-                turn.asked = Some(openraft::Instant::now());
+                turn.pre_vote_at = Some(openraft::Instant::now());
             }
             is_first
         });
@@ -174,16 +174,16 @@ mod tests {
     #[tokio::test]
     async fn only_the_first_pre_vote_after_leader_contact_counts() {
         let turns = ElectionSchedule::<TokioRuntime>::new(NodeId(1));
-        let asked = || {
+        let request_pre_vote = || {
             turns.record_pre_vote_request();
-            turns.0.borrow().asked.unwrap()
+            turns.0.borrow().pre_vote_at.unwrap()
         };
-        let first = asked();
-        assert_eq!(asked(), first, "who is cut off asks again and again");
+        let first = request_pre_vote();
+        assert_eq!(request_pre_vote(), first, "who is cut off asks again and again");
         turns.record_leader_contact(NodeId(2));
-        let second = asked();
+        let second = request_pre_vote();
         assert!(second > first, "another silence");
-        assert_eq!(asked(), second);
+        assert_eq!(request_pre_vote(), second);
     }
 
     #[test]
@@ -193,7 +193,7 @@ mod tests {
         let ms = Duration::from_millis;
         let (leader, order) = (NodeId(3), [3, 2, 1].map(NodeId).into());
         let turn =
-            ElectionTimer { me: NodeId(1), order, heard: Some((leader, heard)), helped: None, asked: None };
+            ElectionTimer { me: NodeId(1), order, heard: Some((leader, heard)), helped: None, pre_vote_at: None };
         let comes = |turn: &ElectionTimer<Instant>, stood: Option<Duration>| {
             turn.next_election_at(&timing, stood.map(|stood| heard + stood)).unwrap() - heard
         };
@@ -208,9 +208,9 @@ mod tests {
 
         let helps = ElectionTimer { helped: Some(heard + ms(390)), ..turn.clone() };
         assert_eq!(comes(&helps, Some(ms(340))), ms(390) + timing.heartbeat * 3);
-        let asked = ElectionTimer { asked: Some(heard + ms(160)), ..turn.clone() };
-        assert_eq!(comes(&asked, None), ms(160) + timing.heartbeat * 3);
-        let before = ElectionTimer { heard: Some((leader, heard + ms(200))), ..asked };
+        let after_pre_vote = ElectionTimer { pre_vote_at: Some(heard + ms(160)), ..turn.clone() };
+        assert_eq!(comes(&after_pre_vote, None), ms(160) + timing.heartbeat * 3);
+        let before = ElectionTimer { heard: Some((leader, heard + ms(200))), ..after_pre_vote };
         assert_eq!(comes(&before, None), ms(200) + first, "asked in an earlier silence");
         // A candidacy from before the last leader contact has no effect.
         let later = ElectionTimer { heard: Some((leader, heard + ms(1_000))), ..turn.clone() };

@@ -232,12 +232,12 @@ pub enum TransferError {
     Unreachable(NodeId),
     /// The target responds so slowly that other nodes would start an election before it takes over. No
     /// transfer was attempted.
-    #[error("node {node} does not respond within {} ms, and would take over too late", .within.as_millis())]
+    #[error("node {node} does not respond within {} ms, and would take over too late", .timeout.as_millis())]
     TooSlow {
         /// The node.
         node: NodeId,
         /// The required response time.
-        within: Duration,
+        timeout: Duration,
     },
     /// The target's log is behind. No transfer was attempted.
     #[error("node {node} is {behind} log entries behind")]

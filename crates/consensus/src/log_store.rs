@@ -106,12 +106,12 @@ impl<RT: AsyncRuntime> RaftLogReader<Types<RT>> for LogStore {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let log = self.log();
         let mut bytes = 0;
-        let within = log.entries.range(start..end).take_while(|(_, entry)| {
+        let batch = log.entries.range(start..end).take_while(|(_, entry)| {
             let is_first = bytes == 0;
             bytes += wire::entry_size(entry);
             is_first || bytes <= READ_BYTES
         });
-        Ok(within.map(|(_, entry)| entry.clone()).collect())
+        Ok(batch.map(|(_, entry)| entry.clone()).collect())
     }
 }
 

@@ -36,9 +36,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if !self.wait_for_metrics(timing.election_min, answers).await {
             return Err(TransferError::Unreachable(to));
         }
-        let within = timing.election_min / ROUND_TRIPS;
-        if RT::Instant::now() - asked_at > within {
-            return Err(TransferError::TooSlow { node: to, within });
+        let timeout = timing.election_min / ROUND_TRIPS;
+        if RT::Instant::now() - asked_at > timeout {
+            return Err(TransferError::TooSlow { node: to, timeout });
         }
         let complete = |metrics: &RaftMetrics<Types<RT>>| {
             let matched: Option<LogId> =

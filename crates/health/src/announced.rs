@@ -86,9 +86,9 @@ async fn poll_loop(
             () = sleep(pause) => {}
             () = soon.notified() => hurried = HURRIED,
         }
-        let asked = targets.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let current_targets = targets.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut answers = tokio::task::JoinSet::new();
-        for instance in asked {
+        for instance in current_targets {
             let (connector, mut reader) =
                 (Arc::clone(&connector), readers.remove(&instance).unwrap_or_default());
             answers.spawn(async move {

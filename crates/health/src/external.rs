@@ -265,10 +265,10 @@ mod tests {
         ])) {
             if let Some(ExternalProbeResult::Answered { cluster, node, token, incarnation }) = parse_identity(&bytes) {
                 let cluster = serde_json::Value::from(cluster);
-                let said = format!(
+                let serialized = format!(
                     r#"{{"cluster":{cluster},"node_id":{node},"token":"{token}","incarnation":"{:x}"}}"#, incarnation.0
                 );
-                proptest::prop_assert_eq!(parse_identity(said.as_bytes()), parse_identity(&bytes));
+                proptest::prop_assert_eq!(parse_identity(serialized.as_bytes()), parse_identity(&bytes));
             }
         }
     }

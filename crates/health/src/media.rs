@@ -22,7 +22,7 @@ const EVERY: Duration = Duration::from_secs(5);
 /// Delay after a change, so that the resulting rules are in place.
 const SOON: Duration = Duration::from_millis(300);
 /// Timeout of one attempt. There are `TRIES` attempts, because datagrams can be lost.
-const PATIENCE: Duration = Duration::from_millis(700);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
 const TRIES: usize = 3;
 /// Maximum number of concurrent probes.
 const AT_ONCE: usize = 32;
@@ -107,9 +107,9 @@ async fn probe_loop(
     soon: Arc<Notify>,
 ) {
     loop {
-        let asked = targets.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let current_targets = targets.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut found = BTreeMap::new();
-        for some in asked.chunks(AT_ONCE) {
+        for some in current_targets.chunks(AT_ONCE) {
             let mut questions = JoinSet::new();
             for target in some.iter().cloned() {
                 let to = dial.resolve(target.address);
@@ -139,8 +139,8 @@ pub async fn ask(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
     let mut answer = MediaAnswer::Silent;
     for _ in 0..TRIES {
         // Each attempt uses a new source port, because a router's state for the previous port may point to a failed host.
-        let asked = timeout(PATIENCE, exchange(upstream, to)).await;
-        answer = match asked {
+        let result = timeout(ATTEMPT_TIMEOUT, exchange(upstream, to)).await;
+        answer = match result {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => MediaAnswer::Unattended,
             Ok(Err(_)) | Err(_) => MediaAnswer::Silent,

@@ -276,7 +276,7 @@ proptest::proptest! {
         let (well, opens) = (judge_response(&settings, &answer).is_ok(), judge_handshake(&answer).is_ok());
         proptest::prop_assert!(status.is_success() || !well && !opens);
         if let Ok(json) = serde_json::from_slice::<serde_json::Value>(&body)
-            && json.get("status").is_some_and(|said| said.is_object() || said.is_array() || said.is_null())
+            && json.get("status").is_some_and(|status| status.is_object() || status.is_array() || status.is_null())
         {
             proptest::prop_assert!(!well, "{}", json);
         }

@@ -228,10 +228,10 @@ mod tests {
         assert_eq!(other.problem(&meet(), NODE, now), Some(CertificateProblem::OtherAuthority));
 
         let own = status(&authority, &authority.node(NODE, &[]).unwrap().certificate);
-        let said = own.problem(&meet(), NodeId(4), now).unwrap().to_string();
+        let message = own.problem(&meet(), NodeId(4), now).unwrap().to_string();
         assert!(
-            said.contains("belongs to twinsite://meet/node/3, this node is twinsite://meet/node/4"),
-            "{said}"
+            message.contains("belongs to twinsite://meet/node/3, this node is twinsite://meet/node/4"),
+            "{message}"
         );
 
         let ada = authority.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap();

@@ -364,8 +364,8 @@ mod tests {
         fn fuzz_node_file(bytes in mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/example"), "toml"))) {
             let text = String::from_utf8_lossy(&bytes);
             if let Err(error) = parse_toml::<NodeConfig>(&text) {
-                let said = error.to_string();
-                proptest::prop_assert!(!said.contains('\n'), "{}", said);
+                let message = error.to_string();
+                proptest::prop_assert!(!message.contains('\n'), "{}", message);
             }
         }
     }

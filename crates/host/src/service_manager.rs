@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 /// Number of pings per watchdog timeout, so that two may be late.
-const SIGNS_IN_PATIENCE: u32 = 4;
+const PINGS_PER_TIMEOUT: u32 = 4;
 
 /// Reports readiness. `doing` is the status text for `systemctl status`.
 pub fn ready(doing: &str) {
@@ -26,8 +26,8 @@ pub fn stopping() {
 /// Sends watchdog pings. Run it as a task: if the runtime blocks and cannot serve requests, the pings stop
 /// too. Returns immediately if the watchdog is disabled.
 pub async fn send_watchdog_pings() {
-    let Some(patience) = sd_notify::watchdog_enabled().filter(|patience| !patience.is_zero()) else { return };
-    let every = (patience / SIGNS_IN_PATIENCE).max(Duration::from_millis(1));
+    let Some(timeout) = sd_notify::watchdog_enabled().filter(|timeout| !timeout.is_zero()) else { return };
+    let every = (timeout / PINGS_PER_TIMEOUT).max(Duration::from_millis(1));
     loop {
         notify(&[NotifyState::Watchdog]);
         tokio::time::sleep(every).await;

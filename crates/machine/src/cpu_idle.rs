@@ -20,21 +20,21 @@ const LATENCY: &str = "/dev/cpu_dma_latency";
 #[derive(Debug)]
 pub struct CpuIdleInhibitor {
     /// Closing the file ends the request.
-    _wish: Option<File>,
+    _request: Option<File>,
 }
 
 impl CpuIdleInhibitor {
     /// Requests zero latency, if permitted.
     pub fn keep() -> Self {
-        Self { _wish: request_zero_latency(LATENCY) }
+        Self { _request: request_zero_latency(LATENCY) }
     }
 }
 
 fn request_zero_latency(file: &str) -> Option<File> {
-    let mut wish = File::options().write(true).open(file).ok()?;
+    let mut request = File::options().write(true).open(file).ok()?;
     // In microseconds, in the kernel's binary format.
-    wish.write_all(&0_i32.to_ne_bytes()).ok()?;
-    Some(wish)
+    request.write_all(&0_i32.to_ne_bytes()).ok()?;
+    Some(request)
 }
 
 #[cfg(test)]

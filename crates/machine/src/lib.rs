@@ -46,7 +46,7 @@ impl Stall {
         self.to.saturating_duration_since(self.from)
     }
 
-    fn within(&self, from: Instant, to: Instant) -> bool {
+    fn overlaps(&self, from: Instant, to: Instant) -> bool {
         self.from <= to && from <= self.to
     }
 }
@@ -87,7 +87,7 @@ impl StallMonitor {
     /// second adds up to that.
     pub fn most_lost(&self, from: Instant, to: Instant) -> Duration {
         let stalls = self.stalls.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut meanwhile: Vec<_> = stalls.iter().filter(|stall| stall.within(from, to)).collect();
+        let mut meanwhile: Vec<_> = stalls.iter().filter(|stall| stall.overlaps(from, to)).collect();
         meanwhile.sort_unstable_by_key(|stall| stall.from);
         let lost_from = |first: usize| {
             let (first, later) = (meanwhile[first], &meanwhile[first..]);

@@ -84,16 +84,16 @@ impl NotificationTarget {
 
 /// Reads a secret file. It is read on every use, so that a new secret takes effect immediately.
 pub(crate) fn secret(path: &Path) -> Result<String, DeliveryError> {
-    let told = |problem: String| DeliveryError::Secret { file: path.display().to_string(), problem };
+    let to_error = |problem: String| DeliveryError::Secret { file: path.display().to_string(), problem };
     let read = || -> io::Result<String> {
         let mut text = String::new();
         File::open(path)?.take(SECRET_BYTES_MAX + 1).read_to_string(&mut text)?;
         Ok(text)
     };
-    let text = read().map_err(|error| told(error.to_string()))?;
+    let text = read().map_err(|error| to_error(error.to_string()))?;
     let secret = text.trim_start_matches('\u{feff}').trim();
     if secret.is_empty() || text.len() as u64 > SECRET_BYTES_MAX || secret.contains(char::is_whitespace) {
-        return Err(told("the file must contain exactly one URL or secret, on one line".to_owned()));
+        return Err(to_error("the file must contain exactly one URL or secret, on one line".to_owned()));
     }
     Ok(secret.to_owned())
 }

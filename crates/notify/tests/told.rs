@@ -32,16 +32,16 @@ fn server(
 ) -> (SocketAddr, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let (heard, told) = channel();
+    let (sender, receiver) = channel();
     std::thread::spawn(move || {
         for (number, stream) in listener.incoming().enumerate() {
-            let said = talk(&mut BufReader::new(stream.unwrap()), number);
-            if heard.send(said).is_err() {
+            let transcript = talk(&mut BufReader::new(stream.unwrap()), number);
+            if sender.send(transcript).is_err() {
                 return;
             }
         }
     });
-    (address, told)
+    (address, receiver)
 }
 
 /// An HTTP server that responds with these statuses in order, and then repeats the last one.
@@ -101,33 +101,33 @@ fn target(folder: &tempfile::TempDir, kind: &str, secret: &str) -> NotificationT
 #[tokio::test]
 async fn a_webhook_gets_json_and_a_topic_gets_text() {
     let folder = tempfile::tempdir().unwrap();
-    let (address, told) = http(&[200]);
+    let (address, receiver) = http(&[200]);
     target(&folder, "webhook", &format!("http://{address}/hook?key=1")).deliver(&message()).await.unwrap();
-    let said = told.recv_timeout(SOON).unwrap();
-    assert!(said.starts_with("POST /hook?key=1 HTTP/1.1\r\n"), "{said}");
-    let body: Value = serde_json::from_str(said.split("\r\n\r\n").nth(1).unwrap()).unwrap();
+    let request = receiver.recv_timeout(SOON).unwrap();
+    assert!(request.starts_with("POST /hook?key=1 HTTP/1.1\r\n"), "{request}");
+    let body: Value = serde_json::from_str(request.split("\r\n\r\n").nth(1).unwrap()).unwrap();
     assert_eq!((&body["urgency"], &body["title"]), (&"alarm".into(), &message().title.into()));
 
     target(&folder, "ntfy", &format!("http://{address}/topic")).deliver(&message()).await.unwrap();
-    let said = told.recv_timeout(SOON).unwrap();
-    let (head, body) = said.split_once("\r\n\r\n").unwrap();
+    let request = receiver.recv_timeout(SOON).unwrap();
+    let (head, body) = request.split_once("\r\n\r\n").unwrap();
     assert!(head.to_ascii_lowercase().contains("priority: urgent"), "{head}");
     assert_eq!(body, format!("{}\n{}", message().title, message().text));
 }
 
 #[tokio::test]
 async fn mail_reaches_every_recipient() {
-    let (address, told) = smtp();
+    let (address, receiver) = smtp();
     let text = format!(
         "[[mail]]\nserver = \"smtp://{address}\"\nfrom = \"twinsite@example.org\"\n\
          to = [\"ada@example.org\", \"bob@example.org\"]\n"
     );
     let config: NotifyConfig = toml::from_str(&text).unwrap();
     NotificationTarget::all(&config)[0].deliver(&message()).await.unwrap();
-    let said = told.recv_timeout(SOON).unwrap();
+    let transcript = receiver.recv_timeout(SOON).unwrap();
     let readers = ["RCPT TO:<ada@example.org>", "RCPT TO:<bob@example.org>"];
     for line in readers.into_iter().chain(["From: twinsite@example.org", "Subject: "]) {
-        assert!(said.contains(line), "{line}: {said}");
+        assert!(transcript.contains(line), "{line}: {transcript}");
     }
 }
 
@@ -152,11 +152,11 @@ async fn distinguishes_permanent_from_temporary_errors() {
 #[tokio::test]
 async fn a_temporary_failure_is_retried() {
     let folder = tempfile::tempdir().unwrap();
-    let (address, told) = http(&[503, 200]);
+    let (address, receiver) = http(&[503, 200]);
     let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
     let target = target(&folder, "webhook", &format!("http://{address}/"));
     NotificationDispatcher::start(vec![target], &mut tasks, &stop).send(&message());
-    let both = tokio::task::spawn_blocking(move || [told.recv_timeout(SOON), told.recv_timeout(SOON)]).await;
+    let both = tokio::task::spawn_blocking(move || [receiver.recv_timeout(SOON), receiver.recv_timeout(SOON)]).await;
     let [first, second] = both.unwrap().map(Result::unwrap);
     assert_eq!(first, second);
     stop.cancel();

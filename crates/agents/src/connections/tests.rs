@@ -72,30 +72,30 @@ proptest! {
     #[test]
     fn a_replica_converges_to_the_log(history in prop::collection::vec(sync_event(), 0..200), changes in 1_usize..12, piece in 1_usize..5) {
         let mut connection_log = log_with_limits(changes, piece);
-        let (mut told, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
+        let (mut cursor, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
         let mut late = Vec::new();
         for event in history {
             match event {
                 SyncEvent::Changes(number, is_open) => prop_assert!(connection_log.record(connection(number), is_open)),
                 SyncEvent::Told => {
-                    let piece = told.next(&connection_log);
+                    let piece = cursor.next(&connection_log);
                     let has = copy.apply(piece.clone()).unwrap();
-                    told.record_ack(&piece, has);
-                    if told.is_up_to_date(&connection_log) {
+                    cursor.record_ack(&piece, has);
+                    if cursor.is_up_to_date(&connection_log) {
                         prop_assert_eq!(all(copy.connections()), all(connection_log.connections()));
                     }
                 }
                 SyncEvent::RequestLost => {
-                    told.next(&connection_log);
-                    told.record_failure();
+                    cursor.next(&connection_log);
+                    cursor.record_failure();
                 }
                 SyncEvent::AnswerLost => {
-                    copy.apply(told.next(&connection_log)).unwrap();
-                    told.record_failure();
+                    copy.apply(cursor.next(&connection_log)).unwrap();
+                    cursor.record_failure();
                 }
                 SyncEvent::Late => {
-                    late.push(told.next(&connection_log));
-                    told.record_failure();
+                    late.push(cursor.next(&connection_log));
+                    cursor.record_failure();
                 }
                 SyncEvent::Comes => {
                     for piece in late.drain(..) {
@@ -110,14 +110,14 @@ proptest! {
         let enough = 4 + 2 * (connection_log.len() / piece + 1) + changes;
         let mut messages = 0;
         loop {
-            let next = told.next(&connection_log);
+            let next = cursor.next(&connection_log);
             let has = copy.apply(next.clone()).unwrap();
-            let leads_on = told.record_ack(&next, has);
+            let leads_on = cursor.record_ack(&next, has);
             messages += 1;
-            if leads_on && told.is_up_to_date(&connection_log) {
+            if leads_on && cursor.is_up_to_date(&connection_log) {
                 break;
             }
-            prop_assert!(messages <= enough, "{:?} after {} messages", told, messages);
+            prop_assert!(messages <= enough, "{:?} after {} messages", cursor, messages);
         }
         prop_assert_eq!(all(copy.connections()), all(connection_log.connections()));
     }
@@ -130,13 +130,13 @@ fn changes_during_a_snapshot_are_replicated() {
     for number in 0..8 {
         connection_log.record(connection(number), true);
     }
-    let (mut told, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
+    let (mut cursor, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
     let mut changes = [(7, false), (100, true), (0, false)].into_iter();
     let mut messages = 0;
-    while !told.is_up_to_date(&connection_log) {
-        let piece = told.next(&connection_log);
+    while !cursor.is_up_to_date(&connection_log) {
+        let piece = cursor.next(&connection_log);
         let has = copy.apply(piece.clone()).unwrap();
-        assert!(told.record_ack(&piece, has), "{piece:?}");
+        assert!(cursor.record_ack(&piece, has), "{piece:?}");
         if let Some((number, is_open)) = changes.next() {
             connection_log.record(connection(number), is_open);
         }
@@ -150,21 +150,21 @@ fn changes_during_a_snapshot_are_replicated() {
 #[test]
 fn a_replica_keeps_its_contents_during_a_snapshot() {
     let mut connection_log = log_with_limits(1, 1);
-    let (mut told, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
-    let tell = |connection_log: &ConnectionLog, told: &mut PeerCursor, copy: &mut ConnectionReplica| {
-        let piece = told.next(connection_log);
+    let (mut cursor, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
+    let sync_once = |connection_log: &ConnectionLog, cursor: &mut PeerCursor, copy: &mut ConnectionReplica| {
+        let piece = cursor.next(connection_log);
         let has = copy.apply(piece.clone()).unwrap();
-        told.record_ack(&piece, has);
+        cursor.record_ack(&piece, has);
         piece
     };
     for number in 0..3 {
         connection_log.record(connection(number), true);
-        tell(&connection_log, &mut told, &mut copy);
+        sync_once(&connection_log, &mut cursor, &mut copy);
     }
     for number in 3..6 {
         connection_log.record(connection(number), true);
     }
-    let first = tell(&connection_log, &mut told, &mut copy);
+    let first = sync_once(&connection_log, &mut cursor, &mut copy);
     assert!(matches!(first, SyncChunk::Part { number: 0, last: false, .. }), "{first:?}");
     for number in 0..3 {
         assert!(copy.connections().any(|known| known == connection(number)));
@@ -175,14 +175,14 @@ fn a_replica_keeps_its_contents_during_a_snapshot() {
 fn a_checksum_mismatch_resets_the_replica() {
     let mut connection_log = ConnectionLog::default();
     connection_log.record(connection(1), true);
-    let (mut told, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
-    let SyncChunk::Changes { from, changes, sum } = told.next(&connection_log) else {
+    let (mut cursor, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
+    let SyncChunk::Changes { from, changes, sum } = cursor.next(&connection_log) else {
         panic!("one change is kept")
     };
     let wrong = SyncChunk::Changes { from, changes, sum: sum ^ 1 };
     assert_eq!(copy.apply(wrong.clone()), Ok(0));
-    assert!(!told.record_ack(&wrong, 0));
-    let right = told.next(&connection_log);
+    assert!(!cursor.record_ack(&wrong, 0));
+    let right = cursor.next(&connection_log);
     assert_eq!(copy.apply(right), Ok(1));
     assert_eq!(all(copy.connections()), [connection(1)]);
 }

@@ -42,18 +42,18 @@ impl RoutedApi for FakeProvider {
 
     fn route<'a>(
         &'a self,
-        errand: &'a ProviderCall,
+        call: &'a ProviderCall,
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>> {
         Box::pin(async move {
             assert!(twinsite_floating_ip::boot_now() < until, "its time is over");
-            self.calls.lock().unwrap().push(errand.id);
+            self.calls.lock().unwrap().push(call.id);
             let mut hangs = self.hangs.subscribe();
             drop(hangs.wait_for(|hangs| !hangs).await);
             if self.refuses.load(Ordering::Relaxed) {
                 return Err(RoutedError::Refused("no".to_owned()));
             }
-            *self.to.lock().unwrap() = Some(errand.to);
+            *self.to.lock().unwrap() = Some(call.to);
             Ok(())
         })
     }
@@ -62,8 +62,8 @@ impl RoutedApi for FakeProvider {
 /// A single node that owns a routed address and polls its provider.
 struct RunnerFixture {
     lead: SingleNode,
-    told: Arc<FakeProvider>,
-    errands: ProviderStatusMap,
+    provider: Arc<FakeProvider>,
+    provider_statuses: ProviderStatusMap,
     stop: CancellationToken,
 }
 
@@ -94,7 +94,7 @@ impl RunnerFixture {
 
     fn run(lead: SingleNode) -> Self {
         let (ip, me) = (lead.ip(), lead.spec.nodes[0].id);
-        let (told, errands, stop) =
+        let (provider, provider_statuses, stop) =
             (Arc::<FakeProvider>::default(), ProviderStatusMap::default(), CancellationToken::new());
         let runner = ProviderCallRunner {
             ip,
@@ -102,12 +102,12 @@ impl RunnerFixture {
             incarnation: INCARNATION,
             raft: lead.raft.clone(),
             peers: NoPeers,
-            api: Arc::clone(&told) as Arc<dyn RoutedApi>,
-            errands: errands.clone(),
+            api: Arc::clone(&provider) as Arc<dyn RoutedApi>,
+            provider_statuses: provider_statuses.clone(),
             changed: Arc::default(),
         };
         tokio::spawn(runner.run(stop.clone()));
-        Self { lead, told, errands, stop }
+        Self { lead, provider, provider_statuses, stop }
     }
 
     fn token(&self) -> Token {
@@ -115,24 +115,24 @@ impl RunnerFixture {
     }
 
     /// Assigns a provider call with the given timeout to the node.
-    async fn send(&self, within: Duration) -> ProviderCallId {
+    async fn send(&self, timeout: Duration) -> ProviderCallId {
         let (ip, me) = (self.lead.ip(), self.lead.spec.nodes[0].id);
         let token = self.token();
-        let command = Command::SendErrand { ip, by: me, incarnation: INCARNATION, token, to: me, within };
+        let command = Command::SendErrand { ip, by: me, incarnation: INCARNATION, token, to: me, timeout };
         self.lead.commit(command).await;
-        self.lead.raft.state().floating_ips[&self.lead.ip()].errands
+        self.lead.raft.state().floating_ips[&self.lead.ip()].last_call
     }
 
     fn status(&self) -> ProviderCallStatus {
-        self.errands.of::<TokioRuntime>(&self.lead.ip())
+        self.provider_statuses.of::<TokioRuntime>(&self.lead.ip())
     }
 
-    async fn ends(&self, errand: ProviderCallId, end: ProviderCallOutcome) {
-        wait_until("its end", || self.status().errand == Some((errand, end))).await;
+    async fn ends(&self, call: ProviderCallId, end: ProviderCallOutcome) {
+        wait_until("its end", || self.status().call == Some((call, end))).await;
     }
 
-    async fn end(&self, errand: ProviderCallId, end: ProviderCallOutcome) {
-        self.lead.commit(Command::EndErrand { ip: self.lead.ip(), errand, end }).await;
+    async fn end(&self, call: ProviderCallId, end: ProviderCallOutcome) {
+        self.lead.commit(Command::EndErrand { ip: self.lead.ip(), call, end }).await;
     }
 }
 
@@ -158,7 +158,7 @@ async fn provider_is_not_polled_without_a_specification() {
     let away = RunnerFixture::run(lead().await);
     // On a single thread, every task that was ready has run after the yield.
     tokio::task::yield_now().await;
-    assert_eq!(away.told.looks.load(Ordering::Relaxed), 0);
+    assert_eq!(away.provider.looks.load(Ordering::Relaxed), 0);
     away.lead.commit_spec().await;
     wait_until("a look", || away.status().routing.is_some()).await;
 }
@@ -167,51 +167,51 @@ async fn provider_is_not_polled_without_a_specification() {
 async fn a_call_is_made_once_and_later_polls_show_it() {
     let away = RunnerFixture::start().await;
     wait_until("a look", || away.status().routing.is_some_and(|seen| seen.to.is_none())).await;
-    let errand = away.send(LONG).await;
-    away.ends(errand, ProviderCallOutcome::Accepted).await;
-    assert_eq!(away.told.calls(), [errand]);
+    let call = away.send(LONG).await;
+    away.ends(call, ProviderCallOutcome::Accepted).await;
+    assert_eq!(away.provider.calls(), [call]);
     // Queries made before the outcome is committed do not count as later than the call.
-    assert!(away.status().routing.is_none_or(|seen| seen.after < errand));
-    away.end(errand, ProviderCallOutcome::Accepted).await;
+    assert!(away.status().routing.is_none_or(|seen| seen.after < call));
+    away.end(call, ProviderCallOutcome::Accepted).await;
     let me = away.lead.spec.nodes[0].id;
-    let seen = || away.status().routing.is_some_and(|seen| seen.after == errand && seen.to == Some(me));
+    let seen = || away.status().routing.is_some_and(|seen| seen.after == call && seen.to == Some(me));
     wait_until("a look after it", seen).await;
-    assert_eq!(away.told.calls(), [errand], "once");
+    assert_eq!(away.provider.calls(), [call], "once");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timeouts_and_rejections_are_reported() {
     let away = RunnerFixture::start().await;
-    away.told.hangs.send_replace(true);
+    away.provider.hangs.send_replace(true);
     let first = away.send(Duration::from_millis(300)).await;
     away.ends(first, ProviderCallOutcome::Unanswered).await;
     away.end(first, ProviderCallOutcome::Unanswered).await;
-    away.told.hangs.send_replace(false);
-    away.told.refuses.store(true, Ordering::Relaxed);
+    away.provider.hangs.send_replace(false);
+    away.provider.refuses.store(true, Ordering::Relaxed);
     let second = away.send(LONG).await;
     away.ends(second, ProviderCallOutcome::Refused).await;
-    assert_eq!(away.told.calls(), [first, second]);
+    assert_eq!(away.provider.calls(), [first, second]);
 }
 
 /// The node learns of a call only after it was cancelled, and must not make it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancelled_or_revoked_calls_are_not_made() {
     let away = RunnerFixture::start().await;
-    away.told.hangs.send_replace(true);
+    away.provider.hangs.send_replace(true);
     let first = away.send(LONG).await;
-    wait_until("the call", || away.told.calls() == [first]).await;
+    wait_until("the call", || away.provider.calls() == [first]).await;
     // While the first call hangs, a second one is assigned and cancelled. The log allows that once the first
     // has an outcome.
     away.end(first, ProviderCallOutcome::Unanswered).await;
     let second = away.send(LONG).await;
-    away.lead.commit(Command::RecallErrand { ip: away.lead.ip(), errand: second }).await;
-    away.told.hangs.send_replace(false);
+    away.lead.commit(Command::RecallErrand { ip: away.lead.ip(), call: second }).await;
+    away.provider.hangs.send_replace(false);
     away.ends(second, ProviderCallOutcome::NotMade).await;
     away.end(second, ProviderCallOutcome::NotMade).await;
 
-    away.told.hangs.send_replace(true);
+    away.provider.hangs.send_replace(true);
     let third = away.send(LONG).await;
-    wait_until("the call", || away.told.calls().contains(&third)).await;
+    wait_until("the call", || away.provider.calls().contains(&third)).await;
     away.end(third, ProviderCallOutcome::Unanswered).await;
     let fourth = away.send(LONG).await;
     // The owner loses its right to the address.
@@ -230,11 +230,11 @@ async fn cancelled_or_revoked_calls_are_not_made() {
             overrides: Vec::new(),
         })
         .await;
-    away.told.hangs.send_replace(false);
+    away.provider.hangs.send_replace(false);
     away.ends(fourth, ProviderCallOutcome::NotMade).await;
-    let called: BTreeSet<_> = away.told.calls().into_iter().collect();
+    let called: BTreeSet<_> = away.provider.calls().into_iter().collect();
     assert_eq!(called, BTreeSet::from([first, third]));
-    assert_eq!(away.told.calls().len(), 2);
+    assert_eq!(away.provider.calls().len(), 2);
 }
 
 /// A host that resumes from a suspend must not announce an address based on stale routing.
@@ -242,9 +242,9 @@ async fn cancelled_or_revoked_calls_are_not_made() {
 fn routing_expires_and_the_result_of_a_call_does_not() {
     let at = |seconds| BootTime(Duration::from_secs(seconds));
     let routing = Some(RoutingView { to: Some(NodeId(1)), busy: false, after: ProviderCallId(1) });
-    let errand = Some((ProviderCallId(1), ProviderCallOutcome::Accepted));
-    let said =
-        ProviderCallStatus { routing, routing_expires: at(35), errand, ..ProviderCallStatus::default() };
-    assert_eq!(said.at(at(34)), said);
-    assert_eq!(said.at(at(35)), ProviderCallStatus { routing: None, ..said });
+    let call = Some((ProviderCallId(1), ProviderCallOutcome::Accepted));
+    let status =
+        ProviderCallStatus { routing, routing_expires: at(35), call, ..ProviderCallStatus::default() };
+    assert_eq!(status.at(at(34)), status);
+    assert_eq!(status.at(at(35)), ProviderCallStatus { routing: None, ..status });
 }

@@ -101,9 +101,9 @@ impl PermitIssuer {
         self.publish(RedisRouteUpdate::Stop { upto: known.stopped });
     }
 
-    fn issue(&self, server: SocketAddr, primary: &RedisPrimary, asked: BootTime) {
+    fn issue(&self, server: SocketAddr, primary: &RedisPrimary, requested_at: BootTime) {
         let known = self.stopped_tokens();
-        let (token, until) = (primary.token, asked + primary.permit);
+        let (token, until) = (primary.token, requested_at + primary.permit);
         if known.stopped.is_some_and(|stopped| token <= stopped) {
             return;
         }
@@ -155,12 +155,12 @@ impl PermitIssuer {
         peers: &P,
         primary: &RedisPrimary,
     ) {
-        let asked = M::boot_now();
+        let requested_at = M::boot_now();
         let Some(state) = confirmed_state(raft, peers, me, primary.permit).await else { return };
-        let asked = if DisabledRules::for_thread().has(DisabledRule::PermitFromReceipt) {
+        let requested_at = if DisabledRules::for_thread().has(DisabledRule::PermitFromReceipt) {
             M::boot_now()
         } else {
-            asked
+            requested_at
         };
         // Until this incarnation is committed, the leader may still rely on the previous incarnation's report
         // about the endpoint.
@@ -169,7 +169,7 @@ impl PermitIssuer {
             && let Some(primary) = state.redis.usable()
             && let Some(server) = address(&state, primary.node)
         {
-            self.issue(server, primary, asked);
+            self.issue(server, primary, requested_at);
         }
     }
 }

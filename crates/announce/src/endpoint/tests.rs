@@ -61,8 +61,8 @@ async fn a_long_poll_ends_on_change_or_timeout() {
     let query = "upstream=one&after=192.0.2.1&wait=60s&announces=192.0.2.1";
     let waiting = tokio::spawn(async move { ask(address, query, "text/plain").await });
     // The report is recorded when the request arrives, before the response is sent.
-    let mut told = endpoint.reports();
-    let heard = timeout(SOON, told.wait_for(|told| !told.is_empty())).await.unwrap().unwrap();
+    let mut reports = endpoint.reports();
+    let heard = timeout(SOON, reports.wait_for(|reports| !reports.is_empty())).await.unwrap().unwrap();
     assert_eq!(heard[&name("one")].announces(), Some("192.0.2.1"));
     drop(heard);
     assert!(!waiting.is_finished());

@@ -48,17 +48,17 @@ impl Client {
     /// Returns each node's local state, however stale, or the error of the call to that node.
     pub async fn local_states(&self) -> Vec<(SocketAddr, Result<v1::GetStateResponse, ApiError>)> {
         let request = v1::GetStateRequest { consistency: v1::Consistency::Local.into() };
-        let deadline = Instant::now() + self.inner.options.patience;
+        let deadline = Instant::now() + self.inner.options.timeout;
         let ask = |channel| async move {
             let answer = service!(ClusterServiceClient, channel).get_state(request).await;
             answer.map(tonic::Response::into_inner)
         };
-        let asked = self
+        let responses = self
             .inner
             .nodes
             .iter()
             .map(async |node| (node.address, self.call_node(node, deadline, &ask).await));
-        join_all(asked).await
+        join_all(responses).await
     }
 
     /// Explains the placement of a floating IP.
@@ -72,7 +72,7 @@ impl Client {
     }
 
     /// Moves a floating IP, or plans it.
-    pub async fn move_ip(&self, kind: MoveKind, asked: v1::Move) -> Result<MoveReceipt, ApiError> {
+    pub async fn move_ip(&self, kind: MoveKind, requested_move: v1::Move) -> Result<MoveReceipt, ApiError> {
         let mutation = new_mutation();
         let (revision, operation, plan) = match kind {
             MoveKind::Forced { .. } => {
@@ -82,12 +82,12 @@ impl Client {
                 ));
             }
             MoveKind::Switchover => {
-                let request = v1::SwitchoverRequest { mutation: Some(mutation), r#move: Some(asked) };
+                let request = v1::SwitchoverRequest { mutation: Some(mutation), r#move: Some(requested_move) };
                 let answer = call!(self, OperationServiceClient, switchover, request).await?;
                 (answer.revision, answer.operation, answer.plan)
             }
             MoveKind::Failover => {
-                let request = v1::FailoverRequest { mutation: Some(mutation), r#move: Some(asked) };
+                let request = v1::FailoverRequest { mutation: Some(mutation), r#move: Some(requested_move) };
                 let answer = call!(self, OperationServiceClient, failover, request).await?;
                 (answer.revision, answer.operation, answer.plan)
             }

@@ -62,7 +62,7 @@ impl Client {
     ) -> Result<v1::InstallCertificateResponse, ApiError> {
         let unknown = || ApiError::new(ErrorReason::UnknownNode, format!("this client has no node at {at}"));
         let node = self.inner.nodes.iter().find(|node| node.address == at).ok_or_else(unknown)?;
-        let deadline = Instant::now() + self.inner.options.patience;
+        let deadline = Instant::now() + self.inner.options.timeout;
         let ask = |channel| {
             let files = files.clone();
             async move {

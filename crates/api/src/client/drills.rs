@@ -40,7 +40,7 @@ impl Client {
         let mut last = ApiError::new(ErrorReason::Unavailable, "no node answered");
         let nodes = self.in_order().into_iter();
         for node in nodes.filter(|node| wanted.on.is_none_or(|on| on == node.address)) {
-            let until = Instant::now() + self.inner.options.patience;
+            let until = Instant::now() + self.inner.options.timeout;
             let mut client = service!(DrillServiceClient, node.channel.clone());
             let error = match timeout_at(until, client.run_drill(request.clone())).await {
                 Ok(Ok(stream)) => return Ok(stream.into_inner()),

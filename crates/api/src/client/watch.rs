@@ -119,7 +119,7 @@ async fn read(
             }
             Ok(Ok(None) | Err(_)) | Err(_) => return WatchEnd::Lost,
         };
-        let told = match message {
+        let update = match message {
             Message::Snapshot(state) => {
                 *after = Some(Revision(state.revision));
                 WatchMessage::Snapshot(Box::new(state))
@@ -141,7 +141,7 @@ async fn read(
             // A lagging node may bookmark a revision older than the last one received.
             Message::Bookmark(bookmark) => WatchMessage::Bookmark(Revision(bookmark.revision)),
         };
-        if sender.send(told).await.is_err() {
+        if sender.send(update).await.is_err() {
             return WatchEnd::ReaderGone;
         }
     }

@@ -103,23 +103,23 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
             token: Some(token_to_pb(*token)),
         }),
         Event::RoomsExpired { count } => Wire::RoomsExpired(v1::RoomsExpired { count: *count }),
-        Event::ErrandSent { ip, errand } => Wire::ErrandSent(v1::ErrandSent {
+        Event::ErrandSent { ip, call } => Wire::ErrandSent(v1::ErrandSent {
             floating_ip: ip.to_string(),
-            errand: errand.id.0,
-            by: errand.by.0,
-            incarnation: errand.incarnation.0.to_string(),
-            token: Some(token_to_pb(errand.token)),
-            to: errand.to.0,
-            within_ns: u64::try_from(errand.within.as_nanos()).unwrap_or(u64::MAX),
-            since_ms: errand.since.0,
-            recalled: errand.recalled,
+            errand: call.id.0,
+            by: call.by.0,
+            incarnation: call.incarnation.0.to_string(),
+            token: Some(token_to_pb(call.token)),
+            to: call.to.0,
+            within_ns: u64::try_from(call.timeout.as_nanos()).unwrap_or(u64::MAX),
+            since_ms: call.since.0,
+            recalled: call.recalled,
         }),
-        Event::ErrandRecalled { ip, errand } => {
-            Wire::ErrandRecalled(v1::ErrandRecalled { floating_ip: ip.to_string(), errand: errand.0 })
+        Event::ErrandRecalled { ip, call } => {
+            Wire::ErrandRecalled(v1::ErrandRecalled { floating_ip: ip.to_string(), errand: call.0 })
         }
-        Event::ErrandEnded { ip, errand, end } => Wire::ErrandEnded(v1::ErrandEnded {
+        Event::ErrandEnded { ip, call, end } => Wire::ErrandEnded(v1::ErrandEnded {
             floating_ip: ip.to_string(),
-            errand: errand.0,
+            errand: call.0,
             end: provider_call_outcome_to_pb(*end).into(),
         }),
         Event::DrillBegan { drill, name, by, runner, until } => Wire::DrillBegan(v1::DrillBegan {
@@ -268,24 +268,24 @@ pub fn event(wire: v1::Event) -> Result<Event, UnknownWireValue> {
         Wire::RoomsExpired(e) => Event::RoomsExpired { count: e.count },
         Wire::ErrandSent(e) => Event::ErrandSent {
             ip: parsed(&e.floating_ip)?,
-            errand: ProviderCall {
+            call: ProviderCall {
                 id: ProviderCallId(e.errand),
                 by: NodeId(e.by),
                 incarnation: incarnation(&e.incarnation)?,
                 token: needed(e.token)?,
                 to: NodeId(e.to),
-                within: Duration::from_nanos(e.within_ns),
+                timeout: Duration::from_nanos(e.within_ns),
                 since: WallTime(e.since_ms),
                 recalled: e.recalled,
             },
         },
         Wire::ErrandRecalled(e) => {
-            Event::ErrandRecalled { ip: parsed(&e.floating_ip)?, errand: ProviderCallId(e.errand) }
+            Event::ErrandRecalled { ip: parsed(&e.floating_ip)?, call: ProviderCallId(e.errand) }
         }
         Wire::ErrandEnded(e) => Event::ErrandEnded {
             end: provider_call_outcome(e.end())?,
             ip: parsed(&e.floating_ip)?,
-            errand: ProviderCallId(e.errand),
+            call: ProviderCallId(e.errand),
         },
         Wire::DrillBegan(e) => Event::DrillBegan {
             drill: DrillId(e.drill),
@@ -337,13 +337,13 @@ mod tests {
         let (operation, node, token) = (OperationId(7), NodeId(3), Token::new(2, 9));
         let owner =
             Owner { node, incarnation: Incarnation(u64::MAX), token, since: WallTime(5), revoked: true };
-        let errand = ProviderCall {
+        let call = ProviderCall {
             id: ProviderCallId(4),
             by: node,
             incarnation: Incarnation(5),
             token,
             to: NodeId(1),
-            within: Duration::from_secs(10),
+            timeout: Duration::from_secs(10),
             since: WallTime(6),
             recalled: true,
         };
@@ -393,9 +393,9 @@ mod tests {
             Event::Fenced { ip: ip.clone(), operation, token: None, fence: Fence::NoOwner },
             Event::OwnerChanged { ip: ip.clone(), owner },
             Event::OperationEnded { ip: ip.clone(), operation, outcome: Outcome::Unverified },
-            Event::ErrandSent { ip: ip.clone(), errand },
-            Event::ErrandRecalled { ip: ip.clone(), errand: ProviderCallId(4) },
-            Event::ErrandEnded { ip, errand: ProviderCallId(4), end: ProviderCallOutcome::Unanswered },
+            Event::ErrandSent { ip: ip.clone(), call },
+            Event::ErrandRecalled { ip: ip.clone(), call: ProviderCallId(4) },
+            Event::ErrandEnded { ip, call: ProviderCallId(4), end: ProviderCallOutcome::Unanswered },
             Event::Paused { until: WallTime(9), by: text(), reason: text() },
             Event::Resumed { expired: true, by: text() },
             Event::BreakerReset { by: text() },

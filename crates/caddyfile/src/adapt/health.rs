@@ -68,35 +68,35 @@ pub(super) struct Health {
 impl Health {
     /// Returns the source location of the first setting.
     pub(super) fn place(&self) -> Option<&SourceLocation> {
-        let said = self.first.as_ref()?;
-        let durations = [&said.interval, &said.timeout, &said.eject_for];
-        let counts = [&said.rise, &said.fall, &said.eject_after];
+        let parsed = self.first.as_ref()?;
+        let durations = [&parsed.interval, &parsed.timeout, &parsed.eject_for];
+        let counts = [&parsed.rise, &parsed.fall, &parsed.eject_after];
         let places = durations.into_iter().flatten().map(|(_, place)| place);
         places.chain(counts.into_iter().flatten().map(|(_, place)| place)).next()
     }
 
     /// Merges the settings of one `reverse_proxy`. Earlier values win.
-    pub(super) fn add(&mut self, said: ParsedHealth, notes: &mut Diagnostics) {
-        if let (Some((_, place)), None) = (&said.eject_after, &said.eject_for) {
+    pub(super) fn add(&mut self, parsed: ParsedHealth, notes: &mut Diagnostics) {
+        if let (Some((_, place)), None) = (&parsed.eject_after, &parsed.eject_for) {
             let what = "without `fail_duration` Caddy counts no failures; twinsite counts them, and ejects an upstream for 5s";
             notes.warn(place, what, "write `fail_duration`, or remove `max_fails`");
         }
         let Some(first) = &mut self.first else {
-            self.first = Some(said);
+            self.first = Some(parsed);
             self.warn_of_slowness(notes);
             return;
         };
-        keep(&mut first.interval, said.interval, notes);
-        keep(&mut first.timeout, said.timeout, notes);
-        keep(&mut first.rise, said.rise, notes);
-        keep(&mut first.fall, said.fall, notes);
-        keep(&mut first.eject_after, said.eject_after, notes);
-        keep(&mut first.eject_for, said.eject_for, notes);
+        keep(&mut first.interval, parsed.interval, notes);
+        keep(&mut first.timeout, parsed.timeout, notes);
+        keep(&mut first.rise, parsed.rise, notes);
+        keep(&mut first.fall, parsed.fall, notes);
+        keep(&mut first.eject_after, parsed.eject_after, notes);
+        keep(&mut first.eject_for, parsed.eject_for, notes);
         self.warn_of_slowness(notes);
     }
 
     fn warn_of_slowness(&self, notes: &mut Diagnostics) {
-        let interval = self.first.as_ref().and_then(|said| said.interval.as_ref());
+        let interval = self.first.as_ref().and_then(|parsed| parsed.interval.as_ref());
         let (Some((_, place)), Some(spec)) = (interval, self.spec()) else { return };
         let found = spec.interval.0 * spec.fall;
         if found > SLOW {
@@ -113,29 +113,29 @@ impl Health {
     /// Converts the settings to a `HealthSpec`. Unset values keep twinsite's defaults.
     pub(super) fn spec(&self) -> Option<HealthSpec> {
         self.place()?;
-        let said = self.first.as_ref()?;
+        let parsed = self.first.as_ref()?;
         let mut spec = HealthSpec::default();
         let duration =
-            |said: &Option<(Duration, SourceLocation)>| said.as_ref().map(|(it, _)| HumanDuration(*it));
-        let count = |said: &Option<(u32, SourceLocation)>| said.as_ref().map(|(it, _)| *it);
-        spec.interval = duration(&said.interval).unwrap_or(spec.interval);
-        spec.timeout = duration(&said.timeout).unwrap_or(spec.timeout);
-        spec.rise = count(&said.rise).unwrap_or(spec.rise);
-        spec.fall = count(&said.fall).unwrap_or(spec.fall);
-        spec.eject_for = duration(&said.eject_for).unwrap_or(spec.eject_for);
+            |setting: &Option<(Duration, SourceLocation)>| setting.as_ref().map(|(it, _)| HumanDuration(*it));
+        let count = |setting: &Option<(u32, SourceLocation)>| setting.as_ref().map(|(it, _)| *it);
+        spec.interval = duration(&parsed.interval).unwrap_or(spec.interval);
+        spec.timeout = duration(&parsed.timeout).unwrap_or(spec.timeout);
+        spec.rise = count(&parsed.rise).unwrap_or(spec.rise);
+        spec.fall = count(&parsed.fall).unwrap_or(spec.fall);
+        spec.eject_for = duration(&parsed.eject_for).unwrap_or(spec.eject_for);
         // Caddy's default is one failure if `fail_duration` enables counting.
-        let ejects = said.eject_for.as_ref().map(|_| 1);
-        spec.eject_after = count(&said.eject_after).or(ejects).unwrap_or(spec.eject_after);
+        let ejects = parsed.eject_for.as_ref().map(|_| 1);
+        spec.eject_after = count(&parsed.eject_after).or(ejects).unwrap_or(spec.eject_after);
         Some(spec)
     }
 }
 
 fn keep<T: PartialEq>(
     first: &mut Option<(T, SourceLocation)>,
-    said: Option<(T, SourceLocation)>,
+    setting: Option<(T, SourceLocation)>,
     notes: &mut Diagnostics,
 ) {
-    match (&first, said) {
+    match (&first, setting) {
         (Some((is, place)), Some((other, at))) if *is != other => {
             let what = format!(
                 "twinsite checks each upstream once for all routes, and line {} sets a different value, which applies",
@@ -143,7 +143,7 @@ fn keep<T: PartialEq>(
             );
             notes.warn(&at, what, "use the same value for all routes, or set it under [health]");
         }
-        (None, said) => *first = said,
+        (None, setting) => *first = setting,
         _ => {}
     }
 }

@@ -103,7 +103,7 @@ struct ParsedMatcher {
 }
 
 fn read(definition: &Directive, notes: &mut Diagnostics) -> Option<Matcher> {
-    let mut said = ParsedMatcher::default();
+    let mut parsed = ParsedMatcher::default();
     let errors = notes.errors.len();
     match (definition.arguments.as_slice(), &definition.block) {
         ([], Some(lines)) if !lines.is_empty() => {
@@ -111,13 +111,13 @@ fn read(definition: &Directive, notes: &mut Diagnostics) -> Option<Matcher> {
                 if one.block.is_some() && is_known(&one.name.text) {
                     line::usage_error::<()>(one, &format!("{} VALUE", one.name.text), notes);
                 } else {
-                    said.add(&one.name, &one.arguments, notes);
+                    parsed.add(&one.name, &one.arguments, notes);
                 }
             }
         }
-        ([name, values @ ..], None) => said.add(name, values, notes),
+        ([name, values @ ..], None) => parsed.add(name, values, notes),
         // `not { ... }` and similar matchers.
-        ([name, ..], Some(_)) if !is_known(&name.text) => said.add(name, &[], notes),
+        ([name, ..], Some(_)) if !is_known(&name.text) => parsed.add(name, &[], notes),
         _ => {
             let what = format!(
                 "the matcher `{}` is empty, or has both arguments and a block",
@@ -130,12 +130,12 @@ fn read(definition: &Directive, notes: &mut Diagnostics) -> Option<Matcher> {
     if notes.errors.len() > errors {
         return None;
     }
-    let only_path = match said.paths.as_slice() {
+    let only_path = match parsed.paths.as_slice() {
         [(written, _)] => Some(written.clone()),
         _ => None,
     };
     let name = definition.name.text.trim_start_matches('@').to_owned();
-    let Some(alternatives) = said.alternatives() else {
+    let Some(alternatives) = parsed.alternatives() else {
         let what =
             format!("`{}` expands to more than {ALTERNATIVES_MAX} routes", shown(&definition.name.text));
         return notes.error(&definition.name.place, what, "name fewer paths and values in one matcher");

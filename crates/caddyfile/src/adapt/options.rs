@@ -210,11 +210,11 @@ mod tests {
 
     #[test]
     fn ranges_may_have_host_bits_set() {
-        let said = |text: &str| range(text).map(|range| range.to_string());
-        assert_eq!(said("10.1.2.3/8"), Some("10.0.0.0/8".to_owned()));
-        assert_eq!(said("10.1.2.3"), Some("10.1.2.3/32".to_owned()));
-        assert_eq!(said("::1"), Some("::1/128".to_owned()));
-        assert_eq!(said("0.0.0.0/0"), Some("0.0.0.0/0".to_owned()));
-        assert!(said("10.0.0.0/33").is_none() && said("x").is_none() && said("10.0.0.0/").is_none());
+        let normalize = |text: &str| range(text).map(|range| range.to_string());
+        assert_eq!(normalize("10.1.2.3/8"), Some("10.0.0.0/8".to_owned()));
+        assert_eq!(normalize("10.1.2.3"), Some("10.1.2.3/32".to_owned()));
+        assert_eq!(normalize("::1"), Some("::1/128".to_owned()));
+        assert_eq!(normalize("0.0.0.0/0"), Some("0.0.0.0/0".to_owned()));
+        assert!(normalize("10.0.0.0/33").is_none() && normalize("x").is_none() && normalize("10.0.0.0/").is_none());
     }
 }

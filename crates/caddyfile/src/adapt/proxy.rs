@@ -112,10 +112,10 @@ fn upstreams(
     for word in to {
         for address in upstream::addresses(word, notes).into_iter().flatten() {
             let (speaks, at) = match (&transport.speaks, address.speaks) {
-                (Some((said, at)), own) if own.is_none_or(|own| own == *said) => (*said, at),
-                (Some((said, _)), _) => {
+                (Some((declared, at)), own) if own.is_none_or(|own| own == *declared) => (*declared, at),
+                (Some((declared, _)), _) => {
                     let what = format!(
-                        "`{}` conflicts with the protocol of `transport`: {said:?}",
+                        "`{}` conflicts with the protocol of `transport`: {declared:?}",
                         shown(&word.text)
                     );
                     return notes.error(

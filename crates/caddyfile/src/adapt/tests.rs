@@ -42,11 +42,11 @@ fn adapted(text: &str) -> AdaptedConfig {
 /// Returns every error as `line:column: problem`.
 #[track_caller]
 fn errors(text: &str) -> Vec<String> {
-    let said = |error: &AdaptError| {
+    let format_error = |error: &AdaptError| {
         assert!(!error.remedy.is_empty() && !error.to_string().contains('\n'), "{error}");
         format!("{}:{}: {}", error.place.line, error.place.column, error.what)
     };
-    adapt(&document(text), &adapt_options()).unwrap_err().iter().map(said).collect()
+    adapt(&document(text), &adapt_options()).unwrap_err().iter().map(format_error).collect()
 }
 
 /// Expects exactly one error, at `line:column`, that contains these words.

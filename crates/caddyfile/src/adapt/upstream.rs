@@ -121,7 +121,7 @@ impl Pool {
         &mut self,
         address: &Address,
         at: &SourceLocation,
-        (speaks, said_at): (BackendProtocol, &SourceLocation),
+        (speaks, declared_at): (BackendProtocol, &SourceLocation),
         tls: &UpstreamTlsSpec,
         notes: &mut Diagnostics,
     ) -> usize {
@@ -148,9 +148,9 @@ impl Pool {
                 backend.address(),
                 other.line
             );
-            notes.error::<()>(said_at, what, "use one of them for all routes");
+            notes.error::<()>(declared_at, what, "use one of them for all routes");
         }
-        backend.speaks.push((speaks, said_at.clone()));
+        backend.speaks.push((speaks, declared_at.clone()));
         if speaks == BackendProtocol::Https {
             if backend.tls.as_ref().is_some_and(|other| other != tls) {
                 let what = format!(
@@ -158,7 +158,7 @@ impl Pool {
                     backend.address()
                 );
                 notes.error::<()>(
-                    said_at,
+                    declared_at,
                     what,
                     "write the same `tls_...` lines in every route to this upstream",
                 );
@@ -201,12 +201,12 @@ pub(super) struct Upstream {
 pub(super) fn named(pool: &Pool, adapt_options: &AdaptOptions, notes: &mut Diagnostics) -> Vec<Upstream> {
     let mut names = Names::default();
     let mut upstreams = Vec::new();
-    let mut ports_told = BTreeSet::new();
+    let mut warned_ports = BTreeSet::new();
     for backend in &pool.0 {
         let is_alone = pool.0.iter().filter(|other| other.host == backend.host).count() == 1;
         let like = if is_alone { backend.host.clone() } else { backend.address() };
         let Ok(name) = UpstreamName::new(names.free(&like, "upstream")) else { continue };
-        warn(backend, &mut ports_told, notes);
+        warn(backend, &mut warned_ports, notes);
         let spec = site(backend, adapt_options, notes).map(|site| UpstreamSpec {
             protocol: backend.protocol(),
             tls: backend.tls.clone().unwrap_or_default(),
@@ -238,7 +238,7 @@ fn site(backend: &Backend, adapt_options: &AdaptOptions, notes: &mut Diagnostics
     site.cloned()
 }
 
-fn warn(backend: &Backend, ports_told: &mut BTreeSet<u16>, notes: &mut Diagnostics) {
+fn warn(backend: &Backend, warned_ports: &mut BTreeSet<u16>, notes: &mut Diagnostics) {
     let protocol = backend.protocol();
     for (_, place) in backend.speaks.iter().filter(|(speaks, _)| *speaks == BackendProtocol::H2c) {
         let what = "with `h2c` Caddy uses only HTTP/2 and no HTTP/1.1, which WebSockets and Node's servers \
@@ -251,7 +251,7 @@ fn warn(backend: &Backend, ports_told: &mut BTreeSet<u16>, notes: &mut Diagnosti
         notes.warn(place, what, remedy);
     }
     let is_clear = protocol != UpstreamProtocol::Https;
-    if is_clear && PORTS_OF_TLS.contains(&backend.port) && ports_told.insert(backend.port) {
+    if is_clear && PORTS_OF_TLS.contains(&backend.port) && warned_ports.insert(backend.port) {
         let what = format!("port {} is configured as cleartext, but usually serves TLS", backend.port);
         let remedy = if backend.port == 3_443 {
             "write `https://` before it, unless multiparty-meeting has `httpOnly: true` in its configuration"

@@ -89,7 +89,7 @@ async fn a_rejected_candidate_retries() {
     cluster.net.block(MessageKind::PreVote, true);
     // Cut both directions, because a leader that receives no responses would still send heartbeats.
     cluster.net.cut(leader, &others, true);
-    let asked = async || {
+    let wait_for_pre_vote = async || {
         let deadline = tokio::time::Instant::now() + DEADLINE;
         while !cluster.net.sent().contains(&(others[0], others[1], MessageKind::PreVote)) {
             assert!(tokio::time::Instant::now() < deadline, "it never asked");
@@ -97,8 +97,8 @@ async fn a_rejected_candidate_retries() {
         }
         tokio::time::Instant::now()
     };
-    let first = asked().await;
-    let second = asked().await;
+    let first = wait_for_pre_vote().await;
+    let second = wait_for_pre_vote().await;
     assert!(second - first < ELECTION_MIN / 2, "again after {:?}", second - first);
     cluster.net.block(MessageKind::PreVote, false);
     cluster.leader_among(&others).await;

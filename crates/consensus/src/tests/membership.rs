@@ -179,9 +179,9 @@ async fn a_change_that_was_left_half_done_can_be_finished() {
     let others: Vec<_> = (1..=4).filter(|node| *node != me).collect();
     cluster.net.cut(me, &others, true);
     let asks = leader.clone();
-    let asked = tokio::spawn(async move { asks.promote(NodeId(4)).await });
+    let promotion = tokio::spawn(async move { asks.promote(NodeId(4)).await });
     wait_for(&leader, "the first step", |status| status.voters().count() == 4).await;
-    asked.abort();
+    promotion.abort();
     cluster.net.cut(me, &others, false);
     let leader = cluster.leader_among(&[1, 2, 3]).await;
     cluster.propose("between").await;

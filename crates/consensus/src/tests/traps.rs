@@ -96,8 +96,8 @@ async fn trap_3_no_transfer_to_a_slow_target() {
     // More than a third of `election_min`, and less than the heartbeat interval.
     const LATE: Duration = Duration::from_millis(100);
     const HEARTBEAT: Duration = Duration::from_millis(150);
-    let within = timing().election_min / 3;
-    assert!(within < LATE && LATE < HEARTBEAT);
+    let timeout = timing().election_min / 3;
+    assert!(timeout < LATE && LATE < HEARTBEAT);
     let cluster = Cluster::start_with(3, |options| options.timing.heartbeat = HEARTBEAT).await;
     cluster.propose("ready").await;
     let leader = cluster.leader().await;
@@ -111,7 +111,7 @@ async fn trap_3_no_transfer_to_a_slow_target() {
     while refused == Err(TransferError::Unreachable(to)) && began.elapsed() < DEADLINE {
         refused = leader.transfer_leadership(to).await;
     }
-    assert_eq!(refused, Err(TransferError::TooSlow { node: to, within }));
+    assert_eq!(refused, Err(TransferError::TooSlow { node: to, timeout }));
     assert!(
         cluster.net.sent().iter().all(|(_, _, kind)| *kind != MessageKind::Transfer),
         "nothing was tried"
@@ -381,17 +381,17 @@ async fn a_cut_off_node_does_not_raise_its_term() {
     let term = cluster.nodes[&away].status().borrow().term;
     cluster.net.cut(away, &cluster.others(away), true);
     cluster.net.sent();
-    let asked = async {
-        let mut asked = 0;
-        while asked < 6 {
+    let enough_pre_votes = async {
+        let mut pre_votes = 0;
+        while pre_votes < 6 {
             tokio::time::sleep(Duration::from_millis(20)).await;
             let sent = cluster.net.sent();
             assert!(!sent.iter().any(|(from, _, kind)| *from == away && *kind == MessageKind::Vote));
-            asked +=
+            pre_votes +=
                 sent.iter().filter(|(from, _, kind)| *from == away && *kind == MessageKind::PreVote).count();
         }
     };
-    tokio::time::timeout(DEADLINE, asked).await.unwrap();
+    tokio::time::timeout(DEADLINE, enough_pre_votes).await.unwrap();
     assert_eq!(cluster.nodes[&away].status().borrow().term, term);
     cluster.net.cut(away, &cluster.others(away), false);
     cluster.propose("after").await;

@@ -87,10 +87,10 @@ fn upstreams_have_names_protocols_and_weights() {
         "reverse_proxy https://a b:81 b:82 [::1]:3000-3001 {\nlb_policy weighted_round_robin 1 2 3 1 1\nheader_up X-A b\n}",
     );
     let upstreams = adapted(&text).upstreams;
-    let said =
+    let summaries =
         upstreams.iter().map(|it| format!("{} {} {:?} {}", it.name, it.address, it.protocol, it.weight));
     assert_eq!(
-        said.collect::<Vec<_>>(),
+        summaries.collect::<Vec<_>>(),
         [
             "a a:443 Https 1",
             "b-81 b:81 Http 2",

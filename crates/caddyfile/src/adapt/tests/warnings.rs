@@ -10,8 +10,8 @@ use twinsite_model::spec::{Balance, UpstreamProtocol};
 fn assert_warning(text: &str, place: &str, words: &str) {
     let traps: Vec<_> = adapted(text).traps.iter().map(ToString::to_string).collect();
     let begin = format!("Caddyfile:{place}: warning: ");
-    let is_told = traps.iter().any(|trap| trap.starts_with(&begin) && trap.contains(words));
-    assert!(is_told, "expected {place}: …{words}…, found {traps:#?}");
+    let is_reported = traps.iter().any(|trap| trap.starts_with(&begin) && trap.contains(words));
+    assert!(is_reported, "expected {place}: …{words}…, found {traps:#?}");
 }
 
 #[track_caller]
