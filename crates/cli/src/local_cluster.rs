@@ -92,8 +92,8 @@ impl LocalCluster {
     /// Starts the cluster and waits until it is healthy.
     pub async fn start(options: ClusterOptions, progress: &ProgressLine) -> Result<Self, CliError> {
         let namespace = options.lab.as_ref().map(|lab| lab.clients());
-        let mut tell = |at: process::StartupProgress| progress.starting(at.stage, at.done, at.of);
-        let cluster = Cluster::start(options, &mut tell).await?;
+        let mut on_progress = |at: process::StartupProgress| progress.starting(at.stage, at.done, at.of);
+        let cluster = Cluster::start(options, &mut on_progress).await?;
         let file = write_client_file(cluster.directory(), cluster.layout(), namespace)?;
         client_file::point_demo_at(&cluster.directory().join(CLIENT_FILE))?;
         let api = DrillApi::local(client_file::client(&file)?, cluster.layout());

@@ -172,8 +172,8 @@ mod tests {
     }
 
     fn start(address: SocketAddr) -> (ActiveListener, mpsc::UnboundedReceiver<TcpStream>) {
-        let (tell, told) = mpsc::unbounded_channel();
-        (ActiveListener::start(address, Arc::new(ChannelAcceptor(tell)), &Handle::current()).unwrap(), told)
+        let (sender, receiver) = mpsc::unbounded_channel();
+        (ActiveListener::start(address, Arc::new(ChannelAcceptor(sender)), &Handle::current()).unwrap(), receiver)
     }
 
     #[tokio::test]

@@ -10,8 +10,8 @@ pub fn cancel_on_signal() -> Result<CancellationToken, NodeError> {
     use tokio::signal::unix::{SignalKind, signal};
     let catch = |kind| signal(kind).map_err(|source| NodeError::System { what: "catch signals", source });
     let (mut terminate, mut interrupt) = (catch(SignalKind::terminate())?, catch(SignalKind::interrupt())?);
-    let told = CancellationToken::new();
-    let ended = told.clone();
+    let token = CancellationToken::new();
+    let ended = token.clone();
     tokio::spawn(
         async move {
             tokio::select! {
@@ -22,7 +22,7 @@ pub fn cancel_on_signal() -> Result<CancellationToken, NodeError> {
         }
         .boxed(),
     );
-    Ok(told)
+    Ok(token)
 }
 
 /// Exits immediately when standard input closes. For test clusters that must not outlive their parent process.

@@ -78,7 +78,7 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
         tracing::warn!(%error, "no certificate: commands will wait while the node of this host restarts");
     }
     let mut options = RedisEndpointOptions::new(TokioRuntime::boot_now);
-    (options.patience, options.serve_stale) = (settings.patience, settings.serve_stale);
+    (options.timeout, options.serve_stale) = (settings.patience, settings.serve_stale);
     let router =
         Router::new(loaded, settings, peers.ok()).map_err(|error| invalid(format!("redis.url: {error}")))?;
     let endpoint = RedisEndpoint::start(router.route(), options);

@@ -28,7 +28,7 @@ use twinsite_model::Principal;
 use twinsite_model::spec::NodeSpec;
 
 /// Timeout for the other side's part of an exchange.
-const PATIENCE: Duration = Duration::from_secs(10);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of wrong secrets after which the invitation is cancelled, to stop guessing.
 const WRONG_MAX: u32 = 5;
 /// Size limit of a request. A certificate signing request has about 500 bytes.
@@ -193,7 +193,7 @@ impl Invitation {
             let mut wrong = 0;
             while wrong < WRONG_MAX {
                 let Ok((stream, from)) = self.listener.accept().await else { continue };
-                match tokio::time::timeout(PATIENCE, self.serve(stream, authority, node, &files)).await {
+                match tokio::time::timeout(EXCHANGE_TIMEOUT, self.serve(stream, authority, node, &files)).await {
                     Ok(Ok(Some(certificate))) => return Ok((from, certificate)),
                     Ok(Ok(None)) => wrong += 1,
                     Ok(Err(error)) => tracing::debug!(%from, %error, "invitation connection failed"),
@@ -214,12 +214,12 @@ impl Invitation {
         files: &[(&'static str, String)],
     ) -> io::Result<Option<String>> {
         let mut stream = BufReader::new(self.acceptor.accept(stream).await?);
-        let asked: Request = read_line(&mut stream, REQUEST_BYTES_MAX).await?;
-        let given = URL_SAFE_NO_PAD.decode(&asked.secret).unwrap_or_default();
+        let request: Request = read_line(&mut stream, REQUEST_BYTES_MAX).await?;
+        let given = URL_SAFE_NO_PAD.decode(&request.secret).unwrap_or_default();
         // Compare hashes, so that the timing does not leak the secret.
         let is_right = hash(&given) == hash(&self.token.secret);
         let reply = if is_right {
-            match authority.sign(&asked.request, &Principal::Node(node.id), &addresses(node)) {
+            match authority.sign(&request.request, &Principal::Node(node.id), &addresses(node)) {
                 Ok(certificate) => {
                     let files = files.iter().map(|(name, text)| ((*name).to_owned(), text.clone()));
                     Reply::Files(files.chain([(HOST_CERTIFICATE.to_owned(), certificate)]).collect())
@@ -262,10 +262,10 @@ pub(crate) async fn accept(token: &InvitationToken) -> Result<BTreeMap<String, S
     if shown.is_none_or(|shown| hash(shown) != token.certificate) {
         return Err(InvitationError::Stranger(token.at));
     }
-    let asked = Request { secret: URL_SAFE_NO_PAD.encode(token.secret), request: made.request };
+    let request = Request { secret: URL_SAFE_NO_PAD.encode(token.secret), request: made.request };
     let talk = async {
         let mut stream = BufReader::new(stream);
-        let mut line = serde_json::to_vec(&asked)?;
+        let mut line = serde_json::to_vec(&request)?;
         line.push(b'\n');
         stream.write_all(&line).await?;
         stream.flush().await?;
@@ -284,7 +284,7 @@ pub(crate) async fn accept(token: &InvitationToken) -> Result<BTreeMap<String, S
 fn with_timeout<T>(
     what: impl Future<Output = T>,
 ) -> impl Future<Output = Result<T, tokio::time::error::Elapsed>> {
-    timeout(PATIENCE, what)
+    timeout(EXCHANGE_TIMEOUT, what)
 }
 
 fn hash(bytes: &[u8]) -> [u8; HASH_BYTES] {

@@ -346,7 +346,7 @@ pub async fn hand_over_files(
     spec: &ClusterSpec,
     name: &NodeName,
     listen: SocketAddr,
-    patience: HumanDuration,
+    timeout: HumanDuration,
 ) -> Result<Exit, CliError> {
     let authority = folder.existing_authority(spec)?;
     if spec.node_named(name).is_some() {
@@ -360,10 +360,10 @@ pub async fn hand_over_files(
     output::line(&format!(
         "On {}, as root, within {}:\n\n  twinsite join {}\n",
         node.name,
-        patience,
+        timeout,
         invitation.token()
     ))?;
-    let (from, certificate) = invitation.wait(&authority, node, files, patience.0).await?;
+    let (from, certificate) = invitation.wait(&authority, node, files, timeout.0).await?;
     folder.record_issued(&Principal::Node(node.id), &certificate)?;
     output::line(&format!("{} has its files (requested from {})", node.name, from.ip()))?;
     Ok(Exit::Done)

@@ -177,12 +177,12 @@ async fn command_output(words: &[&str]) -> String {
         Err(_) => format!("`{}` did not end within {PART_WITHIN:?}\n", words.join(" ")),
         Ok(Err(error)) => format!("`{}`: {error}\n", words.join(" ")),
         Ok(Ok(output)) => {
-            let mut said = String::from_utf8_lossy(&output.stdout).into_owned();
-            said += &String::from_utf8_lossy(&output.stderr);
+            let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
+            text += &String::from_utf8_lossy(&output.stderr);
             if !output.status.success() {
-                said += &format!("\n(failed with {})\n", output.status);
+                text += &format!("\n(failed with {})\n", output.status);
             }
-            said
+            text
         }
     }
 }

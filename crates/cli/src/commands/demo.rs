@@ -84,10 +84,10 @@ async fn run_or_follow(
         return follow(cluster, api, progress, as_client).await;
     };
     let options = engine::DrillOptions { runs: arguments.runs, ..engine::DrillOptions::default() };
-    let mut tell = |at: engine::DrillProgress| {
+    let mut on_progress = |at: engine::DrillProgress| {
         progress.show(&format!("{} run {}/{}: {}", scenario.name.get_ref(), at.run, at.runs, at.now));
     };
-    let report = engine::run(scenario, cluster, api, &options, &mut tell).await?;
+    let report = engine::run(scenario, cluster, api, &options, &mut on_progress).await?;
     progress.end();
     if arguments.json {
         let text = report.to_json().map_err(|error| CliError::Output(error.into()))?;

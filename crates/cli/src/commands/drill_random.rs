@@ -21,23 +21,23 @@ pub(super) fn run(arguments: &RandomArguments) -> Result<Exit, CliError> {
         Some(seed) => seed,
         None => new_seed()?,
     };
-    let wish = RandomDrillOptions {
+    let options = RandomDrillOptions {
         seed,
         minutes: arguments.minutes,
         shape: ClusterShape::default(),
         ground: choose_network_mode(cluster, None)?,
         own_redis: store == StoreChoice::OwnRedis,
     };
-    let drawn = random::scenario(&wish).map_err(|errors| {
+    let drawn = random::scenario(&options).map_err(|errors| {
         CliError::Usage(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
     })?;
     if arguments.print {
         return output::line(drawn.text.trim_end()).map(|()| Exit::Done);
     }
-    anstream::eprintln!("seed {seed}: {} faults in about {} min", drawn.faults, wish.minutes);
+    anstream::eprintln!("seed {seed}: {} faults in about {} min", drawn.faults, options.minutes);
     let text = drawn.text;
     let chosen = LoadedScenario { scenario: drawn.scenario, text };
-    let plan = DrillRunPlan { chosen, runs: 1, ground: wish.ground, store, launcher };
+    let plan = DrillRunPlan { chosen, runs: 1, ground: options.ground, store, launcher };
     run_plan(plan, cluster, &arguments.outcome)
 }
 

@@ -252,8 +252,8 @@ async fn perform(
     let mut local = started?;
     let watching = ProgressDisplay::new(progress.clone(), scenario.name());
     let options = engine::DrillOptions { runs, abort: abort.clone() };
-    let mut tell = |at: engine::DrillProgress| watching.update(at);
-    let report = engine::run(scenario, &mut local.cluster, &local.api, &options, &mut tell).await;
+    let mut on_progress = |at: engine::DrillProgress| watching.update(at);
+    let report = engine::run(scenario, &mut local.cluster, &local.api, &options, &mut on_progress).await;
     drop(watching);
     // Save the report before stopping the cluster, so that it survives a failure during shutdown.
     let kept = report.map_err(CliError::from).and_then(|report| {

@@ -90,14 +90,14 @@ pub(super) fn supervisor_gone_message(found: &RegisteredLab) -> String {
 }
 
 /// Sends a request to the lab's supervisor.
-pub(super) fn ask_supervisor(found: &RegisteredLab, wish: LabRequest) -> Result<LabResponse, CliError> {
+pub(super) fn ask_supervisor(found: &RegisteredLab, request: LabRequest) -> Result<LabResponse, CliError> {
     let record = running_record(found)?;
     if !found.control().exists() {
         let (name, pid) = (&found.name, record.keeper.pid);
         let problem = format!("the lab `{name}` is starting or stopping (process {pid}); try again");
         return Err(CliError::Unreachable(problem));
     }
-    match ask(&found.control(), wish, ANSWER_PATIENCE) {
+    match ask(&found.control(), request, ANSWER_PATIENCE) {
         Ok(answer) => Ok(answer),
         // A supervisor that was just killed refuses connections before its process is gone.
         Err(ControlError::Silent { .. }) if record.keeper.wait(DYING_MAX) => {
@@ -109,9 +109,9 @@ pub(super) fn ask_supervisor(found: &RegisteredLab, wish: LabRequest) -> Result<
 }
 
 /// Sends a change request and prints the resulting state.
-fn request_change(name: Option<&LabName>, wish: LabRequest) -> Result<Exit, CliError> {
-    match ask_supervisor(&find(name)?, wish)? {
-        LabResponse::Done(said) => output::line(&said).map(|()| Exit::Done),
+fn request_change(name: Option<&LabName>, request: LabRequest) -> Result<Exit, CliError> {
+    match ask_supervisor(&find(name)?, request)? {
+        LabResponse::Done(message) => output::line(&message).map(|()| Exit::Done),
         LabResponse::Refused(why) => Err(CliError::Refused(why)),
         LabResponse::Status(_) => {
             Err(CliError::Refused("received an answer that does not match the request".to_owned()))
@@ -124,7 +124,7 @@ fn act(arguments: &ProcessArguments, act: ProcessAction) -> Result<Exit, CliErro
 }
 
 fn link(arguments: &LinkArguments) -> Result<Exit, CliError> {
-    let wish = match (&arguments.from, &arguments.to) {
+    let request = match (&arguments.from, &arguments.to) {
         (Some(from), Some(to)) if arguments.heal => LabRequest::Heal { from: from.clone(), to: to.clone() },
         (Some(from), Some(to)) => {
             let change = &arguments.change;
@@ -145,7 +145,7 @@ fn link(arguments: &LinkArguments) -> Result<Exit, CliError> {
         }
         _ => LabRequest::HealAll,
     };
-    request_change(arguments.name.as_ref(), wish)
+    request_change(arguments.name.as_ref(), request)
 }
 
 fn cut(arguments: &CutArguments) -> Result<Exit, CliError> {
@@ -260,7 +260,7 @@ fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
 /// Asks the supervisor to shut the lab down, and kills it on timeout. The caller removes any leftovers.
 fn stop_supervisor(found: &RegisteredLab, keeper: ProcessIdentity) -> Result<(), CliError> {
     let failed = |source| CliError::System { what: "stop the lab's supervisor", source };
-    let patience = match ask(&found.control(), LabRequest::Down, HEARING_MAX) {
+    let timeout = match ask(&found.control(), LabRequest::Down, HEARING_MAX) {
         Ok(_) => GOING_DOWN_MAX,
         // The supervisor is starting, hung, or already shutting down.
         Err(_) => {
@@ -268,7 +268,7 @@ fn stop_supervisor(found: &RegisteredLab, keeper: ProcessIdentity) -> Result<(),
             TERMINATION_MAX
         }
     };
-    if keeper.wait(patience) {
+    if keeper.wait(timeout) {
         return Ok(());
     }
     keeper.signal(Signal::KILL).map_err(failed)?;

@@ -291,8 +291,8 @@ async fn run_until_stopped(
     let found = claim.found();
     let gone = listener.parent_exited();
     let start = async {
-        let mut tell = |at: process::StartupProgress| listener.starting(&at);
-        let cluster = Cluster::start(options, &mut tell).await?;
+        let mut on_progress = |at: process::StartupProgress| listener.starting(&at);
+        let cluster = Cluster::start(options, &mut on_progress).await?;
         let file = write_client_file(cluster.directory(), cluster.layout(), Some(lab.clients()))?;
         client_file::point_demo_at(&cluster.directory().join(CLIENT_FILE))?;
         local_cluster::wait_until_healthy(&DrillApi::local(client_file::client(&file)?, cluster.layout()))

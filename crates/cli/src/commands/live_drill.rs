@@ -41,7 +41,7 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
     };
     let mut messages = client.run_drill(&wanted).await?;
     let progress = ProgressLine::new();
-    let (mut begun, mut said) = (None, (String::new(), String::new()));
+    let (mut begun, mut last_shown) = (None, (String::new(), String::new()));
     loop {
         let message = messages.message().await;
         let message = message.map_err(|status| watching_ended(begun, ApiError::from(status)))?;
@@ -71,11 +71,11 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
             Message::Progress(seen) if !json => {
                 // A log gets one line per change; a terminal also gets every counter update.
                 let new = (seen.what.clone(), seen.aborting.clone());
-                if new == said {
+                if new == last_shown {
                     progress.hint(&progress_text(&seen));
                 } else {
                     progress.show(&progress_text(&seen));
-                    said = new;
+                    last_shown = new;
                 }
             }
             Message::Preview(_) | Message::Progress(_) => {}

@@ -82,7 +82,7 @@ async fn destination(client: &Client, to: Option<&str>) -> Result<Option<To>, Cl
 /// Follows a move until it ends, even if nodes fail meanwhile.
 async fn follow(client: &Client, id: OperationId, json: bool) -> Result<Exit, CliError> {
     let deadline = Instant::now() + FOLLOW_MAX;
-    let mut told = 0;
+    let mut printed_steps = 0;
     loop {
         match client.operation(id).await {
             Ok(operation) if operation.outcome() != v1::Outcome::Unspecified => {
@@ -95,10 +95,10 @@ async fn follow(client: &Client, id: OperationId, json: bool) -> Result<Exit, Cl
                 return Ok(if good { Exit::Done } else { Exit::Refused });
             }
             Ok(operation) => {
-                for step in operation.steps.iter().skip(told).filter(|_| !json) {
+                for step in operation.steps.iter().skip(printed_steps).filter(|_| !json) {
                     anstream::eprintln!("{} ...", format::step(step.step()));
                 }
-                told = operation.steps.len();
+                printed_steps = operation.steps.len();
             }
             Err(error) if error.retryable() => {}
             Err(error) => return Err(error.into()),

@@ -42,21 +42,21 @@ pub async fn run(command: &NotifyCommand) -> Result<Exit, CliError> {
     }
     let message = twinsite_node::tasks::test_message(loaded.spec.cluster.clone(), loaded.me.name.clone());
     let mut exit = Exit::Done;
-    let mut tell = |whom: &str, told: Result<(), String>| {
-        if told.is_err() {
+    let mut print_result = |whom: &str, result: Result<(), String>| {
+        if result.is_err() {
             exit = Exit::Refused;
         }
-        output::line(&match told {
+        output::line(&match result {
             Ok(()) => format!("sent: {whom}"),
             Err(error) => format!("NOT sent: {whom}: {error}"),
         })
     };
     for target in targets {
-        tell(&target.name(), target.deliver(&message).await.map_err(|error| error.to_string()))?;
+        print_result(&target.name(), target.deliver(&message).await.map_err(|error| error.to_string()))?;
     }
     if let Some(heartbeat) = heartbeat {
         let name = format!("the heartbeat monitor in {}", heartbeat.url_file.display());
-        tell(&name, send_heartbeat(heartbeat).await.map_err(|error| error.to_string()))?;
+        print_result(&name, send_heartbeat(heartbeat).await.map_err(|error| error.to_string()))?;
     }
     Ok(exit)
 }

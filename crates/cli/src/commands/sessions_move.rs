@@ -110,13 +110,13 @@ impl Evacuation {
     /// Waits for the meetings to end. Returns every room that was seen.
     async fn wait_until_empty(&self, timeout: Duration) -> Result<BTreeSet<RoomKeyBytes>, CliError> {
         let deadline = Instant::now() + timeout;
-        let (mut seen, mut said) = (BTreeSet::new(), usize::MAX);
+        let (mut seen, mut room_count) = (BTreeSet::new(), usize::MAX);
         loop {
             match self.occupied().await {
                 Ok(rooms) => {
                     let people: u32 = rooms.values().map(|(_, people)| people).sum();
                     let left = deadline.saturating_duration_since(Instant::now());
-                    if rooms.len() != said || self.progress.is_on_terminal() {
+                    if rooms.len() != room_count || self.progress.is_on_terminal() {
                         let left = humantime::format_duration(Duration::from_secs(left.as_secs()));
                         let text = format!(
                             "{} rooms with {people} participants; moving them in {left}",
@@ -124,9 +124,9 @@ impl Evacuation {
                         );
                         self.progress.show(&text);
                     }
-                    said = rooms.len();
+                    room_count = rooms.len();
                     seen.extend(rooms.into_keys());
-                    if said == 0 || left.is_zero() {
+                    if room_count == 0 || left.is_zero() {
                         return Ok(seen);
                     }
                 }

@@ -33,7 +33,7 @@ pub async fn run(arguments: &ShadowArguments) -> Result<Exit, CliError> {
     let spec = read_cluster(&arguments.file)?;
     let over = async {
         match arguments.within {
-            Some(within) => tokio::time::sleep(within.0).await,
+            Some(duration) => tokio::time::sleep(duration.0).await,
             None => std::future::pending().await,
         }
     };

@@ -100,13 +100,13 @@ async fn simulate(
     Ok(Exit::Done)
 }
 
-fn send_request(directory: &Path, wish: &SimulatorRequest) -> Result<SimulatorResponse, CliError> {
-    ask(directory, wish).map_err(|error| CliError::Unreachable(error.to_string()))
+fn send_request(directory: &Path, request: &SimulatorRequest) -> Result<SimulatorResponse, CliError> {
+    ask(directory, request).map_err(|error| CliError::Unreachable(error.to_string()))
 }
 
-fn request_change(directory: &Path, wish: &SimulatorRequest) -> Result<Exit, CliError> {
-    match send_request(directory, wish)? {
-        SimulatorResponse::Done(said) => output::line(&said).map(|()| Exit::Done),
+fn request_change(directory: &Path, request: &SimulatorRequest) -> Result<Exit, CliError> {
+    match send_request(directory, request)? {
+        SimulatorResponse::Done(message) => output::line(&message).map(|()| Exit::Done),
         SimulatorResponse::Refused(why) => Err(CliError::Refused(why)),
         SimulatorResponse::View(_) => {
             Err(CliError::Refused("received an answer that does not match the request".to_owned()))
@@ -117,8 +117,8 @@ fn request_change(directory: &Path, wish: &SimulatorRequest) -> Result<Exit, Cli
 fn status(directory: &Path, json: bool) -> Result<Exit, CliError> {
     let view = match send_request(directory, &SimulatorRequest::View)? {
         SimulatorResponse::View(view) => view,
-        SimulatorResponse::Done(said) | SimulatorResponse::Refused(said) => {
-            return Err(CliError::Refused(said));
+        SimulatorResponse::Done(message) | SimulatorResponse::Refused(message) => {
+            return Err(CliError::Refused(message));
         }
     };
     if json {

@@ -30,8 +30,8 @@ pub(super) async fn upstream(command: &UpstreamCommand) -> Result<Exit, CliError
 
 async fn drain(arguments: &DrainArguments, draining: bool) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let within = arguments.deadline.map(|deadline| deadline.0);
-    let revision = client.set_drain(&arguments.upstream, draining, within).await?;
+    let timeout = arguments.deadline.map(|deadline| deadline.0);
+    let revision = client.set_drain(&arguments.upstream, draining, timeout).await?;
     let text = if draining {
         format!("{} drains: live rooms stay, and new rooms go to other instances", arguments.upstream)
     } else {

@@ -54,8 +54,8 @@ pub(crate) async fn run(
         let now = TokioRuntime::boot_now();
         let Some(seen) = address_listeners.snapshot() else { continue };
         story.print_observation(&seen)?;
-        for said in shadow_cluster.step(now, TokioRuntime::wall_now(), &seen) {
-            story.print_prediction(now, &said, shadow_cluster.state())?;
+        for event in shadow_cluster.step(now, TokioRuntime::wall_now(), &seen) {
+            story.print_prediction(now, &event, shadow_cluster.state())?;
         }
         let sees = shadow_cluster.reaches_quorum();
         if let Some(change) = blind.observe(now, sees) {

@@ -43,12 +43,12 @@ enum ProbeCriterion {
 impl HostProbes {
     /// Starts probing the targets in the specification.
     pub(super) fn start(spec: &ClusterSpec) -> Self {
-        let patience =
+        let timeout =
             (spec.timing().lease / 4).clamp(Duration::from_millis(150), Duration::from_millis(750));
         let mut tasks = JoinSet::new();
         let mut door = |address, answer| {
             let (known, door) = watch::channel(None);
-            tasks.spawn(probe(address, patience, answer, known));
+            tasks.spawn(probe(address, timeout, answer, known));
             door
         };
         let hosts = spec.nodes.iter().map(|node| (node.id, door(node.peer, ProbeCriterion::Any))).collect();

@@ -165,19 +165,19 @@ impl ShadowReporter {
     pub(super) fn print_prediction(
         &mut self,
         now: BootTime,
-        said: &ShadowEvent,
+        event: &ShadowEvent,
         state: &State,
     ) -> Result<(), CliError> {
         let names = self.names.clone();
         let name = |node| names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"));
-        let told = match said {
+        let line = match event {
             ShadowEvent::Notice(notice @ Notice::Decided(decision)) => {
                 let evidence = decision.evidence.join("; ");
-                let told = self.notification_history.notice(now, notice, &name);
-                told.map(|told| (told.about, format!("{} ({evidence})", told.title)))
+                let notification = self.notification_history.notice(now, notice, &name);
+                notification.map(|notification| (notification.about, format!("{} ({evidence})", notification.title)))
             }
             ShadowEvent::Notice(notice) => {
-                self.notification_history.notice(now, notice, &name).map(|told| (told.about, told.title))
+                self.notification_history.notice(now, notice, &name).map(|notification| (notification.about, notification.title))
             }
             ShadowEvent::Ended { ip, operation, outcome } => {
                 let ended = state.history.iter().rev().find(|known| known.id == *operation);
@@ -186,11 +186,11 @@ impl ShadowReporter {
                         Some(("placed", format!("{ip} would be at {}", name(ended.target))))
                     }
                     _ => notification_history::ended(ip, ended, *outcome, &name)
-                        .map(|told| (told.about, told.title)),
+                        .map(|notification| (notification.about, notification.title)),
                 })
             }
         };
-        told.map_or(Ok(()), |(about, text)| self.print_line(Column::Would, about, &text))
+        line.map_or(Ok(()), |(about, text)| self.print_line(Column::Would, about, &text))
     }
 
     /// Prints the comparison of real and predicted downtime.

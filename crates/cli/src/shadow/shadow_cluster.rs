@@ -51,7 +51,7 @@ pub(super) struct ShadowCluster {
     hosts: BTreeSet<NodeId>,
     granted: BTreeMap<FloatingIpName, (Token, BootTime)>,
     routes: BTreeMap<FloatingIpName, Route>,
-    said: Vec<ShadowEvent>,
+    pending_events: Vec<ShadowEvent>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl ShadowCluster {
             hosts: BTreeSet::new(),
             granted: BTreeMap::new(),
             routes: BTreeMap::new(),
-            said: Vec::new(),
+            pending_events: Vec::new(),
         }
     }
 
@@ -101,7 +101,7 @@ impl ShadowCluster {
             self.renew(now, wall);
             self.process(now, wall, Input::Tick);
         }
-        std::mem::take(&mut self.said)
+        std::mem::take(&mut self.pending_events)
     }
 
     /// Whether a majority of the voters is reachable.
@@ -142,12 +142,12 @@ impl ShadowCluster {
                 self.leadership = Leadership::Vacant { since: now };
             }
             Leadership::Vacant { since } => {
-                let patience = self.cluster.state.spec.as_ref().map(|spec| spec.timing().election_max);
+                let election_timeout = self.cluster.state.spec.as_ref().map(|spec| spec.timing().election_max);
                 let elected =
                     election_order(&self.cluster.state).into_iter().find(|node| self.hosts.contains(node));
                 if let Some(node) = elected
                     && quorum
-                    && now.since(since) >= patience.unwrap_or_default()
+                    && now.since(since) >= election_timeout.unwrap_or_default()
                 {
                     self.elect(now, wall, node);
                 }
@@ -168,7 +168,7 @@ impl ShadowCluster {
         for output in self.cluster.execute(now, wall, effects) {
             match output {
                 Output::Commit(_, events) => {
-                    self.said.extend(events.into_iter().filter_map(|event| match event {
+                    self.pending_events.extend(events.into_iter().filter_map(|event| match event {
                         Event::OperationEnded { ip, operation, outcome } => {
                             Some(ShadowEvent::Ended { ip, operation, outcome })
                         }
@@ -176,7 +176,7 @@ impl ShadowCluster {
                     }));
                 }
                 Output::Effect(ControllerEffect::Notice(notice)) => {
-                    self.said.push(ShadowEvent::Notice(notice));
+                    self.pending_events.push(ShadowEvent::Notice(notice));
                 }
                 Output::Effect(ControllerEffect::TransferLeadership { to }) => successor = Some(to),
                 Output::Effect(ControllerEffect::AnswerRenewal {

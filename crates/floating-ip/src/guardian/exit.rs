@@ -53,12 +53,12 @@ impl Process {
             return Err(io::ErrorKind::NotFound.into());
         }
         let exited = CancellationToken::new();
-        let (waits_for, told) = (Arc::clone(&pidfd), exited.clone());
+        let (waits_for, exit_signal) = (Arc::clone(&pidfd), exited.clone());
         // A dedicated thread, so that other work in this process cannot delay the notification.
         std::thread::Builder::new().name("exit".to_owned()).spawn(move || {
             let mut polled = [PollFd::new(&waits_for, PollFlags::IN)];
             while poll(&mut polled, None) != Ok(1) {}
-            told.cancel();
+            exit_signal.cancel();
         })?;
         Ok(Self { pid: pid.as_raw_nonzero().get().unsigned_abs(), started, pidfd, exited })
     }

@@ -183,11 +183,11 @@ struct IncarnationRegistry(Arc<Mutex<BTreeMap<Incarnation, (u64, TakeoverSender)
 impl IncarnationRegistry {
     /// Registers a connection as the current one of an incarnation.
     fn register(&self, incarnation: Incarnation) -> Registration {
-        let (successor, told) = oneshot::channel();
+        let (successor, receiver) = oneshot::channel();
         let mut lives = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let number = lives.get(&incarnation).map_or(0, |(number, _)| number + 1);
         let earlier = lives.insert(incarnation, (number, successor)).map(|(_, earlier)| earlier);
-        Registration { number, successor: told, earlier }
+        Registration { number, successor: receiver, earlier }
     }
 
     fn unregister(&self, incarnation: Incarnation, number: u64) {
@@ -326,7 +326,7 @@ async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, keeper: &Guar
 /// Removes an abandoned address from its interface. The kernel already blocks its traffic, or will in a moment.
 async fn cleared(ip: &FloatingIpName, addresses: &[SocketAddr], interface: &InterfaceName) {
     let Some(address) = addresses.first().map(SocketAddr::ip) else { return };
-    let mut told = None;
+    let mut last_error = None;
     loop {
         let (name, interface) = (ip.clone(), interface.clone());
         // The call may block in the kernel, and other processes must be watched meanwhile.
@@ -336,10 +336,10 @@ async fn cleared(ip: &FloatingIpName, addresses: &[SocketAddr], interface: &Inte
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),
         };
-        if told.as_ref() != Some(&error) {
+        if last_error.as_ref() != Some(&error) {
             tracing::error!(%ip, %error, "the node's process is gone, but removing its address failed: not released");
         }
-        told = Some(error);
+        last_error = Some(error);
         sleep(CLEAR_EVERY).await;
     }
 }

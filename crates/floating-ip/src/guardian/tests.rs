@@ -149,10 +149,10 @@ fn begin(data: &Path, heard: &Arc<ReleaseRecorder>, stop: &CancellationToken) ->
     tokio::spawn(async move { run(&config, releases, stopped).await.unwrap() })
 }
 
-async fn until(within: Duration, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + within;
+async fn until(timeout: Duration, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + timeout;
     while !condition() {
-        assert!(Instant::now() < deadline, "did not come true within {within:?}");
+        assert!(Instant::now() < deadline, "did not come true within {timeout:?}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

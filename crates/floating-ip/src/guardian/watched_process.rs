@@ -16,7 +16,7 @@ pub(super) struct WatchedProcess {
     /// some of its addresses.
     heard_by: Option<BootTime>,
     /// Addresses reported on the current connection, until the list is complete.
-    said: Option<BTreeSet<FloatingIpName>>,
+    reported: Option<BTreeSet<FloatingIpName>>,
 }
 
 #[derive(Debug)]
@@ -45,13 +45,13 @@ impl WatchedProcess {
     /// Notes a new connection, on which the process first reports its addresses.
     pub(super) fn reconnected(&mut self) {
         self.heard_by = None;
-        self.said = Some(BTreeSet::new());
+        self.reported = Some(BTreeSet::new());
     }
 
     /// Notes that the list is complete. Addresses missing from it were released while no guardian was connected.
     pub(super) fn complete(&mut self) {
-        if let Some(said) = self.said.take() {
-            self.held.retain(|ip, _| said.contains(ip));
+        if let Some(reported) = self.reported.take() {
+            self.held.retain(|ip, _| reported.contains(ip));
         }
         self.spared_until = BootTime::default();
     }
@@ -63,8 +63,8 @@ impl WatchedProcess {
 
     /// Records that an address is held until `until`. For the same token, only a later deadline counts.
     pub(super) fn holding(&mut self, holding: HeldAddress, until: BootTime, slack: Duration) {
-        if let Some(said) = &mut self.said {
-            said.insert(holding.ip.clone());
+        if let Some(reported) = &mut self.reported {
+            reported.insert(holding.ip.clone());
         }
         match self.held.get_mut(&holding.ip) {
             Some(held) if held.holding.token == holding.token => {

@@ -69,28 +69,28 @@ impl AddressAnnouncer {
     /// receives the conflicting host, or `None` if there is none.
     pub(super) fn run(
         self,
-        is_lit: impl Fn() -> Option<bool>,
+        is_unblocked: impl Fn() -> Option<bool>,
         orphans: StaleConnections,
         stranger: impl Fn(Option<HardwareAddress>),
     ) {
         let began = Instant::now();
-        let may = || is_lit() == Some(true);
+        let may = || is_unblocked() == Some(true);
         let mut tickling = TickleSender::new(self.address, orphans);
         let mut listening = self.hardware.and_then(|hardware| self.listen(hardware));
         let mut due =
             BURST.into_iter().chain((1..).map(|times| BURST[BURST.len() - 1] + AGAIN * times)).peekable();
-        while let Some(lit) = is_lit() {
-            let is_due = lit && due.next_if(|due| began.elapsed() >= *due).is_some();
+        while let Some(unblocked) = is_unblocked() {
+            let is_due = unblocked && due.next_if(|due| began.elapsed() >= *due).is_some();
             if let Some(hardware) = self.hardware.filter(|_| is_due)
                 && let Err(error) = self.announce(hardware, &may)
             {
                 tracing::warn!(ip = %self.address, %error, "floating IP announcement failed");
             }
             // After the announcement, so that the clients' responses reach this host.
-            if lit && let Err(error) = tickling.send_due(began.elapsed(), &may) {
+            if unblocked && let Err(error) = tickling.send_due(began.elapsed(), &may) {
                 tracing::warn!(ip = %self.address, %error, "sending tickle ACKs failed");
             }
-            if let Some(listening) = listening.as_mut().filter(|_| lit)
+            if let Some(listening) = listening.as_mut().filter(|_| unblocked)
                 && let Err(error) = check_for_conflicts(listening, is_due)
             {
                 tracing::debug!(ip = %self.address, %error, "conflict probe for a floating IP failed");

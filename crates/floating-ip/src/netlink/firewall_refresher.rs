@@ -64,7 +64,7 @@ pub(super) struct FirewallRefresher {
 /// State shared between the handle and the threads.
 #[derive(Default)]
 struct RefresherState {
-    lit: AtomicBool,
+    unblocked: AtomicBool,
     /// Whether the rules are in place.
     guarded: Arc<AtomicBool>,
     /// Whether the thread has exited, for any reason.
@@ -153,7 +153,7 @@ impl FirewallRefresher {
 
     /// Whether the last attempt to unblock succeeded.
     pub(super) fn is_unblocked(&self) -> bool {
-        self.shared.lit.load(Ordering::Acquire)
+        self.shared.unblocked.load(Ordering::Acquire)
     }
 
     /// Whether the thread has exited because of a bug, leaving the address unmanaged.
@@ -201,7 +201,7 @@ struct ExitGuard(Arc<RefresherState>);
 
 impl Drop for ExitGuard {
     fn drop(&mut self) {
-        self.0.lit.store(false, Ordering::Release);
+        self.0.unblocked.store(false, Ordering::Release);
         self.0.ended.store(true, Ordering::Release);
     }
 }
@@ -282,9 +282,9 @@ impl Worker {
         let orphans = Arc::new(move || earlier(token));
         let (shared, noted, ip) = (Arc::clone(&self.shared), Arc::clone(&self.shared), self.place.address);
         let holding = self.shared.reset_conflict();
-        let is_lit = move || lease.holds().then(|| shared.lit.load(Ordering::Acquire));
+        let is_unblocked = move || lease.holds().then(|| shared.unblocked.load(Ordering::Acquire));
         let announcing = thread::Builder::new().name("announcements".to_owned()).spawn(move || {
-            announcing.run(is_lit, orphans, |stranger| noted.record_conflict(holding, stranger, ip));
+            announcing.run(is_unblocked, orphans, |stranger| noted.record_conflict(holding, stranger, ip));
         })?;
         self.announcing = Some(announcing);
         Ok(())
@@ -296,18 +296,18 @@ impl Worker {
             self.restore_rules()?;
         }
         let layers = self.layers;
-        let lit = match self.firewall.unblock(|| layers.window(lease)) {
+        let unblocked = match self.firewall.unblock(|| layers.window(lease)) {
             Err(UnblockError::Unprotected) => {
-                self.shared.lit.store(false, Ordering::Release);
+                self.shared.unblocked.store(false, Ordering::Release);
                 self.restore_rules()?;
                 self.firewall.unblock(|| layers.window(lease))
             }
-            lit => lit,
+            unblocked => unblocked,
         };
-        self.shared.lit.store(matches!(lit, Ok(true)), Ordering::Release);
-        let lit = lit.map_err(io::Error::other)?;
+        self.shared.unblocked.store(matches!(unblocked, Ok(true)), Ordering::Release);
+        let unblocked = unblocked.map_err(io::Error::other)?;
         self.set_error(ErrorSource::Light, None);
-        Ok(lit)
+        Ok(unblocked)
     }
 
     /// Restores the rules. Removes the address first, because without rules a freeze would leave it unblocked.
@@ -341,7 +341,7 @@ impl Worker {
             holding.lease.end();
             self.shared.reset_conflict();
         }
-        self.shared.lit.store(false, Ordering::Release);
+        self.shared.unblocked.store(false, Ordering::Release);
         let darkened = self.firewall.block().and_then(|()| self.firewall.is_complete());
         match darkened {
             Ok(true) => Ok(()),

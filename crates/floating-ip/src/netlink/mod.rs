@@ -167,8 +167,8 @@ impl Netlink {
         let lease = Lease::new(token, until);
         // Store the lease first, so that `end` can end it during the setup.
         self.state().lease = Some(lease.clone());
-        let lit = self.activate(&keeper, lease).await;
-        if lit.is_err() {
+        let result = self.activate(&keeper, lease).await;
+        if result.is_err() {
             // The next grant starts over.
             keeper.block_in_background();
             self.stop_listening().await;
@@ -176,7 +176,7 @@ impl Netlink {
                 lease.end();
             }
         }
-        lit
+        result
     }
 
     /// Opens missing ports and closes unwanted ones, while the others keep serving.
@@ -283,8 +283,8 @@ impl AddressProvider for Netlink {
 
     fn observe(&self) -> Observation {
         let state = self.state();
-        let is_lit = state.keeper.as_ref().is_some_and(|keeper| keeper.is_unblocked());
-        let answers = state.listening.are_listening() && is_lit;
+        let is_unblocked = state.keeper.as_ref().is_some_and(|keeper| keeper.is_unblocked());
+        let answers = state.listening.are_listening() && is_unblocked;
         let error =
             state.keeper.as_ref().and_then(|keeper| keeper.error()).or_else(|| state.not_taken.clone());
         let is_held = |lease: &&Lease| answers && error.is_none() && lease.holds();
@@ -411,14 +411,14 @@ mod tests {
             address: "192.0.2.7".parse().unwrap(),
             interface: "eth0".to_owned(),
         };
-        let said = |errno: Errno| refused(&place, &errno.into()).to_string();
+        let describe = |errno: Errno| refused(&place, &errno.into()).to_string();
         // Without `nfnetlink` the socket cannot be opened, and without `nf_tables` the batch is rejected.
         for errno in [Errno::PROTONOSUPPORT, Errno::OPNOTSUPP, Errno::AFNOSUPPORT] {
-            let said = said(errno);
-            assert!(said.starts_with("192.0.2.7 on `eth0`: this kernel has no nftables ("), "{said}");
-            assert!(said.contains("load the module `nf_tables`"), "{said}");
+            let message = describe(errno);
+            assert!(message.starts_with("192.0.2.7 on `eth0`: this kernel has no nftables ("), "{message}");
+            assert!(message.contains("load the module `nf_tables`"), "{message}");
         }
-        assert!(said(Errno::PERM).contains("CAP_NET_ADMIN and CAP_NET_RAW"), "{}", said(Errno::PERM));
-        assert!(said(Errno::NODEV).contains("no interface `eth0`"), "{}", said(Errno::NODEV));
+        assert!(describe(Errno::PERM).contains("CAP_NET_ADMIN and CAP_NET_RAW"), "{}", describe(Errno::PERM));
+        assert!(describe(Errno::NODEV).contains("no interface `eth0`"), "{}", describe(Errno::NODEV));
     }
 }

@@ -36,13 +36,13 @@ pub(super) fn commit(
     let control =
         |what| NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFTABLES), what);
     let last = changes.len().saturating_sub(1);
-    let within = changes.into_iter().enumerate().map(|(at, (family, inner, flags))| {
+    let messages = changes.into_iter().enumerate().map(|(at, (family, inner, flags))| {
         // The kernel responds after the whole batch, so one acknowledgement is enough.
         let answer = if at == last { NLM_F_ACK } else { 0 };
         (message(family, inner), NLM_F_REQUEST | flags | answer)
     });
     let batch = std::iter::once((control(begin), NLM_F_REQUEST))
-        .chain(within)
+        .chain(messages)
         .chain([(control(ControlMessage::BatchEnd), NLM_F_REQUEST)]);
     line.transact(batch)
 }

@@ -104,9 +104,9 @@ fn state_of(ip: IpAddr, interface: &str) -> io::Result<State> {
     let found = address.interface()?;
     let hardware = found.hardware.filter(|hardware| *hardware != [0; 6]);
     let (has_address, foreign) = (address.is_assigned()?, address.foreign()?);
-    let asked = hardware.filter(|_| found.is_up && !has_address);
+    let probe_source = hardware.filter(|_| found.is_up && !has_address);
     // Without the capability the probe fails. The missing capability is reported separately.
-    let answered_by = asked.and_then(|hardware| find_responder(ip, interface, found.index, hardware).ok()?);
+    let answered_by = probe_source.and_then(|hardware| find_responder(ip, interface, found.index, hardware).ok()?);
     Ok(State { is_up: found.is_up, hardware: hardware.is_some(), has_address, foreign, answered_by })
 }
 
@@ -162,9 +162,9 @@ mod tests {
         let missing = preflight_check(ip, &InterfaceName::new("nothing7").unwrap());
         assert!(missing[0].forbids && missing[0].what.contains("no interface `nothing7`"), "{missing:?}");
         let loopback = preflight_check("127.0.0.1".parse().unwrap(), &InterfaceName::new("lo").unwrap());
-        let said =
+        let warns_about =
             |part: &str| loopback.iter().any(|finding| finding.what.contains(part) && !finding.forbids);
-        assert!(said("no Ethernet address"), "{loopback:?}");
+        assert!(warns_about("no Ethernet address"), "{loopback:?}");
         let configured = loopback.iter().find(|finding| finding.forbids).unwrap();
         assert!(configured.what.contains("`ip address del 127.0.0.1/8 dev lo`"), "{loopback:?}");
     }

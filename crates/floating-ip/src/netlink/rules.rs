@@ -212,9 +212,9 @@ fn ipv6(key: Vec<u8>) -> Table {
 
 /// Passes a packet if its address is in the set and the deadline has not passed.
 fn gate(chain: &'static str, place: PacketField) -> [Rule; 2] {
-    let lit = Expressions::Lookup(vec![Lookup::Set(LIT.to_owned()), Lookup::SourceRegister(REGISTER)]);
+    let lookup = Expressions::Lookup(vec![Lookup::Set(LIT.to_owned()), Lookup::SourceRegister(REGISTER)]);
     [
-        Rule { chain, name: "light", expressions: vec![load(place), lit, jump(DEADLINE)] },
+        Rule { chain, name: "light", expressions: vec![load(place), lookup, jump(DEADLINE)] },
         Rule { chain, name: "dark", expressions: vec![verdict(Verdict::Other(NF_DROP), None)] },
     ]
 }

@@ -243,22 +243,22 @@ mod tests {
 
     #[test]
     fn rounds_run_on_schedule_and_refetch_the_connections() {
-        let asked = Arc::new(std::sync::atomic::AtomicUsize::new(0));
-        let count = Arc::clone(&asked);
+        let fetches = Arc::new(std::sync::atomic::AtomicUsize::new(0));
+        let count = Arc::clone(&fetches);
         let orphans = Arc::new(move || {
             count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             vec![connection("[2001:db8::9]:1", 443)] // other address family: no segment is sent
         });
         let mut tickling = TickleSender::new("192.0.2.7".parse().unwrap(), orphans);
-        let said = Cell::new(0);
+        let send_checks = Cell::new(0);
         let may = || {
-            said.set(said.get() + 1);
+            send_checks.set(send_checks.get() + 1);
             false
         };
         for millis in [0, 25, 699, 700, 725, 2_500, 2_525, 60_000] {
             tickling.send_due(Duration::from_millis(millis), &may).unwrap();
         }
-        assert_eq!(asked.load(std::sync::atomic::Ordering::Relaxed), ROUNDS.len());
-        assert_eq!(said.get(), 0, "nothing was to be sent");
+        assert_eq!(fetches.load(std::sync::atomic::Ordering::Relaxed), ROUNDS.len());
+        assert_eq!(send_checks.get(), 0, "nothing was to be sent");
     }
 }

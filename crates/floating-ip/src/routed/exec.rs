@@ -125,24 +125,24 @@ impl Route {
         until: Option<BootTime>,
     ) -> Result<ExecResponse, RoutedError> {
         let program = self.config.program.display();
-        let told = |why: &str| format!("{program}: {why}");
+        let with_program = |why: &str| format!("{program}: {why}");
         let mut line =
-            serde_json::to_vec(question).map_err(|error| RoutedError::Refused(told(&error.to_string())))?;
+            serde_json::to_vec(question).map_err(|error| RoutedError::Refused(with_program(&error.to_string())))?;
         line.push(b'\n');
-        let within = Duration::from_millis(question.within_ms);
-        let output = match run(&self.config.program, &self.config.arguments, line, within, until).await {
+        let timeout = Duration::from_millis(question.within_ms);
+        let output = match run(&self.config.program, &self.config.arguments, line, timeout, until).await {
             Ok(output) => output,
-            Err(RunError::NotStarted(why)) => return Err(RoutedError::Refused(told(&why))),
-            Err(RunError::Badly(why)) => return Err(RoutedError::Unanswered(told(&why))),
+            Err(RunError::NotStarted(why)) => return Err(RoutedError::Refused(with_program(&why))),
+            Err(RunError::Badly(why)) => return Err(RoutedError::Unanswered(with_program(&why))),
         };
         let answer: ExecResponse = serde_json::from_slice(&output)
-            .map_err(|error| RoutedError::Unanswered(told(&format!("invalid response: {error}"))))?;
+            .map_err(|error| RoutedError::Unanswered(with_program(&format!("invalid response: {error}"))))?;
         if answer.version != VERSION {
             let why = format!(
                 "the response has protocol version {}, but twinsite uses version {VERSION}",
                 answer.version
             );
-            return Err(RoutedError::Unanswered(told(&why)));
+            return Err(RoutedError::Unanswered(with_program(&why)));
         }
         Ok(answer)
     }
@@ -153,18 +153,18 @@ impl Route {
         Ok(Routing { to, busy: answer.busy })
     }
 
-    async fn request_move(&self, errand: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
-        let target = self.to.server_of(errand.to);
-        let target = target.ok_or_else(|| RoutedError::Refused(unnamed(errand.to)))?;
-        let within = until.since(boot_now()).min(self.config.timeout);
+    async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
+        let target = self.to.server_of(call.to);
+        let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
+        let timeout = until.since(boot_now()).min(self.config.timeout);
         let question = ExecRequest {
             to: Some(ServerEntry { node: target.name.as_str(), server: target.server.as_str() }),
-            errand: Some(errand.id.0),
-            token: Some(errand.token.to_string()),
-            ..self.request("route", within)
+            errand: Some(call.id.0),
+            token: Some(call.token.to_string()),
+            ..self.request("route", timeout)
         };
         tracing::info!(
-            ip = %self.to.ip, errand = %errand.id, server = %target.server, program = %self.config.program.display(),
+            ip = %self.to.ip, errand = %call.id, server = %target.server, program = %self.config.program.display(),
             "calling the program to move a floating IP"
         );
         let answer = self.call(&question, Some(until)).await?;
@@ -193,10 +193,10 @@ impl RoutedApi for Route {
 
     fn route<'a>(
         &'a self,
-        errand: &'a ProviderCall,
+        call: &'a ProviderCall,
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>> {
-        Box::pin(self.request_move(errand, until))
+        Box::pin(self.request_move(call, until))
     }
 
     fn preflight_check(&self) -> ProviderFuture<'_, Vec<String>> {

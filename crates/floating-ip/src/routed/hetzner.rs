@@ -78,7 +78,7 @@ impl HetznerRobot {
         let address = moved.split('/').next().unwrap_or_default();
         let path = format!("/failover/{}", segment(address));
         let client = Arc::clone(&self.0);
-        Arc::new(Route { client, to, path, settling: PendingCall::default(), asked: Mutex::default() })
+        Arc::new(Route { client, to, path, settling: PendingCall::default(), read_times: Mutex::default() })
     }
 }
 
@@ -139,8 +139,8 @@ impl From<CallError> for RoutedError {
                     _ => "",
                 };
                 let (status, code) = (status.as_u16(), if error.code.is_empty() { "" } else { ", " });
-                let said = format!("Hetzner answers {status}{code}{}, {}{remedy}", error.code, error.message);
-                if (400..500).contains(&status) { Self::Refused(said) } else { Self::Unanswered(said) }
+                let message = format!("Hetzner answers {status}{code}{}, {}{remedy}", error.code, error.message);
+                if (400..500).contains(&status) { Self::Refused(message) } else { Self::Unanswered(message) }
             }
         }
     }
@@ -153,7 +153,7 @@ struct Route {
     path: String,
     settling: PendingCall<()>,
     /// Times of the reads within the last hour.
-    asked: Mutex<VecDeque<Instant>>,
+    read_times: Mutex<VecDeque<Instant>>,
 }
 
 impl Route {
@@ -178,9 +178,9 @@ impl Route {
             let ErrorBody { error } = serde_json::from_slice(&body).unwrap_or_default();
             return Err(CallError::Said { status, error });
         }
-        let told: FailoverResponse =
+        let response: FailoverResponse =
             serde_json::from_slice(&body).map_err(|error| CallError::NotUnderstood(error.to_string()))?;
-        Ok(told.failover)
+        Ok(response.failover)
     }
 
     async fn read_routing(&self) -> Result<Routing, RoutedError> {
@@ -195,20 +195,20 @@ impl Route {
     }
 
     fn record_read(&self) {
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        asked.retain(|at| at.elapsed() < HOUR);
-        asked.push_back(Instant::now());
+        let mut read_times = self.read_times.lock().unwrap_or_else(PoisonError::into_inner);
+        read_times.retain(|at| at.elapsed() < HOUR);
+        read_times.push_back(Instant::now());
     }
 
-    async fn request_move(&self, errand: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
-        let target = self.to.server_of(errand.to);
-        let target = &target.ok_or_else(|| RoutedError::Refused(unnamed(errand.to)))?.server;
+    async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
+        let target = self.to.server_of(call.to);
+        let target = &target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?.server;
         let form = form_urlencoded::Serializer::new(String::new())
             .append_pair("active_server_ip", target.as_str())
             .finish();
         // Record the call before sending, because the caller gives up long before the response arrives.
-        self.settling.begin(errand.to, (), ROUTED_WITHIN);
-        tracing::info!(ip = %self.to.ip, errand = %errand.id, server = %target, "calling Hetzner to move a floating IP");
+        self.settling.begin(call.to, (), ROUTED_WITHIN);
+        tracing::info!(ip = %self.to.ip, errand = %call.id, server = %target, "calling Hetzner to move a floating IP");
         let called = self.call(Method::POST, form, until.since(boot_now()), Some(until)).await;
         match called {
             Ok(routed)
@@ -245,15 +245,15 @@ impl RoutedApi for Route {
 
     fn route<'a>(
         &'a self,
-        errand: &'a ProviderCall,
+        call: &'a ProviderCall,
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>> {
-        Box::pin(self.request_move(errand, until))
+        Box::pin(self.request_move(call, until))
     }
 
     fn poll_interval(&self, awaited: bool) -> Duration {
-        let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        let lately = asked.iter().filter(|at| at.elapsed() < HOUR).count();
+        let read_times = self.read_times.lock().unwrap_or_else(PoisonError::into_inner);
+        let lately = read_times.iter().filter(|at| at.elapsed() < HOUR).count();
         if awaited && lately < OFTEN_MAX { OFTEN } else { SELDOM }
     }
 

@@ -61,14 +61,14 @@ pub trait RoutedApi: Send + Sync + 'static {
     /// Returns where the address is routed, and whether a change is in progress.
     fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>>;
 
-    /// Makes a provider call that routes the address to `errand.to`. Completes when the provider has accepted
+    /// Makes a provider call that routes the address to `call.to`. Completes when the provider has accepted
     /// the task, before it is carried out. A cancelled call may still take effect.
     ///
     /// No data is sent after `until`, which is checked on the boot clock before each write. A process that
     /// stalled while connecting must not make the call when it resumes.
     fn route<'a>(
         &'a self,
-        errand: &'a ProviderCall,
+        call: &'a ProviderCall,
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>>;
 

@@ -24,19 +24,19 @@ impl SecretFile {
 
     /// Reads the secret, or returns a one-line error.
     pub(super) async fn read(&self) -> Result<String, String> {
-        let told = |problem: &dyn fmt::Display| format!("{}: {problem}", self.0.display());
-        let file = tokio::fs::File::open(&self.0).await.map_err(|error| told(&error))?;
+        let with_path = |problem: &dyn fmt::Display| format!("{}: {problem}", self.0.display());
+        let file = tokio::fs::File::open(&self.0).await.map_err(|error| with_path(&error))?;
         let mut text = String::new();
-        let read = file.take(BYTES_MAX + 1).read_to_string(&mut text).await.map_err(|error| told(&error))?;
+        let read = file.take(BYTES_MAX + 1).read_to_string(&mut text).await.map_err(|error| with_path(&error))?;
         if read as u64 > BYTES_MAX {
-            return Err(told(&"too long for a secret"));
+            return Err(with_path(&"too long for a secret"));
         }
         let secret = text.trim_start_matches('\u{feff}').trim();
         let is_one = !secret.is_empty() && secret.bytes().all(|byte| byte.is_ascii_graphic());
         if is_one {
             Ok(secret.to_owned())
         } else {
-            Err(told(&"the file must contain only the secret, on one line"))
+            Err(with_path(&"the file must contain only the secret, on one line"))
         }
     }
 }
@@ -63,8 +63,8 @@ mod tests {
         }
         for text in ["", "\n", "a b", "a\nb", &"x".repeat(5_000)] {
             std::fs::write(&path, text).unwrap();
-            let said = secret.read().await.unwrap_err();
-            assert!(!said.contains("xxx") && !said.contains("a b"), "{said}");
+            let error = secret.read().await.unwrap_err();
+            assert!(!error.contains("xxx") && !error.contains("a b"), "{error}");
         }
     }
 }

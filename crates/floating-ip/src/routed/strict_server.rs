@@ -61,7 +61,7 @@ type RequestHandler = Box<dyn FnMut(&RecordedRequest) -> MockResponse + Send>;
 pub(super) struct StrictServer {
     pub(super) port: u16,
     folder: TempDir,
-    asked: Arc<Mutex<Vec<RecordedRequest>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
     _stop: DropGuard,
 }
 
@@ -83,12 +83,12 @@ impl StrictServer {
             .unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (asked, stop) = (Arc::<Mutex<Vec<RecordedRequest>>>::default(), CancellationToken::new());
+        let (requests, stop) = (Arc::<Mutex<Vec<RecordedRequest>>>::default(), CancellationToken::new());
         let answers: Arc<Mutex<RequestHandler>> = Arc::new(Mutex::new(Box::new(answers)));
-        let serving = serve(listener, TlsAcceptor::from(Arc::new(config)), answers, Arc::clone(&asked));
+        let serving = serve(listener, TlsAcceptor::from(Arc::new(config)), answers, Arc::clone(&requests));
         let stopped = stop.clone();
         tokio::spawn(async move { stopped.run_until_cancelled(serving).await });
-        Self { port, folder, asked, _stop: stop.drop_guard() }
+        Self { port, folder, requests, _stop: stop.drop_guard() }
     }
 
     pub(super) fn endpoint(&self, path: &str) -> ProviderEndpoint {
@@ -108,7 +108,7 @@ impl StrictServer {
 
     /// Returns all requests so far.
     pub(super) fn requests(&self) -> Vec<RecordedRequest> {
-        self.asked.lock().unwrap().clone()
+        self.requests.lock().unwrap().clone()
     }
 
     pub(super) fn lines(&self) -> Vec<String> {
@@ -140,15 +140,15 @@ async fn answer(
 ) -> io::Result<Response<Full<Bytes>>> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
-    let asked = RecordedRequest {
+    let recorded = RecordedRequest {
         method: head.method.to_string(),
         path: head.uri.to_string(),
         headers: head.headers,
         body: String::from_utf8(body.to_vec()).unwrap(),
     };
-    all.lock().unwrap().push(asked.clone());
-    let said = (answers.lock().unwrap())(&asked);
-    match said {
+    all.lock().unwrap().push(recorded.clone());
+    let mock_response = (answers.lock().unwrap())(&recorded);
+    match mock_response {
         MockResponse::Nothing => Err(io::ErrorKind::ConnectionAborted.into()),
         MockResponse::Silence => std::future::pending().await,
         MockResponse::Answer(status, body, headers) => {

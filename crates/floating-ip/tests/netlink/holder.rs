@@ -266,11 +266,11 @@ impl ConnectionAcceptor for Service {
         let (host, open, lease) = (self.host.clone(), Arc::clone(&self.open), self.lease.clone());
         thread::spawn(move || {
             stream.set_nonblocking(false).ok();
-            let mut asked = [0];
-            if stream.read_exact(&mut asked).is_err() {
+            let mut request = [0];
+            if stream.read_exact(&mut request).is_err() {
                 return;
             }
-            match asked {
+            match request {
                 [b'w'] => drop(stream.write_all(host.as_bytes())),
                 [b's'] => {
                     let mut open = open.lock().unwrap(); // a client that has read the response is already in the list

@@ -46,8 +46,8 @@ impl FrozenHolder {
     fn new(hosts: &Hosts, watch: &Watch, mut holder: HolderProcess, address: IpAddr, epoch: u64) -> Self {
         holder.hold(epoch);
         watch.forget();
-        let lit = Instant::now();
-        watch.wait("it answers", hosts, |watch| watch.seen_after(FrameKind::Answer, lit) > 0);
+        let unblocked_at = Instant::now();
+        watch.wait("it answers", hosts, |watch| watch.seen_after(FrameKind::Answer, unblocked_at) > 0);
         let client = hosts.connect(address);
         let at = Instant::now();
         holder.freeze();

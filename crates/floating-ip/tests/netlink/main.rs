@@ -176,14 +176,14 @@ fn a_missing_prerequisite_is_reported_in_one_line() {
         return;
     }
     let hosts = hosts_or_return!("a_missing_prerequisite_is_reported_in_one_line");
-    let said = hosts.inside("a", || {
+    let error = hosts.inside("a", || {
         take_over(&name(), V4, &InterfaceName::new("eth7").unwrap()).unwrap_err().to_string()
     });
-    assert_eq!(said, "10.77.0.100 on `eth7`: this host has no interface `eth7`; `ip link` lists what it has");
+    assert_eq!(error, "10.77.0.100 on `eth7`: this host has no interface `eth7`; `ip link` lists what it has");
 
     hosts.at("a", &format!("ip address add {V4}/24 dev lo"));
-    let said = hosts.inside("a", || take_over(&name(), V4, &eth0()).unwrap_err().to_string());
-    assert!(said.contains("another interface of this host"), "{said}");
+    let error = hosts.inside("a", || take_over(&name(), V4, &eth0()).unwrap_err().to_string());
+    assert!(error.contains("another interface of this host"), "{error}");
     hosts.at("a", &format!("ip address del {V4}/24 dev lo"));
     hosts.inside("a", || take_over(&name(), V4, &eth0()).unwrap());
 }

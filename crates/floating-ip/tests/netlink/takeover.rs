@@ -135,8 +135,8 @@ fn data_of_an_earlier_incarnation_is_never_sent() {
         a.kill();
         let left = || {
             let of = if address.is_ipv6() { format!("[{address}]") } else { address.to_string() };
-            let asked = format!("ss --tcp --numeric --no-header state connected src {of}");
-            hosts.at("a", &asked).lines().count()
+            let command = format!("ss --tcp --numeric --no-header state connected src {of}");
+            hosts.at("a", &command).lines().count()
         };
         assert_eq!(left(), 1, "{address}: {}", hosts.at("a", "ss --tcp --numeric --all"));
         std::thread::sleep(LIT_AT_MOST);

@@ -19,7 +19,7 @@ pub(super) fn build(
     state: &State,
     names: &NodeNames,
 ) -> DrillReport {
-    let told = match subject {
+    let text = match subject {
         IncidentSubject::Moved(operation) => moved(operation, names),
         IncidentSubject::Nearly { ip, owner, silent_for, lease } => IncidentText {
             title: "near-failover",
@@ -44,9 +44,9 @@ pub(super) fn build(
     let run = RunReport {
         run: 1,
         gap_ms: GapMs { http: silence.map(|(from, to)| to.0.saturating_sub(from.0)), ..GapMs::default() },
-        phases_ms: told.phases,
-        owner_before: told.owner_before,
-        owner_after: told.owner_after,
+        phases_ms: text.phases,
+        owner_before: text.owner_before,
+        owner_after: text.owner_after,
         spans: spans(subject, &answers, silence, (zero, end)),
         timeline: lines.iter().map(|line| entry(line, zero)).collect(),
         ..RunReport::default()
@@ -57,16 +57,16 @@ pub(super) fn build(
         version: REPORT_VERSION,
         origin: Origin::Real,
         began_ms: zero.0,
-        scenario: told.title.to_owned(),
-        description: told.description,
-        verdict: if told.broken.is_empty() { DrillVerdict::Pass } else { DrillVerdict::Fail },
+        scenario: text.title.to_owned(),
+        description: text.description,
+        verdict: if text.broken.is_empty() { DrillVerdict::Pass } else { DrillVerdict::Fail },
         profile: spec.map_or_else(Profile::default, |spec| spec.profile).to_string(),
         store: if embedded { "embedded".into() } else { "redis".into() },
-        broken: told.broken,
+        broken: text.broken,
         limits: Vec::new(),
         counts: Vec::new(),
         runs: vec![run],
-        audit: Audit { evidence: told.evidence, ..Audit::clean() },
+        audit: Audit { evidence: text.evidence, ..Audit::clean() },
     }
 }
 

@@ -215,11 +215,11 @@ impl PeerClient {
     pub async fn begin_drill(
         &self,
         to: NodeId,
-        wish: &DrillStartRequest,
+        start: &DrillStartRequest,
         dry_run: bool,
         timeout: Duration,
     ) -> Result<Result<u64, ApiError>, PeerError> {
-        let request = drill_wire::drill_request_to_pb(wish, dry_run);
+        let request = drill_wire::drill_request_to_pb(start, dry_run);
         let answer = self
             .call(to, CallPriority::Ordinary, timeout, async |mut client| client.begin_drill(request).await)
             .await?;
@@ -243,12 +243,12 @@ impl PeerClient {
     /// Pings a node with this many bytes of padding in each direction.
     pub async fn echo(&self, to: NodeId, bytes: usize, timeout: Duration) -> Result<PingResult, PeerError> {
         let request = pb::PingRequest { padding: vec![0; bytes] };
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         let answer = self
             .call(to, CallPriority::Urgent, timeout, async |mut client| client.ping(request).await)
             .await?;
         let clock = Some(WallTime(answer.wall_ms)).filter(|clock| clock.0 > 0);
-        Ok(PingResult { took: asked.elapsed(), clock })
+        Ok(PingResult { took: sent_at.elapsed(), clock })
     }
 
     async fn call<R>(

@@ -8,14 +8,14 @@ use twinsite_api::{ApiError, ErrorReason};
 use twinsite_model::drill::{DRILL_TEXT_BYTES_MAX, SUMMARY_BYTES_MAX};
 use twinsite_model::{DrillId, DrillOutcome, Incarnation, NodeId, RequestId};
 
-pub(super) fn drill_request_to_pb(wish: &DrillStartRequest, dry_run: bool) -> pb::BeginDrillRequest {
+pub(super) fn drill_request_to_pb(start: &DrillStartRequest, dry_run: bool) -> pb::BeginDrillRequest {
     pb::BeginDrillRequest {
-        name: wish.name.clone(),
-        person: wish.person.clone(),
-        runner: wish.runner.0,
-        incarnation: wish.incarnation.0,
-        within_ms: u64::try_from(wish.within.as_millis()).unwrap_or(u64::MAX),
-        request_id: wish.request.as_str().to_owned(),
+        name: start.name.clone(),
+        person: start.person.clone(),
+        runner: start.runner.0,
+        incarnation: start.incarnation.0,
+        within_ms: u64::try_from(start.timeout.as_millis()).unwrap_or(u64::MAX),
+        request_id: start.request.as_str().to_owned(),
         dry_run,
     }
 }
@@ -29,7 +29,7 @@ pub(super) fn drill_request(wire: pb::BeginDrillRequest) -> Result<DrillStartReq
         person: wire.person,
         runner: NodeId(wire.runner),
         incarnation: Incarnation(wire.incarnation),
-        within: Duration::from_millis(wire.within_ms),
+        timeout: Duration::from_millis(wire.within_ms),
         request: request(wire.request_id)?,
     })
 }
@@ -109,7 +109,7 @@ pub struct DrillStartRequest {
     /// That node's incarnation.
     pub incarnation: Incarnation,
     /// Maximum duration of the drill.
-    pub within: Duration,
+    pub timeout: Duration,
     /// Id that identifies retries of this request.
     pub request: RequestId,
 }
@@ -133,20 +133,20 @@ pub struct EndedDrill {
 mod tests {
     use super::*;
 
-    fn wish() -> DrillStartRequest {
+    fn start_request() -> DrillStartRequest {
         DrillStartRequest {
             name: "switchover-and-back".to_owned(),
             person: "operator anna".to_owned(),
             runner: NodeId(3),
             incarnation: Incarnation(u64::MAX),
-            within: Duration::from_secs(90),
+            timeout: Duration::from_secs(90),
             request: RequestId::new("4d1c").unwrap(),
         }
     }
 
     #[test]
     fn drill_requests_and_outcomes_round_trip() {
-        assert_eq!(drill_request(drill_request_to_pb(&wish(), false)), Ok(wish()));
+        assert_eq!(drill_request(drill_request_to_pb(&start_request(), false)), Ok(start_request()));
         for outcome in DrillOutcome::ALL {
             let ended = EndedDrill {
                 drill: DrillId(9),
@@ -161,9 +161,9 @@ mod tests {
 
     #[test]
     fn oversized_or_missing_fields_are_malformed() {
-        let long = DrillStartRequest { person: "x".repeat(DRILL_TEXT_BYTES_MAX + 1), ..wish() };
+        let long = DrillStartRequest { person: "x".repeat(DRILL_TEXT_BYTES_MAX + 1), ..start_request() };
         assert!(drill_request(drill_request_to_pb(&long, false)).is_err());
-        let mut nameless = drill_request_to_pb(&wish(), true);
+        let mut nameless = drill_request_to_pb(&start_request(), true);
         nameless.request_id.clear();
         assert!(drill_request(nameless).is_err());
         let end = pb::EndDrillRequest { request_id: "r".to_owned(), ..pb::EndDrillRequest::default() };

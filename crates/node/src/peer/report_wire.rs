@@ -87,9 +87,9 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
             busy: seen.busy,
             after: seen.after.0,
         }),
-        errand: view.errand.map_or(0, |(errand, _)| errand.0),
+        errand: view.call.map_or(0, |(call, _)| call.0),
         errand_end: view
-            .errand
+            .call
             .map_or(pb::ReportedErrandEnd::Unspecified, |(_, end)| call_outcome_to_pb(end))
             .into(),
         stranger: view.stranger.map(|hardware| hardware.0.to_vec()),
@@ -286,7 +286,7 @@ fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), M
             busy: seen.busy,
             after: ProviderCallId(seen.after),
         }),
-        errand: ended.map(|end| (ProviderCallId(m.errand), end)),
+        call: ended.map(|end| (ProviderCallId(m.errand), end)),
         outside,
         provider: m
             .provider

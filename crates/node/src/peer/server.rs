@@ -224,11 +224,11 @@ impl NodeService for NodePeerService {
         self.check(&request, request.get_ref().runner)?;
         let request = request.into_inner();
         let dry_run = request.dry_run;
-        let wish = drill_wire::drill_request(request)?;
+        let start = drill_wire::drill_request(request)?;
         let begun = if dry_run {
-            self.local.drills.may_begin(&wish).await.map(|()| 0)
+            self.local.drills.may_begin(&start).await.map(|()| 0)
         } else {
-            self.local.drills.begin(wish).await
+            self.local.drills.begin(start).await
         };
         Ok(Response::new(drill_wire::drill_begun_to_pb(begun)?))
     }

@@ -169,7 +169,7 @@ impl PeerServerFixture {
 }
 
 fn is_refused(result: &Result<impl Sized, PeerError>, why: &str) -> bool {
-    matches!(result, Err(PeerError::Refused { why: said, .. }) if said.contains(why))
+    matches!(result, Err(PeerError::Refused { why: reason, .. }) if reason.contains(why))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -220,21 +220,21 @@ async fn connection_logs_replicate_only_for_known_addresses() {
     let connection = |client: &str, port| ConnectionTuple::new(client.parse().unwrap(), port);
     let (v4, v6) = (connection("192.0.2.9:50000", 443), connection("[2001:db8::9]:65535", 80));
     let call = |ip: &FloatingIpName, piece| SyncMessage { ip: ip.clone(), token: Token::new(1, 4), piece };
-    let tell = async |by: NodeId, call| served.peers_of(by).send_updates(first, call, WITHIN).await;
+    let send = async |by: NodeId, call| served.peers_of(by).send_updates(first, call, WITHIN).await;
 
     let all = |connections| SyncChunk::Part { at: 7, number: 0, connections, until: 7, last: true };
-    let unknown = tell(served.id(1), call(&ip, all(vec![v4]))).await;
+    let unknown = send(served.id(1), call(&ip, all(vec![v4]))).await;
     assert!(is_refused(&unknown, "no such floating IP"), "nothing is agreed yet: {unknown:?}");
     served.commit(Command::ApplySpec { spec: Arc::new(served.spec.clone()) }).await;
-    assert_eq!(tell(served.id(1), call(&ip, all(vec![v4, v6]))).await, Ok(7));
+    assert_eq!(send(served.id(1), call(&ip, all(vec![v4, v6]))).await, Ok(7));
     assert_eq!(served.connections.before(&ip, Token::new(1, 5)), [v4, v6]);
     assert_eq!(served.connections.before(&ip, Token::new(1, 4)), []);
 
     let wrong_sum = SyncChunk::Changes { from: 7, changes: vec![(v4, false)], sum: 1 };
-    assert_eq!(tell(served.id(1), call(&ip, wrong_sum)).await, Ok(0), "it must be told anew");
-    let borrowed = tell(served.id(2), call(&ip, all(vec![v4]))).await;
+    assert_eq!(send(served.id(1), call(&ip, wrong_sum)).await, Ok(0), "it must be told anew");
+    let borrowed = send(served.id(2), call(&ip, all(vec![v4]))).await;
     assert!(is_refused(&borrowed, "belongs to another node"), "{borrowed:?}");
-    let too_long = tell(served.id(1), call(&ip, all(vec![v4; PIECE_MAX + 1]))).await;
+    let too_long = send(served.id(1), call(&ip, all(vec![v4; PIECE_MAX + 1]))).await;
     assert!(is_refused(&too_long, "too long"), "{too_long:?}");
 }
 

@@ -61,12 +61,12 @@ async fn send(
 ) -> io::Result<()> {
     let mut ticks = tokio::time::interval(TOLD_EVERY);
     loop {
-        let said = tokio::select! {
+        let message = tokio::select! {
             biased;
             Ok(()) = stopped.changed() => RedisEndpointMessage { upto: stopped.borrow().map(Into::into), ..RedisEndpointMessage::default() },
             _ = ticks.tick() => RedisEndpointMessage { counts: Some(endpoint.counts()), ..RedisEndpointMessage::default() },
         };
-        let mut line = serde_json::to_vec(&said)?;
+        let mut line = serde_json::to_vec(&message)?;
         line.push(b'\n');
         write.write_all(&line).await?;
     }

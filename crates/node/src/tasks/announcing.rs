@@ -75,7 +75,7 @@ impl AnnouncementHandle {
     pub(super) fn view(&self) -> AnnouncementView {
         AnnouncementView {
             read_back: self.read_back.announced(),
-            told: self.endpoint.reports(),
+            reports: self.endpoint.reports(),
             names: self.names.clone(),
         }
     }
@@ -84,7 +84,7 @@ impl AnnouncementHandle {
 /// The addresses that this node's instances announce, as read back from them or else as reported to the endpoint.
 pub(super) struct AnnouncementView {
     read_back: watch::Receiver<BTreeMap<UpstreamName, AnnouncedPage>>,
-    told: watch::Receiver<BTreeMap<UpstreamName, InstanceReport>>,
+    reports: watch::Receiver<BTreeMap<UpstreamName, InstanceReport>>,
     names: AnnouncedNames,
 }
 
@@ -93,9 +93,9 @@ impl AnnouncementView {
     pub(super) fn now(&self) -> BTreeMap<UpstreamName, Result<IpAddr, Option<String>>> {
         let parse = |text: String| self.names.address(&text).ok_or(Some(text));
         let mut all = BTreeMap::new();
-        for (upstream, told) in self.told.borrow().iter() {
+        for (upstream, report) in self.reports.borrow().iter() {
             all.extend(
-                told.announces().map(|text| (upstream.clone(), parse(text.escape_debug().to_string()))),
+                report.announces().map(|text| (upstream.clone(), parse(text.escape_debug().to_string()))),
             );
         }
         for (upstream, page) in self.read_back.borrow().iter() {
@@ -111,7 +111,7 @@ impl AnnouncementView {
     pub(super) async fn changed(&mut self) {
         tokio::select! {
             Ok(()) = self.read_back.changed() => {}
-            Ok(()) = self.told.changed() => {}
+            Ok(()) = self.reports.changed() => {}
             else => std::future::pending().await, // the node is shutting down
         }
     }

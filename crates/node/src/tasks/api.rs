@@ -91,8 +91,8 @@ impl NodeBackend {
             action,
         };
         // An isolated leader cannot commit, so limit the caller's wait.
-        let patience = 2 * timing(&self.shared.raft).lease + Duration::from_secs(1);
-        match tokio::time::timeout(patience, self.shared.controller_task.operator(request)).await {
+        let timeout = 2 * timing(&self.shared.raft).lease + Duration::from_secs(1);
+        match tokio::time::timeout(timeout, self.shared.controller_task.operator(request)).await {
             Err(_) => {
                 Err(ApiError::new(ErrorReason::OutcomeUnknown, OperatorRefusal::OutcomeUnknown.to_string()))
             }
@@ -321,9 +321,9 @@ impl ApiBackend for NodeBackend {
         mutation: Mutation,
         upstream: UpstreamName,
         draining: bool,
-        within: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::SetDrain { upstream, draining, within }).await
+        self.change(caller, mutation, OperatorAction::SetDrain { upstream, draining, timeout }).await
     }
 
     async fn reset_breaker(&self, caller: &str, mutation: Mutation) -> Result<Revision, ApiError> {

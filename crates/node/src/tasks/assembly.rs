@@ -103,7 +103,7 @@ pub(super) async fn run_until_stopped(
         raft: shared.raft.clone(),
         quorum: shared.quorum.clone(),
         ip_driver: shared.ip_driver.clone(),
-        errands: shared.errands.clone(),
+        provider_statuses: shared.provider_statuses.clone(),
         routes: routes.clone(),
         instances: announced.files(Announcer::new(instances)),
         outside: ExternalProbeReceiver(outside.answers()),
@@ -151,7 +151,7 @@ pub(super) async fn run_until_stopped(
             media: media.answers(),
             announced_token,
             ip_driver: shared.ip_driver.clone(),
-            errands: shared.errands.clone(),
+            provider_statuses: shared.provider_statuses.clone(),
             sessions: shared.sessions.clone(),
             proxy: shared.proxy.clone(),
             obstacles: obstacles.clone(),
@@ -190,7 +190,7 @@ pub(super) async fn run_until_stopped(
     if let Some(guard) = shared.guard.clone() {
         // Without a guardian the node holds no address and extends no lease. It gives up its leases before
         // they expire, and can then wait longer.
-        let patience = GuardianTimeouts { fit: timing.lease / 2, alive: GUARDIAN_PATIENCE };
+        let timeouts = GuardianTimeouts { fit: timing.lease / 2, alive: GUARDIAN_PATIENCE };
         let (unfit, soon, ending) = (Arc::clone(&draining), Arc::clone(&shared.report_soon), ending.clone());
         let missing = move |missing| {
             if !ending.is_cancelled() {
@@ -198,7 +198,7 @@ pub(super) async fn run_until_stopped(
                 soon.notify_one();
             }
         };
-        let keeping = guard.maintain(data, shared.incarnation, patience, missing, unguarded.clone());
+        let keeping = guard.maintain(data, shared.incarnation, timeouts, missing, unguarded.clone());
         tasks.spawn_on(supervisor.transient("the connection to the guardian", keeping), &urgent_runtime());
     }
     let readiness = Readiness::default();
@@ -229,8 +229,8 @@ pub(super) async fn run_until_stopped(
     readiness.set(false);
     service_manager::stopping();
     let end = shut_down(&shared, follow_stop, following);
-    let within = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_WITHIN } else { END_WITHIN };
-    if tokio::time::timeout(within, end).await.is_err() {
+    let timeout = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_WITHIN } else { END_WITHIN };
+    if tokio::time::timeout(timeout, end).await.is_err() {
         tracing::warn!("node shutdown took too long; the guardian reports the held addresses");
     }
     stop.cancel();

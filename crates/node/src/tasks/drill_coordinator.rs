@@ -32,10 +32,10 @@ impl DrillCoordinator {
     }
 
     /// Checks whether a drill could start now.
-    pub async fn may_begin(&self, wish: &DrillStartRequest) -> Result<(), ApiError> {
-        let (state, within) = (self.raft.state(), wish.within);
+    pub async fn may_begin(&self, start: &DrillStartRequest) -> Result<(), ApiError> {
+        let (state, timeout) = (self.raft.state(), start.timeout);
         let look = move |controller: &twinsite_controller::Controller| {
-            controller.drill_forbidden(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state, within)
+            controller.drill_forbidden(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state, timeout)
         };
         let forbidden = self.controller_task.inspect(look).await;
         match forbidden.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))? {
@@ -45,9 +45,9 @@ impl DrillCoordinator {
     }
 
     /// Starts a drill and returns its id.
-    pub async fn begin(&self, wish: DrillStartRequest) -> Result<u64, ApiError> {
-        let DrillStartRequest { name, person, runner, incarnation, within, request } = wish;
-        let action = OperatorAction::BeginDrill { name, person, runner, incarnation, within };
+    pub async fn begin(&self, start: DrillStartRequest) -> Result<u64, ApiError> {
+        let DrillStartRequest { name, person, runner, incarnation, timeout, request } = start;
+        let action = OperatorAction::BeginDrill { name, person, runner, incarnation, timeout };
         // The id is the revision at which the drill began, also for a late retry.
         match self.operate(runner, request, action).await? {
             OperatorAnswer::Done { revision } | OperatorAnswer::Repeated { revision } => Ok(revision.0),
@@ -75,8 +75,8 @@ impl DrillCoordinator {
     ) -> Result<OperatorAnswer, ApiError> {
         let by = format!("node {runner}");
         let request = OperatorRequest { by, request: Some(request), expected_revision: None, action };
-        let patience = 2 * timing(&self.raft).lease + Duration::from_secs(1);
-        match tokio::time::timeout(patience, self.controller_task.operator(request)).await {
+        let timeout = 2 * timing(&self.raft).lease + Duration::from_secs(1);
+        match tokio::time::timeout(timeout, self.controller_task.operator(request)).await {
             Err(_) => Err(refused(&OperatorRefusal::OutcomeUnknown)),
             Ok(Err(busy)) => Err(ApiError::new(ErrorReason::Busy, busy.to_string())),
             Ok(Ok(answer)) => answer.map_err(|refusal| refused(&refusal)),
@@ -104,19 +104,19 @@ impl DrillLeaderClient {
     /// Asks the leader to start a drill. A dry run only checks, and returns no id.
     pub(super) async fn begin(
         &self,
-        wish: &DrillStartRequest,
+        start: &DrillStartRequest,
         dry_run: bool,
         timeout: Duration,
     ) -> Result<Option<DrillId>, ApiError> {
         let ask = |leader| -> LeaderCall<'_, u64> {
             Box::pin(async move {
                 if leader != self.request_handler.me {
-                    return self.peers.begin_drill(leader, wish, dry_run, ANSWER_MAX).await.ok();
+                    return self.peers.begin_drill(leader, start, dry_run, ANSWER_MAX).await.ok();
                 }
                 Some(if dry_run {
-                    self.request_handler.may_begin(wish).await.map(|()| 0)
+                    self.request_handler.may_begin(start).await.map(|()| 0)
                 } else {
-                    self.request_handler.begin(wish.clone()).await
+                    self.request_handler.begin(start.clone()).await
                 })
             })
         };

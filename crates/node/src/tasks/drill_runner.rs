@@ -78,15 +78,15 @@ impl DrillRunner {
         }
         let mut prepared = self.prepare(&call).await?;
         let to_leader = self.to_leader();
-        let wish = DrillStartRequest {
+        let start = DrillStartRequest {
             name: prepared.scenario.name().to_owned(),
             person: caller.to_owned(),
             runner: self.shared.me,
             incarnation: self.shared.incarnation,
-            within: prepared.preview.lasts_at_most.0,
+            timeout: prepared.preview.lasts_at_most.0,
             request: call.mutation.request.clone().map_or_else(random_request, Ok)?,
         };
-        let allowed = to_leader.begin(&wish, true, BEGIN_MAX).await;
+        let allowed = to_leader.begin(&start, true, BEGIN_MAX).await;
         let (messages, receiver) = mpsc::channel(QUEUE);
         if call.dry_run {
             prepared.preview.guards.push(cluster_allows(&allowed));
@@ -98,7 +98,7 @@ impl DrillRunner {
             return Err(ApiError::new(ErrorReason::RuleForbids, why));
         }
         prepared.preview.guards.push(cluster_allows(&Ok(None)));
-        let begun = to_leader.begin(&wish, false, BEGIN_MAX).await?;
+        let begun = to_leader.begin(&start, false, BEGIN_MAX).await?;
         let drill = begun
             .ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the leader returned no drill id"))?;
         let before = self.newest.lock().unwrap_or_else(PoisonError::into_inner).replace(drill);
@@ -108,7 +108,7 @@ impl DrillRunner {
             );
             return Err(ApiError::new(ErrorReason::DrillRunning, problem));
         }
-        let until = TokioRuntime::wall_now().plus(wish.within);
+        let until = TokioRuntime::wall_now().plus(start.timeout);
         try_send(&messages, Message::Preview(self.preview(&prepared)));
         try_send(&messages, Message::Accepted(v1::DrillAccepted { drill: drill.0, until_ms: until.0 }));
         let dial = self.access.dial.clone();

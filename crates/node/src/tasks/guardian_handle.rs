@@ -53,7 +53,7 @@ impl GuardianHandle {
         self,
         data: PathBuf,
         incarnation: Incarnation,
-        patience: GuardianTimeouts,
+        timeouts: GuardianTimeouts,
         missing: impl Fn(bool) + Send,
         gone: CancellationToken,
     ) {
@@ -61,11 +61,11 @@ impl GuardianHandle {
             self.0.client.load_full().lost().await;
             tracing::warn!("guardian is gone; reconnecting");
             let lost_at = Instant::now();
-            let mut found = self.reconnect(&data, incarnation, lost_at + patience.fit).await;
+            let mut found = self.reconnect(&data, incarnation, lost_at + timeouts.fit).await;
             if found.is_err() {
                 tracing::error!("guardian still missing; releasing floating IPs");
                 missing(true);
-                found = self.reconnect(&data, incarnation, lost_at + patience.alive).await;
+                found = self.reconnect(&data, incarnation, lost_at + timeouts.alive).await;
             }
             match found {
                 Ok(()) => {
@@ -184,12 +184,12 @@ mod tests {
         guard.holding(holding(), until(), slack).unwrap();
 
         let (unfit, gone) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
-        let told = Arc::clone(&unfit);
-        let patience =
+        let unfit_flag = Arc::clone(&unfit);
+        let timeouts =
             GuardianTimeouts { fit: Duration::from_millis(100), alive: Duration::from_millis(1_500) };
-        let missing = move |missing| told.store(missing, Ordering::SeqCst);
+        let missing = move |missing| unfit_flag.store(missing, Ordering::SeqCst);
         let keeping =
-            guard.clone().maintain(data.path().to_owned(), Incarnation(1), patience, missing, gone.clone());
+            guard.clone().maintain(data.path().to_owned(), Incarnation(1), timeouts, missing, gone.clone());
         tokio::spawn(keeping);
 
         stop.cancel();

@@ -64,14 +64,14 @@ impl MediaForwarder {
         self.wanted.lock().unwrap_or_else(PoisonError::into_inner).rules = rules;
         self.again.notify_one();
         let plan = MediaPlan::of(spec).unwrap_or_default();
-        let asked = on_network().filter(|_| spec.media.forward).flat_map(|ip| {
+        let targets = on_network().filter(|_| spec.media.forward).flat_map(|ip| {
             plan.iter().map(|(upstream, ports)| MediaTarget {
                 ip: ip.name.clone(),
                 upstream: upstream.clone(),
                 address: SocketAddr::new(ip.address, ports.probe()),
             })
         });
-        self.probes.configure(asked.collect());
+        self.probes.configure(targets.collect());
     }
 
     /// Probes again soon, because an address has moved.
@@ -223,9 +223,9 @@ impl RoomReconnector {
             return;
         }
         let still_works = state.spec.as_ref().is_some_and(|spec| spec.media.forward);
-        let within = if still_works { REJOIN_WITHIN } else { REJOIN_SOON };
+        let rejoin_period = if still_works { REJOIN_WITHIN } else { REJOIN_SOON };
         tracing::info!(%upstream, rooms = rooms.len(), "announced address changed; reconnecting rooms");
-        let pause = within / u32::try_from(rooms.len()).unwrap_or(u32::MAX);
+        let pause = rejoin_period / u32::try_from(rooms.len()).unwrap_or(u32::MAX);
         fastrand::shuffle(&mut rooms);
         tokio::spawn(
             async move {

@@ -91,29 +91,29 @@ impl Notifier {
 
     fn notice(&mut self, notice: &Notice) {
         let state = self.raft.state();
-        let told = self
+        let notification = self
             .notification_history
             .notice(TokioRuntime::boot_now(), notice, &|node| node_name(&state, node));
-        self.send(&state, told);
+        self.send(&state, notification);
     }
 
     fn event(&mut self, event: &Event, state: &Arc<State>) {
         let Event::OperationEnded { ip, operation, outcome } = event else { return };
         let Some(ended) = state.history.iter().rev().find(|known| known.id == *operation) else { return };
-        let told = notification_history::ended(ip, ended, *outcome, &|node| node_name(state, node));
-        self.send(state, told);
+        let notification = notification_history::ended(ip, ended, *outcome, &|node| node_name(state, node));
+        self.send(state, notification);
     }
 
-    fn send(&self, state: &State, told: Option<notification_history::Notification>) {
-        let (Some(told), Some(spec)) = (told, &state.spec) else { return };
+    fn send(&self, state: &State, notification: Option<notification_history::Notification>) {
+        let (Some(notification), Some(spec)) = (notification, &state.spec) else { return };
         self.dispatcher.send(&Message {
             version: Message::VERSION,
             cluster: spec.cluster.clone(),
             node: self.me.clone(),
-            urgency: told.urgency,
-            about: told.about.to_owned(),
-            title: told.title,
-            text: told.text,
+            urgency: notification.urgency,
+            about: notification.about.to_owned(),
+            title: notification.title,
+            text: notification.text,
         });
     }
 }

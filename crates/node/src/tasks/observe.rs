@@ -43,7 +43,7 @@ pub(super) struct ObservationSources {
     /// The floating IPs that this node may hold.
     pub ip_driver: FloatingIpHandles,
     /// Status of the providers of routed addresses.
-    pub errands: ProviderStatusMap,
+    pub provider_statuses: ProviderStatusMap,
     /// Room placements.
     pub sessions: Sessions,
     /// The data plane; a witness has none.
@@ -188,14 +188,14 @@ impl ObservationSources {
             view.drained = ip_driver.drained();
             view.last_clients = self.proxy.as_ref().map(|proxy| proxy.last_clients(ip)).unwrap_or_default();
         }
-        for (ip, said) in self.errands.each::<TokioRuntime>() {
+        for (ip, status) in self.provider_statuses.each::<TokioRuntime>() {
             let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(&ip));
             if named.is_some_and(|ip| ip.provider.is_routed()) {
-                let provider = said.provider();
+                let provider = status.provider();
                 let able = f64::from(u8::from(provider == ProviderView::Able));
                 metrics::gauge!("twinsite_provider_able", "floating_ip" => ip.to_string()).set(able);
                 let view = views.entry(ip).or_default();
-                (view.routing, view.errand, view.provider) = (said.routing, said.errand, Some(provider));
+                (view.routing, view.call, view.provider) = (status.routing, status.call, Some(provider));
             }
         }
         for (ip, why) in self.obstacles.borrow().iter() {

@@ -58,8 +58,8 @@ pub(super) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
     let mut others: Vec<_> = spec.nodes.iter().filter(|node| node.id != shared.me).collect();
     // Probe the leader first, because it knows every member.
     others.sort_by_key(|node| Some(node.id) != leader);
-    let asked = others.into_iter().take(ASKED_MAX).map(async |node| (node, ways.probe(shared, node).await));
-    let answers = join_all(asked).await;
+    let probes = others.into_iter().take(ASKED_MAX).map(async |node| (node, ways.probe(shared, node).await));
+    let answers = join_all(probes).await;
     let now = TokioRuntime::wall_now();
     let own = CertificateStatus::of(&credentials)
         .map_or_else(Some, |own| own.problem(cluster, shared.me, now))
@@ -198,8 +198,8 @@ mod tests {
         assert_eq!(found(&[], None), None, "a node alone");
         assert_eq!(found(&[unreachable(), PeerProbeResult::Accepted], Some("ended")), None);
         let disk = MessageRejection::OtherDisk(NodeId(1)).to_string();
-        let said = found(&[PeerProbeResult::Accepted, PeerProbeResult::Refused(disk)], None).unwrap();
-        assert!(said.contains("another disk") && said.contains("members replace gra-1"), "{said}");
+        let diagnosis = found(&[PeerProbeResult::Accepted, PeerProbeResult::Refused(disk)], None).unwrap();
+        assert!(diagnosis.contains("another disk") && diagnosis.contains("members replace gra-1"), "{diagnosis}");
     }
 
     #[test]
@@ -207,23 +207,23 @@ mod tests {
         let removed =
             [MessageRejection::Retired(NodeId(1)).to_string(), "node 1 was removed permanently".to_owned()];
         for why in removed {
-            let said = found(&[PeerProbeResult::Refused(why)], None).unwrap();
-            assert!(said.contains("this node was removed") && said.contains("new node id"), "{said}");
+            let diagnosis = found(&[PeerProbeResult::Refused(why)], None).unwrap();
+            assert!(diagnosis.contains("this node was removed") && diagnosis.contains("new node id"), "{diagnosis}");
         }
-        let said = found(&[PeerProbeResult::Refused("node 9 is not in the specification".to_owned())], None)
+        let diagnosis = found(&[PeerProbeResult::Refused("node 9 is not in the specification".to_owned())], None)
             .unwrap();
-        assert!(said.contains("`twinsite members add`"), "{said}");
-        let said = found(&[PeerProbeResult::Refused("something new".to_owned())], None).unwrap();
-        assert!(said.contains("something new"), "{said}");
+        assert!(diagnosis.contains("`twinsite members add`"), "{diagnosis}");
+        let diagnosis = found(&[PeerProbeResult::Refused("something new".to_owned())], None).unwrap();
+        assert!(diagnosis.contains("something new"), "{diagnosis}");
     }
 
     #[test]
     fn a_specific_reason_beats_unreachability() {
-        let said = found(&[unreachable(), unreachable()], None).unwrap();
-        assert!(said.contains("no other node is reached") && said.contains("connection refused"), "{said}");
+        let diagnosis = found(&[unreachable(), unreachable()], None).unwrap();
+        assert!(diagnosis.contains("no other node is reached") && diagnosis.contains("connection refused"), "{diagnosis}");
         let clock = PeerProbeResult::NoConnection(TlsProbeError::TheirsBeginsLater);
-        let said = found(&[unreachable(), clock.clone()], None).unwrap();
-        assert!(said.contains("1970-01-02") && said.contains("set the clock"), "{said}");
+        let diagnosis = found(&[unreachable(), clock.clone()], None).unwrap();
+        assert!(diagnosis.contains("1970-01-02") && diagnosis.contains("set the clock"), "{diagnosis}");
         assert_eq!(found(&[unreachable(), clock], Some("it has ended")).unwrap(), "it has ended");
     }
 }

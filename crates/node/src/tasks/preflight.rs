@@ -156,21 +156,21 @@ fn taken_port(at: SocketAddr, program: Option<&Program>) -> String {
 #[derive(Default)]
 struct ProgramCache {
     known: BTreeMap<u32, Option<Program>>,
-    asked: BTreeMap<u32, Option<Program>>,
+    used: BTreeMap<u32, Option<Program>>,
 }
 
 impl ProgramCache {
     fn of(&mut self, listener: &HostListener) -> Option<Program> {
         let socket = listener.socket();
-        let known = self.asked.get(&socket).or_else(|| self.known.get(&socket)).cloned();
+        let known = self.used.get(&socket).or_else(|| self.known.get(&socket)).cloned();
         let program = known.unwrap_or_else(|| listener.program());
-        self.asked.insert(socket, program.clone());
+        self.used.insert(socket, program.clone());
         program
     }
 
     /// Ends a round. Sockets that were not looked up are closed, or no longer block a port.
     fn evict_unused(&mut self) {
-        self.known = std::mem::take(&mut self.asked);
+        self.known = std::mem::take(&mut self.used);
     }
 }
 
@@ -193,8 +193,8 @@ mod tests {
         let listeners = HostListeners::read().unwrap();
         let nginx = |_: &HostListener| Some(Program { id: 7, name: "nginx".to_owned() });
         for provider in [ProviderKind::Netlink, ProviderKind::Loopback] {
-            let said = taken_ports(&address(provider, at), &listeners, nginx);
-            assert!(said.len() == 1 && said[0].contains("`nginx` listens at 0.0.0.0:"), "{said:?}");
+            let problems = taken_ports(&address(provider, at), &listeners, nginx);
+            assert!(problems.len() == 1 && problems[0].contains("`nginx` listens at 0.0.0.0:"), "{problems:?}");
         }
         let hidden = taken_ports(&address(ProviderKind::Netlink, at), &listeners, |_| None);
         assert!(hidden[0].contains("`ss -ltnp"), "{hidden:?}");

@@ -31,15 +31,15 @@ impl ProviderClients {
     /// See [`ProviderSetupError`].
     pub fn new(config: &ProvidersConfig) -> Result<Self, ProviderSetupError> {
         let problem = |provider, problem| ProviderSetupError { provider, problem };
-        let told = |provider| move |error: TlsSetupError| problem(provider, error.to_string());
+        let map_tls_error = |provider| move |error: TlsSetupError| problem(provider, error.to_string());
         let ovh = config.ovh().map_err(|why| problem("ovh", why))?;
         Ok(Self {
-            ovh: ovh.map(OvhClient::new).transpose().map_err(told("ovh"))?,
+            ovh: ovh.map(OvhClient::new).transpose().map_err(map_tls_error("ovh"))?,
             hetzner_robot: config
                 .hetzner_robot()
                 .map(HetznerRobot::new)
                 .transpose()
-                .map_err(told("hetzner-robot"))?,
+                .map_err(map_tls_error("hetzner-robot"))?,
             exec: config.exec().map(ExecClient::new),
         })
     }

@@ -53,7 +53,7 @@ impl ProviderCallRunners {
         for (name, way) in &self.ways {
             if spec.floating_ip(name).is_none_or(|ip| !ip.provider.is_routed()) {
                 way.retarget(None, |_| None);
-                shared.errands.forget(name);
+                shared.provider_statuses.forget(name);
             }
         }
         for ip in spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
@@ -87,11 +87,11 @@ fn spawn_tasks(
         raft: shared.raft.clone(),
         peers: shared.peers.clone(),
         api: Arc::clone(way) as Arc<dyn RoutedApi>,
-        errands: shared.errands.clone(),
+        provider_statuses: shared.provider_statuses.clone(),
         changed: Arc::clone(&shared.report_soon),
     };
     tokio::spawn(shared.supervisor.permanent("the provider call runner", runner.run(stop.clone())).boxed());
-    let (way, errands, soon) = (Arc::clone(way), shared.errands.clone(), Arc::clone(&shared.report_soon));
+    let (way, provider_statuses, soon) = (Arc::clone(way), shared.provider_statuses.clone(), Arc::clone(&shared.report_soon));
     let stop = stop.clone();
     let examining = async move {
         loop {
@@ -102,7 +102,7 @@ fn spawn_tasks(
                 for finding in &findings {
                     tracing::warn!(%ip, "provider preflight failed: {finding}");
                 }
-                if errands.set_findings(&ip, findings) {
+                if provider_statuses.set_findings(&ip, findings) {
                     soon.notify_one();
                 }
             }
@@ -161,10 +161,10 @@ impl RoutedApi for SwappableRoutedApi {
 
     fn route<'a>(
         &'a self,
-        errand: &'a ProviderCall,
+        call: &'a ProviderCall,
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>> {
-        Box::pin(async move { self.api().ok_or_else(no_provider_error)?.route(errand, until).await })
+        Box::pin(async move { self.api().ok_or_else(no_provider_error)?.route(call, until).await })
     }
 
     fn poll_interval(&self, awaited: bool) -> Duration {

@@ -162,7 +162,7 @@ pub(super) fn unable_to_serve(state: &State, me: NodeId, obstacles: &PreflightFa
 /// Status last reported to systemd and the journal.
 #[derive(Default)]
 struct ReadinessLog {
-    told: Option<String>,
+    last_problem: Option<String>,
     logged_at: Option<Instant>,
     /// Whether the newest line in the journal reports that the node is not ready.
     is_open: bool,
@@ -181,11 +181,11 @@ impl ReadinessLog {
             }
             _ => {}
         }
-        if problem != self.told {
+        if problem != self.last_problem {
             let status =
                 problem.as_ref().map_or_else(|| about.to_owned(), |why| format!("{about}: NOT READY: {why}"));
             service_manager::status(&status);
-            self.told = problem;
+            self.last_problem = problem;
         }
     }
 }
@@ -237,7 +237,7 @@ mod tests {
         let mut obstacles = PreflightFailures::from([(names[0].clone(), why.clone())]);
         assert_eq!(unable_to_serve(&state, me, &obstacles), None);
         obstacles.insert(names[1].clone(), why);
-        assert!(unable_to_serve(&state, me, &obstacles).is_some_and(|said| said.contains("port 80")));
+        assert!(unable_to_serve(&state, me, &obstacles).is_some_and(|reason| reason.contains("port 80")));
         assert_eq!(unable_to_serve(&state, NodeId(99), &obstacles), None, "it may own none");
     }
 
@@ -251,7 +251,7 @@ mod tests {
         report.publish("gra-1", problem(), begin + LOG_EVERY);
         assert_eq!(report.logged_at, Some(begin + LOG_EVERY));
         report.publish("gra-1", None, begin + LOG_EVERY);
-        assert_eq!((&report.told, report.is_open), (&None, false));
+        assert_eq!((&report.last_problem, report.is_open), (&None, false));
         report.publish("gra-1", problem(), begin + LOG_EVERY * 3 / 2);
         assert!(!report.is_open, "it goes to and fro, and the journal has a line already");
     }

@@ -143,8 +143,8 @@ impl NodeHooks for NodeComponents {
             Some((ip.name.clone(), address, others))
         });
         let interval = (timing.lease / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
-        let patience = (timing.lease / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
-        self.outside.configure(interval, patience, targets.collect());
+        let timeout = (timing.lease / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
+        self.outside.configure(interval, timeout, targets.collect());
         self.announced.configure(spec);
         self.providers.follow(spec, &self.shared, &self.stop);
         self.media.configure(spec);

@@ -254,17 +254,17 @@ async fn serve_connection(
             if (&mut read).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
                 return Ok(());
             }
-            let said: RedisEndpointMessage = serde_json::from_slice(&line)?;
-            if let Some(upto) = said.upto {
+            let message: RedisEndpointMessage = serde_json::from_slice(&line)?;
+            if let Some(upto) = message.upto {
                 permits.confirm_stopped(upto.into());
             }
-            if let Some(counts) = said.counts {
+            if let Some(counts) = message.counts {
                 here.record_counts(counts);
             }
         }
     };
     tokio::select! {
-        told = telling => told,
+        result = telling => result,
         heard = hearing => heard,
     }
 }

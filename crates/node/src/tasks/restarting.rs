@@ -54,8 +54,8 @@ pub(super) struct InstanceRestarter {
 enum InstanceRestartError {
     #[error("`{program}`: {source}")]
     Start { program: String, source: io::Error },
-    #[error("`{program}` ended with {status}: {said}")]
-    Failed { program: String, status: std::process::ExitStatus, said: String },
+    #[error("`{program}` ended with {status}: {stderr}")]
+    Failed { program: String, status: std::process::ExitStatus, stderr: String },
     #[error("`{program}` took longer than a minute")]
     Late { program: String },
     #[error("the instance did not accept connections within a minute after its restart")]
@@ -189,11 +189,11 @@ impl InstanceRestarter {
             ended.map_err(|_| InstanceRestartError::Late { program: program.clone() })?.map_err(failed)?;
         if !status.success() {
             // A child process may keep standard error open, so read only the available data.
-            let mut said = vec![0; 200];
-            let read = async { child.stderr.as_mut()?.read(&mut said).await.ok() };
+            let mut stderr = vec![0; 200];
+            let read = async { child.stderr.as_mut()?.read(&mut stderr).await.ok() };
             let length = timeout(LOOK_EVERY, read).await.ok().flatten().unwrap_or_default();
-            let said = String::from_utf8_lossy(&said[..length]).lines().next().unwrap_or_default().to_owned();
-            return Err(InstanceRestartError::Failed { program: program.clone(), status, said });
+            let stderr = String::from_utf8_lossy(&stderr[..length]).lines().next().unwrap_or_default().to_owned();
+            return Err(InstanceRestartError::Failed { program: program.clone(), status, stderr });
         }
         timeout(RESTART_WITHIN, self.wait_until_listening(&instance.upstream))
             .await

@@ -75,8 +75,8 @@ impl Proposer for LogProposer {
             if leader == self.me {
                 return self.raft.propose(&proposal).await.map_err(|_| PinProposalError::NoLeader);
             }
-            let asked = self.peers.propose_session(leader, &proposal, SPREAD_TIMEOUT).await;
-            asked.map_err(|_| PinProposalError::NoLeader)
+            let result = self.peers.propose_session(leader, &proposal, SPREAD_TIMEOUT).await;
+            result.map_err(|_| PinProposalError::NoLeader)
         })
     }
 
@@ -145,8 +145,8 @@ impl PeerGossip for GrpcPeerGossip {
 
     fn ask_peers(&self, room: RoomKey, timeout: Duration) -> BoxFuture<'_, PeersAnswer> {
         Box::pin(async move {
-            let asked = self.peers.others().into_iter().map(|node| self.peers.query_pin(node, room, timeout));
-            gather_answers(asked.collect()).await
+            let queries = self.peers.others().into_iter().map(|node| self.peers.query_pin(node, room, timeout));
+            gather_answers(queries.collect()).await
         })
     }
 }

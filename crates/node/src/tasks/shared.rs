@@ -43,7 +43,7 @@ pub(super) struct NodeShared {
     /// API clients of the providers for which this host has credentials.
     pub provider_clients: ProviderClients,
     /// Status of those providers.
-    pub errands: ProviderStatusMap,
+    pub provider_statuses: ProviderStatusMap,
     /// Cancelled when routed addresses must stop accepting new connections.
     pub closing: CancellationToken,
     /// Notified of changes that need an immediate report.

@@ -209,9 +209,9 @@ mod tests {
             server.serve_with_incoming_shutdown(TcpIncoming::from(listener), stopped).await
         });
         let handshake = TlsProbe::new(ours, &ClusterName::new("demo").unwrap()).unwrap();
-        let said = handshake.probe(address, WITHIN).await;
+        let result = handshake.probe(address, WITHIN).await;
         stop.cancel();
-        said
+        result
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -244,7 +244,7 @@ mod tests {
         drop(listener);
         let handshake =
             TlsProbe::new(&credentials(&one, [2020, 2999]), &ClusterName::new("demo").unwrap()).unwrap();
-        let said = handshake.probe(address, WITHIN).await;
-        assert!(matches!(said, Err(TlsProbeError::Unreachable(_))), "{said:?}");
+        let result = handshake.probe(address, WITHIN).await;
+        assert!(matches!(result, Err(TlsProbeError::Unreachable(_))), "{result:?}");
     }
 }

@@ -179,9 +179,9 @@ mod tests {
 
         // The mode that `scp -r` leaves.
         allow(&folder, 0o700);
-        let said = service.cannot_read(&file).unwrap();
+        let problem = service.cannot_read(&file).unwrap();
         let remedy = format!("`chgrp nobody {0} && chmod g+rx {0}`", folder.display());
-        assert!(said.contains("node.toml: the user `nobody`") && said.ends_with(&remedy), "{said}");
+        assert!(problem.contains("node.toml: the user `nobody`") && problem.ends_with(&remedy), "{problem}");
         assert_eq!(EffectiveUser::Caller.cannot_read(&file), None, "root may");
         assert!(service.cannot_write_into(&folder).is_some());
 
@@ -190,8 +190,8 @@ mod tests {
         allow(&folder, 0o770);
         assert_eq!(service.cannot_read(&file), None);
         assert_eq!(service.cannot_write_into(&folder.join("new/data")), None);
-        let said = service.cannot_write_into(&file).unwrap();
-        assert!(said.contains("not a folder"), "{said}");
+        let problem = service.cannot_write_into(&file).unwrap();
+        assert!(problem.contains("not a folder"), "{problem}");
         assert!(service.cannot_read(&folder.join("none")).unwrap().contains("No such file"));
     }
 }

@@ -56,23 +56,23 @@ fn the_deadline_blocks_a_late_unblock() {
     on_a_host("the_deadline_blocks_a_late_unblock", || {
         let mut firewall = Firewall::establish("public", ADDRESS.parse().unwrap(), "lo").unwrap();
         assert!(!passes(), "it begins dark");
-        let mut light = |layers: Layers, stands_still: Duration| {
+        let mut unblock = |layers: Layers, stands_still: Duration| {
             let lease = Lease::new(Token::new(1, 1), boot_now() + Duration::from_millis(300));
-            let lit = firewall.unblock(|| {
+            let unblocked = firewall.unblock(|| {
                 let moment = layers.window(&lease);
                 thread::sleep(stands_still);
                 moment
             });
-            assert!(lit.unwrap(), "the kernel was told");
+            assert!(unblocked.unwrap(), "the kernel was told");
             let passes = (passes(), lease.holds());
             firewall.block().unwrap();
             passes
         };
         let late = Duration::from_millis(400);
-        assert_eq!(light(Layers::ALL, Duration::ZERO), (true, true), "in time");
-        assert_eq!(light(Layers::ALL, late), (false, false), "too late");
+        assert_eq!(unblock(Layers::ALL, Duration::ZERO), (true, true), "in time");
+        assert_eq!(unblock(Layers::ALL, late), (false, false), "too late");
         let without_deadline = Layers::only(&[Layer::Element, Layer::Lifetime]);
-        assert_eq!(light(without_deadline, late), (true, false), "and what would be without the deadline");
+        assert_eq!(unblock(without_deadline, late), (true, false), "and what would be without the deadline");
         assert!(!passes(), "it ends dark");
     });
 }

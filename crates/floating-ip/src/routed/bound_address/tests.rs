@@ -61,9 +61,9 @@ async fn wait_until(what: &str, condition: impl Fn() -> bool) {
 impl Host {
     /// Returns the host's response; `None` if the connection fails.
     fn answers(&self) -> Option<String> {
-        let mut said = String::new();
-        TcpStream::connect(self.address).ok()?.read_to_string(&mut said).ok()?;
-        Some(said)
+        let mut response = String::new();
+        TcpStream::connect(self.address).ok()?.read_to_string(&mut response).ok()?;
+        Some(response)
     }
 }
 

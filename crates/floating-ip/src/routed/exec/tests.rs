@@ -17,7 +17,7 @@ fn provider_call(to: u64) -> ProviderCall {
         incarnation: Incarnation(1),
         token: Token::new(1, 7),
         to: NodeId(to),
-        within: SOON,
+        timeout: SOON,
         since: WallTime(0),
         recalled: false,
     }
@@ -87,15 +87,15 @@ async fn only_an_explicit_refusal_proves_no_change() {
         ("head -c 100000 /dev/zero", false, "more than 65536 bytes"),
         ("head -c 100000 /dev/zero >&2; exit 1", false, "exit status: 1"),
     ];
-    for (lines, is_no, said) in cases {
+    for (lines, is_no, expected) in cases {
         let (_folder, api) = script(lines, SOON);
         let why = match api.route(&provider_call(2), boot_now() + SOON).await {
             Err(RoutedError::Refused(why)) if is_no => why,
             Err(RoutedError::Unanswered(why)) if !is_no => why,
             other => panic!("{lines}: {other:?}"),
         };
-        assert!(why.contains(said), "{lines}: {why}");
-        assert!(api.routing().await.is_err() || is_no || said == "neither", "{lines}");
+        assert!(why.contains(expected), "{lines}: {why}");
+        assert!(api.routing().await.is_err() || is_no || expected == "neither", "{lines}");
     }
     let missing = ExecConfig { program: "/nothing/here".into(), arguments: Vec::new(), timeout: SOON };
     let api = ExecClient::new(missing).route(destination("203.0.113.60", &["left", "right"]));

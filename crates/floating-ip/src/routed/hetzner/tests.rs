@@ -13,7 +13,7 @@ fn provider_call(to: u64) -> ProviderCall {
         incarnation: Incarnation(1),
         token: Token::new(1, 7),
         to: NodeId(to),
-        within: Duration::from_secs(10),
+        timeout: Duration::from_secs(10),
         since: WallTime(0),
         recalled: false,
     }
@@ -51,11 +51,11 @@ fn refuses(status: u16, code: &str) -> MockResponse {
 #[tokio::test]
 async fn reads_and_moves_an_address_as_documented() {
     let mut at = "192.0.2.1";
-    let (server, api) = robot(move |asked| {
-        assert_eq!(asked.header("authorization"), "Basic I3dzK3g6c2VjcmV0");
-        if asked.method == "POST" {
-            assert_eq!(asked.header("content-type"), "application/x-www-form-urlencoded");
-            assert_eq!(asked.body, "active_server_ip=192.0.2.2");
+    let (server, api) = robot(move |request| {
+        assert_eq!(request.header("authorization"), "Basic I3dzK3g6c2VjcmV0");
+        if request.method == "POST" {
+            assert_eq!(request.header("content-type"), "application/x-www-form-urlencoded");
+            assert_eq!(request.body, "active_server_ip=192.0.2.2");
             at = "192.0.2.2";
         }
         routed(Some(at))
@@ -72,7 +72,7 @@ async fn reads_and_moves_an_address_as_documented() {
 #[tokio::test]
 async fn a_call_in_progress_counts_as_busy() {
     let (_server, api) =
-        robot(|asked| if asked.method == "POST" { MockResponse::Silence } else { routed(None) }).await;
+        robot(|request| if request.method == "POST" { MockResponse::Silence } else { routed(None) }).await;
     let given_up =
         tokio::time::timeout(Duration::from_millis(500), api.route(&provider_call(2), soon())).await;
     assert!(given_up.is_err());
@@ -95,10 +95,10 @@ async fn classifies_every_documented_error() {
     ];
     for (status, code, is_busy_after) in documented {
         let (_server, api) =
-            robot(move |asked| if asked.method == "POST" { refuses(status, code) } else { routed(None) })
+            robot(move |request| if request.method == "POST" { refuses(status, code) } else { routed(None) })
                 .await;
-        let said = api.route(&provider_call(2), soon()).await;
-        match &said {
+        let result = api.route(&provider_call(2), soon()).await;
+        match &result {
             Ok(()) => assert_eq!(code, "FAILOVER_ALREADY_ROUTED"),
             Err(RoutedError::Refused(why)) => assert!(status < 500 && why.contains(code), "{why}"),
             Err(RoutedError::Unanswered(why)) => {

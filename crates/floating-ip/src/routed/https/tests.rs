@@ -27,9 +27,9 @@ async fn sends_the_request_and_reads_the_whole_response() {
     let answer = ask(&https(&server), SOON, None).await.unwrap();
     assert_eq!((answer.status.as_u16(), answer.body.len()), (201, 3_000));
     assert_eq!(answer.headers["x-id"], "7");
-    let asked = &server.requests()[0];
-    assert_eq!((asked.line().as_str(), asked.body.as_str()), ("POST /1.0/move?a=b", "body"));
-    assert_eq!(asked.header("host"), format!("localhost:{}", server.port));
+    let request = &server.requests()[0];
+    assert_eq!((request.line().as_str(), request.body.as_str()), ("POST /1.0/move?a=b", "body"));
+    assert_eq!(request.header("host"), format!("localhost:{}", server.port));
 }
 
 #[tokio::test]

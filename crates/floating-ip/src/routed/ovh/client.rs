@@ -204,8 +204,8 @@ impl Client {
         body: String,
         until: BootTime,
     ) -> Result<(T, String), CallError> {
-        let within = until.since(boot_now());
-        let called = self.call(&Method::POST, path, body, within, Some(until)).await;
+        let timeout = until.since(boot_now());
+        let called = self.call(&Method::POST, path, body, timeout, Some(until)).await;
         let called = called.and_then(|(answer, query)| parse_body(&answer, query));
         if let Err(error) = &called {
             tracing::warn!(path, %error, "OVH API call failed");
@@ -290,9 +290,9 @@ impl Client {
         let query = query(&answer);
         let error = refusal(&answer, &query);
         if error.as_ref().is_some_and(CallError::is_rate_limit) {
-            let said =
+            let retry_after =
                 answer.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-            let pause = said.map_or(RATE_LIMITED_FOR, Duration::from_secs).min(RATE_LIMITED_MAX);
+            let pause = retry_after.map_or(RATE_LIMITED_FOR, Duration::from_secs).min(RATE_LIMITED_MAX);
             *locked(&self.limited_until) = Some(Instant::now() + pause);
         }
         error.map_or(Ok((answer, query)), Err)

@@ -122,24 +122,24 @@ mod tests {
 
     #[test]
     fn an_expiring_or_unauthorised_key_is_reported() {
-        let said = |json: serde_json::Value| {
+        let check = |json: serde_json::Value| {
             let credential = serde_json::from_value(json).unwrap();
             findings(&credential, "/ip/198.51.100.7%2F32/move", 86_400)
         };
         let rules = serde_json::json!([{ "method": "GET", "path": "/ip/*" }, { "method": "POST", "path": "/ip/*/move" }]);
         assert_eq!(
-            said(serde_json::json!({ "status": "validated", "expiration": null, "rules": rules })),
+            check(serde_json::json!({ "status": "validated", "expiration": null, "rules": rules })),
             [""; 0]
         );
-        let soon = said(
+        let soon = check(
             serde_json::json!({ "status": "validated", "expiration": "1970-01-03T00:00:00Z", "rules": rules }),
         );
         assert!(soon[0].contains("expires in 24 hours") && soon.len() == 1, "{soon:?}");
-        let over = said(
+        let over = check(
             serde_json::json!({ "status": "expired", "expiration": "1970-01-01T12:00:00Z", "rules": rules }),
         );
         assert!(over[0].contains("`expired`") && over[1].contains("has expired"), "{over:?}");
-        let reads = said(serde_json::json!({ "rules": [{ "method": "GET", "path": "/*" }] }));
+        let reads = check(serde_json::json!({ "rules": [{ "method": "GET", "path": "/*" }] }));
         assert!(reads[0].contains("may not POST /ip/198.51.100.7/32/move"), "{reads:?}");
     }
 }

@@ -101,7 +101,7 @@ impl Route {
         }
         match self.settling.call() {
             // An answered call is settled when its task has been listed and has finished.
-            Some(call) if call.told.is_some_and(|task| tasks.contains(&task)) => {
+            Some(call) if call.response.is_some_and(|task| tasks.contains(&task)) => {
                 if !busy {
                     self.settling.clear();
                 }
@@ -132,17 +132,17 @@ impl Route {
         self.ended.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn call(&self, errand: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
-        let target = self.to.server_of(errand.to);
-        let target = target.ok_or_else(|| RoutedError::Refused(unnamed(errand.to)))?;
+    async fn call(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
+        let target = self.to.server_of(call.to);
+        let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
         let body = serde_json::json!({ "to": target.server }).to_string();
         // Record the call before sending, because it may be cancelled at any moment.
-        self.settling.begin(errand.to, None, TAKEN_WITHIN);
+        self.settling.begin(call.to, None, TAKEN_WITHIN);
         match self.client.change::<Task>(&format!("{}/move", self.path), body, until).await {
             Ok((task, query)) => {
-                self.settling.begin(errand.to, Some(task.id()), SHOWN_WITHIN);
+                self.settling.begin(call.to, Some(task.id()), SHOWN_WITHIN);
                 tracing::info!(
-                    ip = %self.to.ip, errand = %errand.id, server = %target.server, task = task.id(), %query,
+                    ip = %self.to.ip, errand = %call.id, server = %target.server, task = task.id(), %query,
                     "OVH is moving a floating IP"
                 );
                 Ok(())
@@ -192,10 +192,10 @@ impl RoutedApi for Route {
 
     fn route<'a>(
         &'a self,
-        errand: &'a ProviderCall,
+        call: &'a ProviderCall,
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>> {
-        Box::pin(self.call(errand, until))
+        Box::pin(self.call(call, until))
     }
 
     fn preflight_check(&self) -> ProviderFuture<'_, Vec<String>> {

@@ -19,7 +19,7 @@ fn provider_call(to: u64) -> ProviderCall {
         incarnation: Incarnation(1),
         token: Token::new(1, 7),
         to: NodeId(to),
-        within: Duration::from_secs(10),
+        timeout: Duration::from_secs(10),
         since: WallTime(0),
         recalled: false,
     }
@@ -41,24 +41,24 @@ struct MockApi {
 }
 
 impl MockApi {
-    fn answer(&self, asked: &RecordedRequest) -> MockResponse {
+    fn answer(&self, request: &RecordedRequest) -> MockResponse {
         let time = NOW + if self.is_ahead.load(Ordering::Relaxed) { 3_600 } else { 0 };
-        if asked.path == "/1.0/auth/time" {
+        if request.path == "/1.0/auth/time" {
             return json_response(200, &json!(time));
         }
-        if let Some(wrong) = signature_error(asked, time) {
+        if let Some(wrong) = signature_error(request, time) {
             return wrong;
         }
-        if let Some(said) = self.instead.lock().unwrap().pop() {
-            return said;
+        if let Some(response) = self.instead.lock().unwrap().pop() {
+            return response;
         }
         let tasks = self.tasks.lock().unwrap();
         let task = |(id, status): &(u64, &str)| {
             json!({ "taskId": id, "function": MOVES, "status": status, "startDate": "2026-01-01T00:00:00+01:00",
                     "lastUpdate": null, "doneDate": null, "comment": null, "destination": null })
         };
-        let rest = asked.path.strip_prefix(IP).unwrap_or("?");
-        match (&*asked.method, rest) {
+        let rest = request.path.strip_prefix(IP).unwrap_or("?");
+        match (&*request.method, rest) {
             ("GET", "") => json_response(
                 200,
                 &json!({ "ip": "198.51.100.7/32", "type": "failover", "canBeTerminated": true, "country": "fr",
@@ -73,8 +73,8 @@ impl MockApi {
                          "cloudProject": [] }),
             ),
             ("POST", "/move") => {
-                assert_eq!(asked.header("content-type"), "application/json");
-                assert_eq!(asked.body, r#"{"to":"ns2.example.eu"}"#);
+                assert_eq!(request.header("content-type"), "application/json");
+                assert_eq!(request.body, r#"{"to":"ns2.example.eu"}"#);
                 json_response(200, &task(&(123_456, "todo")))
             }
             ("GET", rest) => {
@@ -90,19 +90,19 @@ impl MockApi {
 }
 
 /// Returns the API's error response if the call is not signed correctly.
-fn signature_error(asked: &RecordedRequest, time: u64) -> Option<MockResponse> {
+fn signature_error(request: &RecordedRequest, time: u64) -> Option<MockResponse> {
     let refuses =
         |status, code: &str| Some(json_response(status, &json!({ "errorCode": code, "message": "no" })));
-    if asked.header("x-ovh-application") != "AK" {
+    if request.header("x-ovh-application") != "AK" {
         return refuses(403, "INVALID_KEY");
     }
-    let timestamp: u64 = asked.header("x-ovh-timestamp").parse().unwrap();
+    let timestamp: u64 = request.header("x-ovh-timestamp").parse().unwrap();
     if timestamp.abs_diff(time) > 30 {
         return refuses(400, "QUERY_TIME_OUT");
     }
-    let url = format!("https://{}{}", asked.header("host"), asked.path);
-    let signature = sign("AS", "CK", &asked.method, &url, &asked.body, timestamp);
-    if asked.header("x-ovh-signature") == signature { None } else { refuses(400, "INVALID_SIGNATURE") }
+    let url = format!("https://{}{}", request.header("host"), request.path);
+    let signature = sign("AS", "CK", &request.method, &url, &request.body, timestamp);
+    if request.header("x-ovh-signature") == signature { None } else { refuses(400, "INVALID_SIGNATURE") }
 }
 
 struct Fixture {
@@ -114,7 +114,7 @@ struct Fixture {
 async fn fixture() -> Fixture {
     let contract = Arc::<MockApi>::default();
     let answers = Arc::clone(&contract);
-    let server = StrictServer::start(move |asked| answers.answer(asked)).await;
+    let server = StrictServer::start(move |request| answers.answer(request)).await;
     let login = OvhLogin::Application {
         key: "AK".to_owned(),
         secret: server.secret("secret", "AS\n"),
@@ -148,9 +148,9 @@ async fn reports_the_routing_and_is_busy_during_a_task() {
     }
     let before = set.server.lines().len();
     set.api.routing().await.unwrap();
-    let asked = set.server.lines().split_off(before);
+    let requests = set.server.lines().split_off(before);
     assert_eq!(
-        asked,
+        requests,
         [format!("GET {IP}/task?function={MOVES}"), format!("GET {IP}")],
         "ended tasks are known"
     );
@@ -199,8 +199,8 @@ async fn only_a_rejection_proves_no_change() {
         let Err(RoutedError::Refused(why)) = set.api.route(&provider_call(2), soon()).await else {
             panic!("{status}")
         };
-        let told = why.contains(&status.to_string()) && why.contains(code) && why.contains("This is why");
-        assert!(told && why.contains("EU.ext-3.test"), "{why}");
+        let has_details = why.contains(&status.to_string()) && why.contains(code) && why.contains("This is why");
+        assert!(has_details && why.contains("EU.ext-3.test"), "{why}");
     }
     let maybe = [
         json_response(500, &json!({})),
@@ -208,8 +208,8 @@ async fn only_a_rejection_proves_no_change() {
         json_response(200, &json!({ "x": 1 })),
         MockResponse::Nothing,
     ];
-    for said in maybe {
-        set.contract.instead.lock().unwrap().push(said);
+    for response in maybe {
+        set.contract.instead.lock().unwrap().push(response);
         assert!(matches!(set.api.route(&provider_call(2), soon()).await, Err(RoutedError::Unanswered(_))));
         assert!(set.contract.instead.lock().unwrap().is_empty());
     }
@@ -288,21 +288,21 @@ async fn preflight_finds_obstacles_to_a_move() {
 async fn a_token_is_cached_until_shortly_before_expiry() {
     let (given, life) = (Arc::new(Mutex::new(0_u64)), Arc::new(Mutex::new(3_600)));
     let (count, lasts) = (Arc::clone(&given), Arc::clone(&life));
-    let server = StrictServer::start(move |asked| {
+    let server = StrictServer::start(move |request| {
         let mut given = count.lock().unwrap();
-        if asked.path == "/auth/oauth2/token" {
+        if request.path == "/auth/oauth2/token" {
             *given += 1;
-            assert_eq!(asked.header("content-type"), "application/x-www-form-urlencoded");
+            assert_eq!(request.header("content-type"), "application/x-www-form-urlencoded");
             let form = "grant_type=client_credentials&client_id=EU.1&client_secret=s%2Bt&scope=all";
-            assert_eq!(asked.body, form);
+            assert_eq!(request.body, form);
             let token = format!("token-{given}");
             let lasts = *lasts.lock().unwrap();
             return json_response(200, &json!({ "access_token": token, "token_type": "Bearer", "expires_in": lasts, "scope": "all" }));
         }
-        if asked.header("authorization") != format!("Bearer token-{given}") || *given == 2 {
+        if request.header("authorization") != format!("Bearer token-{given}") || *given == 2 {
             return json_response(401, &json!({ "message": "the token has ended" }));
         }
-        if asked.path.ends_with(MOVES) { json_response(200, &json!([])) } else { json_response(200, &json!({ "routedTo": null })) }
+        if request.path.ends_with(MOVES) { json_response(200, &json!([])) } else { json_response(200, &json!({ "routedTo": null })) }
     })
     .await;
     let login = OvhLogin::ServiceAccount {

@@ -265,7 +265,7 @@ fn repeated_near_failovers_are_reported_once_a_minute() {
         reported += u32::from(watched.incident_recorder.take_due(at(second * 1_000)).is_some());
     }
     assert_eq!(reported, 2);
-    let told =
+    let entries =
         watched.incident_recorder.lines.iter().filter(|line| line.what.contains("was silent for 170 ms"));
-    assert_eq!(told.count(), 90, "every time is in the timeline");
+    assert_eq!(entries.count(), 90, "every time is in the timeline");
 }

@@ -268,20 +268,20 @@ mod tests {
         let mut notification_history = NotificationHistory::default();
         let alarm = Alarm::NoStandby { ip: "public".parse().unwrap() };
         let (raised, cleared) = (Notice::AlarmRaised(alarm.clone()), Notice::AlarmCleared(alarm));
-        let mut told = |minutes, notice: &Notice| {
-            notification_history.notice(at(minutes), notice, &name).map(|told| told.urgency)
+        let mut notify = |minutes, notice: &Notice| {
+            notification_history.notice(at(minutes), notice, &name).map(|notification| notification.urgency)
         };
-        assert_eq!(told(0, &raised), Some(NotificationUrgency::Alarm));
-        assert_eq!(told(0, &raised), None, "a new leader may raise it again");
-        assert_eq!(told(1, &cleared), Some(NotificationUrgency::Over));
-        assert_eq!((told(2, &raised), told(3, &cleared)), (None, None));
-        assert_eq!(told(20, &raised), Some(NotificationUrgency::Alarm));
+        assert_eq!(notify(0, &raised), Some(NotificationUrgency::Alarm));
+        assert_eq!(notify(0, &raised), None, "a new leader may raise it again");
+        assert_eq!(notify(1, &cleared), Some(NotificationUrgency::Over));
+        assert_eq!((notify(2, &raised), notify(3, &cleared)), (None, None));
+        assert_eq!(notify(20, &raised), Some(NotificationUrgency::Alarm));
     }
 
     #[test]
     fn only_unplanned_moves_are_notified() {
         let mut notification_history = NotificationHistory::default();
-        let mut told = |kind| {
+        let mut notify = |kind| {
             let decision = Decision {
                 ip: "public".parse().unwrap(),
                 kind,
@@ -292,9 +292,9 @@ mod tests {
             };
             notification_history.notice(at(0), &Notice::Decided(decision), &name)
         };
-        let failover = told(OperationKind::Failover).unwrap();
+        let failover = notify(OperationKind::Failover).unwrap();
         assert_eq!(failover.title, "public moves to node-3: owner-silent");
         assert!(failover.text.contains("silent for 3 s"));
-        assert_eq!(told(OperationKind::Switchover), None);
+        assert_eq!(notify(OperationKind::Switchover), None);
     }
 }

@@ -99,9 +99,9 @@ mod tests {
 
     #[test]
     fn clock_offset_warns_in_both_directions() {
-        for (ahead, said) in [(-5_006, "5.0 s behind"), (4_994, "5.0 s ahead of")] {
+        for (ahead, expected) in [(-5_006, "5.0 s behind"), (4_994, "5.0 s ahead of")] {
             let found = evaluate(echo(12, ahead), NOW, true, MAX);
-            assert!(found.warnings[0].contains(said), "{found:?}");
+            assert!(found.warnings[0].contains(expected), "{found:?}");
             assert_eq!(found.problems, Vec::<String>::new());
         }
     }
