@@ -159,10 +159,10 @@ impl Controller {
         state: &State,
         timeout: Duration,
     ) -> Option<OperatorRefusal> {
-        let asked = self.with_view(now, wall, state, |view, leads| {
+        let refusal = self.with_view(now, wall, state, |view, leads| {
             if leads { drills::forbidden(view, self.me, timeout) } else { Some(OperatorRefusal::NotLeader) }
         });
-        asked.unwrap_or(Some(OperatorRefusal::NoSpec))
+        refusal.unwrap_or(Some(OperatorRefusal::NoSpec))
     }
 
     /// Returns the term in which this controller acts, or `None` on a follower.

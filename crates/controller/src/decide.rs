@@ -203,7 +203,7 @@ impl EvaluationPass<'_> {
                 }
             }
             PlacementDecision::Blocked(blocked) => {
-                let said =
+                let notice_key =
                     format!("{:?} {:?} {:?}", blocked.cause.reason, failing(&blocked.rules), blocked.unfit);
                 let notice = Notice::Blocked {
                     ip: ip.name.clone(),
@@ -211,7 +211,7 @@ impl EvaluationPass<'_> {
                     rules: blocked.rules,
                     unfit: blocked.unfit,
                 };
-                self.notify_once(ip, said, notice);
+                self.notify_once(ip, notice_key, notice);
                 // A breaker or a pause ends by wall-clock time, without any input, so poll.
                 self.wake_at(Some(self.now + LOOK_AGAIN));
             }
@@ -304,8 +304,8 @@ impl EvaluationPass<'_> {
         }
         let delay = alarms::delay(&view);
         let pause = delay / 4;
-        if let Some(weighed) = view.leader_term.weighed.filter(|weighed| self.now < *weighed + pause) {
-            self.wake_at(Some(weighed + pause));
+        if let Some(evaluated_at) = view.leader_term.alarms_evaluated_at.filter(|at| self.now < *at + pause) {
+            self.wake_at(Some(evaluated_at + pause));
             return;
         }
         let mut conditions = alarms::conditions(&view, self.controller.me);
@@ -313,12 +313,12 @@ impl EvaluationPass<'_> {
         conditions.extend(certificates::alarm(&view));
         let now = self.now;
         let Some(leader_term) = &mut self.controller.leader_term else { return };
-        leader_term.weighed = Some(now);
-        leader_term.brewing.retain(|alarm, _| conditions.contains(alarm));
+        leader_term.alarms_evaluated_at = Some(now);
+        leader_term.pending_alarms.retain(|alarm, _| conditions.contains(alarm));
         let over: Vec<_> = leader_term.alarms.difference(&conditions).cloned().collect();
         let mut raised = BTreeSet::new();
         for alarm in conditions {
-            let since = *leader_term.brewing.entry(alarm.clone()).or_insert(now);
+            let since = *leader_term.pending_alarms.entry(alarm.clone()).or_insert(now);
             if now >= since + delay && leader_term.alarms.insert(alarm.clone()) {
                 raised.insert(alarm);
             }

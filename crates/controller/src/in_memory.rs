@@ -162,7 +162,7 @@ impl ProviderCalls {
         outcome: ProviderCallOutcome,
     ) -> Option<NodeId> {
         let last = self.0.get(&node).map(|(id, _)| *id);
-        let call = entry.errand.as_ref().filter(|call| call.by == node && last < Some(call.id))?;
+        let call = entry.call.as_ref().filter(|call| call.by == node && last < Some(call.id))?;
         let outcome = if call.recalled { ProviderCallOutcome::NotMade } else { outcome };
         self.0.insert(node, (call.id, outcome));
         (outcome == ProviderCallOutcome::Accepted).then_some(call.to)
@@ -177,9 +177,9 @@ impl ProviderCalls {
         busy: bool,
         view: &mut FloatingIpView,
     ) {
-        let after = ProviderCallId(entry.errands.0 - u64::from(entry.errand.is_some()));
+        let after = ProviderCallId(entry.last_call.0 - u64::from(entry.call.is_some()));
         view.routing = Some(RoutingView { to, busy, after });
-        view.errand = self.0.get(&node).copied();
+        view.call = self.0.get(&node).copied();
         view.provider = Some(ProviderView::Able);
     }
 }

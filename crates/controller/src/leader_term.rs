@@ -41,7 +41,7 @@ pub(crate) struct LeaderTerm {
     steps: BTreeMap<FloatingIpName, (OperationId, Step, BootTime)>,
     /// Provider call state of each address, and the time of its last change. The state is the latest call ID
     /// and whether a pending call is cancelled.
-    errands: BTreeMap<FloatingIpName, (ProviderCallProgress, BootTime)>,
+    provider_calls: BTreeMap<FloatingIpName, (ProviderCallProgress, BootTime)>,
     /// State of the managed Redis, and the time of its last change.
     redis: (RedisSwitchProgress, BootTime),
     /// Last time at which the Redis of the meeting servers was seen to be down.
@@ -68,12 +68,12 @@ pub(crate) struct LeaderTerm {
     /// Times at which an operator aborted a move. Non-urgent moves are suppressed for a while afterwards.
     pub(crate) called_off: BTreeMap<FloatingIpName, BootTime>,
     /// The last notice for each address, used to suppress duplicates.
-    said: BTreeMap<FloatingIpName, String>,
-    /// The raised alarms. `brewing` holds the conditions that may become alarms, with their start times.
+    last_notices: BTreeMap<FloatingIpName, String>,
+    /// The raised alarms. `pending_alarms` holds the conditions that may become alarms, with their start times.
     pub(crate) alarms: BTreeSet<Alarm>,
-    pub(crate) brewing: BTreeMap<Alarm, BootTime>,
+    pub(crate) pending_alarms: BTreeMap<Alarm, BootTime>,
     /// Time of the last evaluation of the alarm conditions.
-    pub(crate) weighed: Option<BootTime>,
+    pub(crate) alarms_evaluated_at: Option<BootTime>,
     pub(crate) rooms_in_use: BTreeSet<RoomKey>,
     pub(crate) rooms_tended: BootTime,
     /// Time of the next scheduled evaluation.
@@ -171,7 +171,7 @@ impl LeaderTerm {
             unknown: Vec::new(),
             owners: BTreeMap::new(),
             steps: BTreeMap::new(),
-            errands: BTreeMap::new(),
+            provider_calls: BTreeMap::new(),
             redis: (RedisSwitchProgress::default(), now),
             redis_down_at: None,
             tunnels_at: BTreeMap::new(),
@@ -184,10 +184,10 @@ impl LeaderTerm {
             unreached: BTreeMap::new(),
             attested: BTreeMap::new(),
             called_off: BTreeMap::new(),
-            said: BTreeMap::new(),
+            last_notices: BTreeMap::new(),
             alarms: BTreeSet::new(),
-            brewing: BTreeMap::new(),
-            weighed: None,
+            pending_alarms: BTreeMap::new(),
+            alarms_evaluated_at: None,
             rooms_in_use: BTreeSet::new(),
             rooms_tended: now,
             wake: Some(now),
@@ -321,9 +321,9 @@ impl LeaderTerm {
             if entry.operation.is_none() {
                 self.attested.remove(ip);
             }
-            let seen = (entry.errands, entry.errand.as_ref().map(|errand| errand.recalled));
-            if self.errands.get(ip).is_none_or(|(known, _)| *known != seen) {
-                self.errands.insert(ip.clone(), (seen, now));
+            let seen = (entry.last_call, entry.call.as_ref().map(|call| call.recalled));
+            if self.provider_calls.get(ip).is_none_or(|(known, _)| *known != seen) {
+                self.provider_calls.insert(ip.clone(), (seen, now));
             }
         }
     }
@@ -341,7 +341,7 @@ impl LeaderTerm {
 
     /// Returns the time at which this leader last saw the provider call state of an address change.
     pub(crate) fn provider_call_since(&self, ip: &FloatingIpName) -> Option<BootTime> {
-        self.errands.get(ip).map(|(_, at)| *at)
+        self.provider_calls.get(ip).map(|(_, at)| *at)
     }
 
     /// Returns the time at which this leader last saw the state of the managed Redis change.
@@ -450,16 +450,16 @@ impl LeaderTerm {
 
     /// Records a notice for an address. Returns whether it differs from the last one.
     pub(crate) fn record_notice(&mut self, ip: &FloatingIpName, what: String) -> bool {
-        if self.said.get(ip) == Some(&what) {
+        if self.last_notices.get(ip) == Some(&what) {
             return false;
         }
-        self.said.insert(ip.clone(), what);
+        self.last_notices.insert(ip.clone(), what);
         true
     }
 
     /// Clears the last notice of an address.
     pub(crate) fn clear_notice(&mut self, ip: &FloatingIpName) {
-        self.said.remove(ip);
+        self.last_notices.remove(ip);
     }
 
     /// Returns the operator requests that still wait for a response.

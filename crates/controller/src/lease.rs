@@ -104,8 +104,9 @@ pub enum LeaseStopReason {
 enum Phase {
     /// This node does not own the address.
     Idle,
-    /// This node is the committed owner, but has no valid lease. With `lit`, resources of an earlier lease may remain.
-    Acquiring { token: Token, lit: bool },
+    /// This node is the committed owner, but has no valid lease. The flag says whether resources of an
+    /// earlier lease may remain.
+    Acquiring { token: Token, may_have_resources: bool },
     /// This node holds a lease until `until`.
     Holding { token: Token, until: BootTime },
     /// The final stop is in progress. No more renewals are sent.
@@ -190,7 +191,7 @@ impl LeaseClient {
             && now >= until
         {
             // This node may still own the token, so a new grant may follow.
-            self.phase = Phase::Acquiring { token, lit: true };
+            self.phase = Phase::Acquiring { token, may_have_resources: true };
             self.stop(token, LeaseStopReason::Involuntary, out);
         }
     }
@@ -221,7 +222,7 @@ impl LeaseClient {
                 self.phase = if self.ended.is_some_and(|ended| owner.token <= ended) {
                     Phase::Released { token: owner.token }
                 } else {
-                    Phase::Acquiring { token: owner.token, lit: false }
+                    Phase::Acquiring { token: owner.token, may_have_resources: false }
                 };
                 if owner.revoked || self.shutting_down {
                     self.end(out);
@@ -238,7 +239,7 @@ impl LeaseClient {
     /// Stops immediately because there is a new owner. Resources under the former token must not remain.
     fn stop_immediately(&mut self, out: &mut Vec<LeaseClientAction>) {
         if let Phase::Holding { token, .. }
-        | Phase::Acquiring { token, lit: true }
+        | Phase::Acquiring { token, may_have_resources: true }
         | Phase::Ending { token } = self.phase
         {
             self.stop(token, LeaseStopReason::Involuntary, out);
@@ -333,7 +334,7 @@ impl LeaseClient {
                 self.last_sent = None;
             }
             Phase::Acquiring { token, .. } if token == gone => {
-                self.phase = Phase::Acquiring { token, lit: false };
+                self.phase = Phase::Acquiring { token, may_have_resources: false };
             }
             _ => {}
         }
@@ -437,8 +438,8 @@ mod tests {
     #[test]
     fn a_release_is_sent_only_after_the_stop_completes() {
         let (mut holder, token) = (holder(), Token::new(1, 1));
-        let asked = holder.step(at(1_000), mine(1));
-        assert!(matches!(&asked[..], [LeaseClientAction::SendRenew(renewal)] if renewal.seq == 1));
+        let actions = holder.step(at(1_000), mine(1));
+        assert!(matches!(&actions[..], [LeaseClientAction::SendRenew(renewal)] if renewal.seq == 1));
         let lease = Duration::from_millis(320);
         holder.step(at(1_001), LeaseClientInput::Granted { token, seq: 1, lease });
         let out = holder.step(at(1_002), LeaseClientInput::LetGo);

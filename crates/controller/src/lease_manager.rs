@@ -44,7 +44,7 @@ struct QuorumRound {
 struct AddressLeases {
     grant: Option<Grant>,
     /// Arrival times of the owner's unanswered renewals.
-    asked: BTreeMap<CallId, BootTime>,
+    pending_renewals: BTreeMap<CallId, BootTime>,
     /// Time since which the owner has been reporting no lease despite a grant.
     unheard_since: Option<BootTime>,
     released: BTreeMap<(Token, Incarnation), ReleaseSource>,
@@ -134,7 +134,7 @@ impl LeaseManager {
         }
         let memory = self.addresses.entry(renewal.ip.clone()).or_default();
         if state.owner(&renewal.ip).is_some_and(|owner| is_owner(owner, &renewal)) {
-            memory.asked.insert(call, now);
+            memory.pending_renewals.insert(call, now);
             let granted = memory.grant.is_some_and(|grant| grant.token == renewal.token);
             memory.unheard_since = match (renewal.holding, granted) {
                 (true, _) => None,
@@ -200,7 +200,7 @@ impl LeaseManager {
 
     fn forget_call(&mut self, ip: &FloatingIpName, call: CallId) {
         if let Some(memory) = self.addresses.get_mut(ip) {
-            memory.asked.remove(&call);
+            memory.pending_renewals.remove(&call);
         }
     }
 
@@ -332,10 +332,10 @@ impl LeaseManager {
             return since + 2 * timing.lease;
         }
         let granted = memory.and_then(|memory| memory.grant).filter(|grant| grant.token == owner.token);
-        let asked = memory.and_then(|memory| memory.asked.values().max());
+        let last_arrival = memory.and_then(|memory| memory.pending_renewals.values().max());
         let unborn = seen + timing.lease;
         let ended = granted.map_or(self.earlier_ended, |grant| grant.ended.max(self.earlier_ended));
-        asked.map_or(ended, |asked| ended.max(*asked + timing.lease)).max(unborn)
+        last_arrival.map_or(ended, |arrival| ended.max(*arrival + timing.lease)).max(unborn)
     }
 
     /// Rejects all waiting renewals, so that their senders retry at the new leader.

@@ -50,7 +50,7 @@ pub enum OperatorAction {
         /// Whether the upstream should drain.
         draining: bool,
         /// Time within which the drain should finish.
-        within: Option<Duration>,
+        timeout: Option<Duration>,
     },
     /// Close the breaker manually.
     ResetBreaker,
@@ -85,7 +85,7 @@ pub enum OperatorAction {
         /// The runner's incarnation.
         incarnation: Incarnation,
         /// Maximum duration of the drill.
-        within: Duration,
+        timeout: Duration,
     },
     /// Request that the running drill stops.
     StopDrill {

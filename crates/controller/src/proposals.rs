@@ -189,8 +189,8 @@ impl Controller {
                 plain(Command::Pause { until, reason: reason.clone() })
             }
             OperatorAction::Resume => plain(Command::Resume { expired: false }),
-            OperatorAction::SetDrain { upstream, draining, within } => {
-                let deadline = within.map(|within| wall.max(state.wall).plus(within));
+            OperatorAction::SetDrain { upstream, draining, timeout } => {
+                let deadline = timeout.map(|timeout| wall.max(state.wall).plus(timeout));
                 plain(Command::SetDrain { upstream: upstream.clone(), draining: *draining, deadline })
             }
             OperatorAction::ResetBreaker => plain(Command::ResetBreaker),
@@ -214,10 +214,10 @@ impl Controller {
                 let from = state.redis.token();
                 plain(Command::Redis(RedisCommand::Begin { from, to: Some(*to), why: why.clone() }))
             }
-            OperatorAction::BeginDrill { name, person, runner, incarnation, within } => {
+            OperatorAction::BeginDrill { name, person, runner, incarnation, timeout } => {
                 let view =
                     View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
-                if let Some(refusal) = drills::forbidden(&view, self.me, *within) {
+                if let Some(refusal) = drills::forbidden(&view, self.me, *timeout) {
                     return Err(refusal);
                 }
                 plain(Command::BeginDrill {
@@ -225,7 +225,7 @@ impl Controller {
                     by: person.clone(),
                     runner: *runner,
                     incarnation: *incarnation,
-                    until: drills::until(&view, *within),
+                    until: drills::until(&view, *timeout),
                 })
             }
             OperatorAction::StopDrill { reason } => {

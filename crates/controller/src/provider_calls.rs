@@ -28,13 +28,13 @@ pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &DisabledRules)
         return NextAction::default();
     }
     let Some(entry) = view.state.floating_ips.get(&ip.name) else { return NextAction::default() };
-    match &entry.errand {
-        Some(errand) => track_call(view, &ip.name, errand, faults),
+    match &entry.call {
+        Some(call) => track_call(view, &ip.name, call, faults),
         None => match &entry.owner {
             // The survivor of a forced recovery does not know which calls were made under newer tokens of the
             // previous generation. An owner of that generation is replaced soon.
             Some(owner) if !owner.revoked && owner.token.generation == view.state.generation => {
-                compare(view, &ip.name, owner, entry.errands)
+                compare(view, &ip.name, owner, entry.last_call)
             }
             Some(_) | None => NextAction::default(),
         },
@@ -44,43 +44,43 @@ pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &DisabledRules)
 fn track_call(
     view: &View<'_>,
     ip: &FloatingIpName,
-    errand: &ProviderCall,
+    call: &ProviderCall,
     faults: &DisabledRules,
 ) -> NextAction {
-    let end = |end| NextAction::propose([Command::EndErrand { ip: ip.clone(), errand: errand.id, end }]);
-    if let Some(said) = reported_outcome(view, ip, errand) {
-        return end(said);
+    let end = |end| NextAction::propose([Command::EndErrand { ip: ip.clone(), call: call.id, end }]);
+    if let Some(outcome) = reported_outcome(view, ip, call) {
+        return end(outcome);
     }
     let since = view.leader_term.provider_call_since(ip).unwrap_or(view.now);
-    let over = since + view.timing.outlast(errand.within);
-    if errand.recalled {
+    let over = since + view.timing.outlast(call.timeout);
+    if call.recalled {
         // No call starts after the cancellation, and any earlier call has timed out on every clock.
         if view.now >= over || faults.has(DisabledRule::ErrandNotWaitedFor) {
             return end(ProviderCallOutcome::WaitedOut);
         }
         return NextAction::wait(
             Some(over),
-            format!("all requests of provider call {} to time out", errand.id),
+            format!("all requests of provider call {} to time out", call.id),
         );
     }
-    let owned = view.owner(ip).is_some_and(|owner| owner.token == errand.token && !owner.revoked);
-    let lives = view.state.nodes.get(&errand.by).is_some_and(|life| life.incarnation == errand.incarnation);
-    let silent = view.settled() && view.fresh_report(errand.by).is_none();
+    let owned = view.owner(ip).is_some_and(|owner| owner.token == call.token && !owner.revoked);
+    let lives = view.state.nodes.get(&call.by).is_some_and(|life| life.incarnation == call.incarnation);
+    let silent = view.settled() && view.fresh_report(call.by).is_none();
     if !owned || !lives || silent || view.now >= over {
-        return NextAction::propose([Command::RecallErrand { ip: ip.clone(), errand: errand.id }]);
+        return NextAction::propose([Command::RecallErrand { ip: ip.clone(), call: call.id }]);
     }
-    NextAction::wait(Some(over), format!("{} to call the provider", view.name(errand.by)))
+    NextAction::wait(Some(over), format!("{} to call the provider", view.name(call.by)))
 }
 
 /// Returns the outcome reported by the assigned node. It stays valid regardless of the report's age.
 fn reported_outcome(
     view: &View<'_>,
     ip: &FloatingIpName,
-    errand: &ProviderCall,
+    call: &ProviderCall,
 ) -> Option<ProviderCallOutcome> {
-    let (_, report) = view.leader_term.report(errand.by)?;
-    let (id, end) = report.floating_ips.get(ip)?.errand?;
-    (report.incarnation == errand.incarnation && id == errand.id).then_some(end)
+    let (_, report) = view.leader_term.report(call.by)?;
+    let (id, end) = report.floating_ips.get(ip)?.call?;
+    (report.incarnation == call.incarnation && id == call.id).then_some(end)
 }
 
 /// Returns each node with a fresh report that has queried the provider, and the routing that it observed.
@@ -165,7 +165,7 @@ pub(crate) enum Route {
 
 /// Returns the routing of an address according to all queries since the last provider call.
 pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
-    let last = view.state.floating_ips.get(ip).map_or(ProviderCallId(0), |entry| entry.errands);
+    let last = view.state.floating_ips.get(ip).map_or(ProviderCallId(0), |entry| entry.last_call);
     let mut current = routing_reports(view, ip).map(|(_, seen)| seen).filter(|seen| seen.after >= last);
     let Some(first) = current.next() else { return Route::Unsettled };
     if first.busy || current.any(|other| other.busy || other.to != first.to) {
@@ -215,6 +215,6 @@ fn compare(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, last: ProviderCa
         incarnation: life.incarnation,
         token: owner.token,
         to: owner.node,
-        within: view.timing.provider_call,
+        timeout: view.timing.provider_call,
     }])
 }

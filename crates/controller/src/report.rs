@@ -167,7 +167,7 @@ pub struct FloatingIpView {
     /// The provider's routing, if the address is routed and the provider responded.
     pub routing: Option<RoutingView>,
     /// This incarnation's last finished provider call and its outcome.
-    pub errand: Option<(ProviderCallId, ProviderCallOutcome)>,
+    pub call: Option<(ProviderCallId, ProviderCallOutcome)>,
     /// Whether the node could move the address at its provider; `None` if it has no credentials.
     pub provider: Option<ProviderView>,
     /// Result of probing the address like an external client.

@@ -366,14 +366,14 @@ fn provider_call_id() -> impl Strategy<Value = ProviderCallId> {
 
 fn provider_call_command() -> BoxedStrategy<Command> {
     prop_oneof![
-        (ip(), provider_call()).prop_map(|(ip, errand)| {
-            let ProviderCall { by, incarnation, token, to, within, .. } = errand;
-            Command::SendErrand { ip, by, incarnation, token, to, within }
+        (ip(), provider_call()).prop_map(|(ip, call)| {
+            let ProviderCall { by, incarnation, token, to, timeout, .. } = call;
+            Command::SendErrand { ip, by, incarnation, token, to, timeout }
         }),
-        (ip(), provider_call_id()).prop_map(|(ip, errand)| Command::RecallErrand { ip, errand }),
-        (ip(), provider_call_id(), select(ERRAND_ENDS)).prop_map(|(ip, errand, end)| Command::EndErrand {
+        (ip(), provider_call_id()).prop_map(|(ip, call)| Command::RecallErrand { ip, call }),
+        (ip(), provider_call_id(), select(ERRAND_ENDS)).prop_map(|(ip, call, end)| Command::EndErrand {
             ip,
-            errand,
+            call,
             end
         }),
     ]
@@ -391,13 +391,13 @@ const ERRAND_ENDS: &[ProviderCallOutcome] = &[
 fn provider_call() -> impl Strategy<Value = ProviderCall> {
     let ids = (provider_call_id(), node(), incarnation(), token(), node());
     (ids, any::<u64>(), wall(), any::<bool>()).prop_map(
-        |((id, by, incarnation, token, to), within, since, recalled)| ProviderCall {
+        |((id, by, incarnation, token, to), timeout, since, recalled)| ProviderCall {
             id,
             by,
             incarnation,
             token,
             to,
-            within: Duration::from_nanos(within),
+            timeout: Duration::from_nanos(timeout),
             since,
             recalled,
         },
@@ -425,14 +425,14 @@ fn node_incarnation() -> impl Strategy<Value = NodeIncarnation> {
 }
 
 fn floating_ip() -> impl Strategy<Value = FloatingIpState> {
-    let errands = (provider_call_id(), of(provider_call()));
-    (any::<u64>(), of(owner()), of(operation()), errands, failed_owners()).prop_map(
-        |(epoch, owner, operation, (errands, errand), failed_owners)| FloatingIpState {
+    let calls = (provider_call_id(), of(provider_call()));
+    (any::<u64>(), of(owner()), of(operation()), calls, failed_owners()).prop_map(
+        |(epoch, owner, operation, (last_call, call), failed_owners)| FloatingIpState {
             epoch: Epoch(epoch),
             owner,
             operation,
-            errands,
-            errand,
+            last_call,
+            call,
             failed_owners,
         },
     )
@@ -556,7 +556,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
 fn in_its_format(mut state: State) -> State {
     if state.format < Format::ERRANDS {
         for ip in state.floating_ips.values_mut() {
-            (ip.errands, ip.errand) = (ProviderCallId(0), None);
+            (ip.last_call, ip.call) = (ProviderCallId(0), None);
         }
     }
     if state.format < Format::DRILLS {

@@ -265,21 +265,21 @@ pub enum Command {
         /// The node to route the address to, which must be the owner.
         to: NodeId,
         /// Timeout of the call.
-        within: Duration,
+        timeout: Duration,
     },
     /// Recalls a provider call: if it has not started yet, it must not start.
     RecallErrand {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
-        errand: ProviderCallId,
+        call: ProviderCallId,
     },
     /// Records the end of a provider call.
     EndErrand {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
-        errand: ProviderCallId,
+        call: ProviderCallId,
         /// The call's outcome.
         end: ProviderCallOutcome,
     },

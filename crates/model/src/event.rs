@@ -184,21 +184,21 @@ pub enum Event {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
-        errand: ProviderCall,
+        call: ProviderCall,
     },
     /// A provider call was recalled, and may no longer start.
     ErrandRecalled {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
-        errand: ProviderCallId,
+        call: ProviderCallId,
     },
     /// A provider call ended.
     ErrandEnded {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
-        errand: ProviderCallId,
+        call: ProviderCallId,
         /// The call's outcome.
         end: ProviderCallOutcome,
     },

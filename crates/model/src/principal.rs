@@ -104,12 +104,12 @@ mod tests {
     fn a_principal_has_one_spelling() {
         let meet = ClusterName::new("meet").unwrap();
         let ada = PersonName::new("ada").unwrap();
-        for (holder, uri, said) in [
+        for (holder, uri, display) in [
             (Principal::Node(NodeId(3)), "twinsite://meet/node/3", "node 3"),
             (Principal::Person(Role::Admin, ada.clone()), "twinsite://meet/admin/ada", "admin ada"),
             (Principal::Person(Role::Viewer, ada), "twinsite://meet/viewer/ada", "viewer ada"),
         ] {
-            assert_eq!((holder.uri(&meet).as_str(), holder.to_string().as_str()), (uri, said));
+            assert_eq!((holder.uri(&meet).as_str(), holder.to_string().as_str()), (uri, display));
             assert_eq!(Principal::of_uri(&meet, uri), Some(holder));
         }
         for wrong in [

@@ -5,7 +5,7 @@
 //! is still valid, makes the call, and reports the outcome. Each address has at most one call in progress.
 //!
 //! A call without a reported outcome is first recalled, so that every later confirmation fails, and then
-//! waited out. A node calls only for [`ProviderCall::within`] on its own clock, counted from before its
+//! waited out. A node calls only for [`ProviderCall::timeout`] on its own clock, counted from before its
 //! confirmation.
 
 use crate::ids::{Incarnation, NodeId, ProviderCallId, Token};
@@ -26,7 +26,7 @@ pub struct ProviderCall {
     /// The node to route the address to.
     pub to: NodeId,
     /// Timeout of the call, on the calling node's clock.
-    pub within: Duration,
+    pub timeout: Duration,
     /// Time of the order.
     pub since: WallTime,
     /// Whether the call may no longer start. A call that has already started ends within its timeout.

@@ -440,15 +440,15 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 incarnation: Incarnation(22),
                 token,
                 to: NodeId(1),
-                within: Duration::from_secs(10),
+                timeout: Duration::from_secs(10),
             },
         ),
-        ("recall-errand", Command::RecallErrand { ip: "public".parse().unwrap(), errand: ProviderCallId(3) }),
+        ("recall-errand", Command::RecallErrand { ip: "public".parse().unwrap(), call: ProviderCallId(3) }),
         (
             "end-errand",
             Command::EndErrand {
                 ip: "public".parse().unwrap(),
-                errand: ProviderCallId(3),
+                call: ProviderCallId(3),
                 end: ProviderCallOutcome::WaitedOut,
             },
         ),

@@ -204,9 +204,9 @@ pub struct FloatingIpState {
     /// The move under way.
     pub operation: Option<Operation>,
     /// Number of provider calls so far.
-    pub errands: ProviderCallId,
+    pub last_call: ProviderCallId,
     /// The provider call in progress.
-    pub errand: Option<ProviderCall>,
+    pub call: Option<ProviderCall>,
     /// The owners that failed since the address was last served.
     pub failed_owners: FailedOwners,
 }

@@ -77,7 +77,7 @@ impl Admission {
         core: &Arc<AtomicU32>,
         stream: &impl AsRawFd,
         allowed: u32,
-        told: bool,
+        allows_overload_response: bool,
     ) -> Option<ConnectionPermit> {
         let max = allowed.min(self.descriptors.connections_max());
         self.max.store(max, Ordering::Relaxed);
@@ -85,7 +85,7 @@ impl Admission {
         let taken = enough.then(|| self.take(PermitKind::Connection, max)).flatten();
         let taken = taken.or_else(|| {
             self.refused(allowed, enough && max == allowed);
-            told.then(|| self.take(PermitKind::Goodbye, self.descriptors.overload_responses_max())).flatten()
+            allows_overload_response.then(|| self.take(PermitKind::Goodbye, self.descriptors.overload_responses_max())).flatten()
         })?;
         core.fetch_add(1, Ordering::AcqRel);
         Some(ConnectionPermit { core: Arc::clone(core), taken })

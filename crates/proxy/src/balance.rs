@@ -88,7 +88,7 @@ pub(crate) fn upstream_for_room<'a>(
     let upstreams = tier.iter().map(|index| &table.upstreams[*index]);
     if route.is_uneven {
         // Ignores slow start, because its state differs from node to node.
-        return rendezvous::choose_weighted(upstreams, |upstream| weighed(upstream), &room.0);
+        return rendezvous::choose_weighted(upstreams, |upstream| address_and_weight(upstream), &room.0);
     }
     by_hash(upstreams, &room.0)
 }
@@ -109,11 +109,11 @@ fn by_weighted_hash<'a>(
         let part = rendezvous::score(upstream.name.as_str(), key);
         rendezvous::fraction(part) < share
     });
-    rendezvous::choose_weighted(warm, |upstream| weighed(upstream), key)
-        .or_else(|| rendezvous::choose_weighted(candidates, |upstream| weighed(upstream), key))
+    rendezvous::choose_weighted(warm, |upstream| address_and_weight(upstream), key)
+        .or_else(|| rendezvous::choose_weighted(candidates, |upstream| address_and_weight(upstream), key))
 }
 
-fn weighed(upstream: &Upstream) -> (&str, u32) {
+fn address_and_weight(upstream: &Upstream) -> (&str, u32) {
     (&upstream.target.address, upstream.weight)
 }
 

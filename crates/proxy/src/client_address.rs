@@ -30,9 +30,9 @@ impl Origin {
         let connection = connection.to_canonical();
         let is_trusted = trusted.iter().any(|prefix| prefix.contains(connection));
         let client = if is_trusted { client(connection, headers, trusted) } else { connection };
-        let mut said = headers.get_all(FORWARDED_PROTO).iter();
-        let said = (said.next().filter(|_| is_trusted), said.next());
-        let scheme = match (said.0.map(HeaderValue::as_bytes), said.1) {
+        let mut values = headers.get_all(FORWARDED_PROTO).iter();
+        let protos = (values.next().filter(|_| is_trusted), values.next());
+        let scheme = match (protos.0.map(HeaderValue::as_bytes), protos.1) {
             (Some(b"https"), None) => Scheme::Https,
             (Some(b"http"), None) => Scheme::Http,
             _ => scheme,
@@ -123,9 +123,9 @@ mod tests {
 
     #[test]
     fn a_trusted_proxy_sets_the_scheme() {
-        let scheme = |connection: &str, said: &[&str]| {
+        let scheme = |connection: &str, values: &[&str]| {
             let mut headers = HeaderMap::new();
-            for one in said {
+            for one in values {
                 headers.append(FORWARDED_PROTO, HeaderValue::from_str(one).unwrap());
             }
             Origin::of(

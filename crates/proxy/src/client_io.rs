@@ -127,10 +127,10 @@ impl ClientTimeouts {
     /// Returns the current deadline, measured from `born`.
     fn deadline(&self) -> Option<Duration> {
         let since = self.since.load(Ordering::Relaxed);
-        let asked = Duration::from_millis(since >> 2);
+        let started = Duration::from_millis(since >> 2);
         let asking = match since & 3 {
-            KIND_HEAD => Some(asked + self.head),
-            KIND_IDLE => Some(asked + self.idle),
+            KIND_HEAD => Some(started + self.head),
+            KIND_IDLE => Some(started + self.idle),
             _ => None,
         };
         let stalled = Duration::from_millis(self.stalled_since.load(Ordering::Relaxed));

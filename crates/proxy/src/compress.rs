@@ -60,7 +60,7 @@ const fn name(encoding: Compression) -> &'static str {
 /// client prefers `identity`.
 fn accepted(headers: &HeaderMap, offered: &[Compression]) -> Option<Compression> {
     let lines = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok());
-    let preferences: Vec<(&str, f64)> = lines.flat_map(|line| line.split(',')).filter_map(wish).collect();
+    let preferences: Vec<(&str, f64)> = lines.flat_map(|line| line.split(',')).filter_map(parse_preference).collect();
     let of = |name: &str| {
         preferences.iter().find(|(coding, _)| coding.eq_ignore_ascii_case(name)).map(|(_, q)| *q)
     };
@@ -76,7 +76,7 @@ fn accepted(headers: &HeaderMap, offered: &[Compression]) -> Option<Compression>
 }
 
 /// Parses an item such as `gzip;q=0.8` into its name and a quality from 0 to 1.
-fn wish(item: &str) -> Option<(&str, f64)> {
+fn parse_preference(item: &str) -> Option<(&str, f64)> {
     let mut parts = item.split(';');
     let name = parts.next()?.trim();
     let weight = parts.find_map(|part| part.trim().strip_prefix(['q', 'Q'])?.trim_start().strip_prefix('='));
@@ -283,9 +283,9 @@ mod tests {
             ("accept-ranges", "bytes"),
             ("vary", "origin"),
         ];
-        let wish = |encoding| EncodingPreference { encoding, is_head: false };
+        let prefer = |encoding| EncodingPreference { encoding, is_head: false };
         let mut compressed = head(200, &lines);
-        assert!(wish(Some(Compression::Gzip)).apply(&mut compressed, Some(9_000)).unwrap().is_some());
+        assert!(prefer(Some(Compression::Gzip)).apply(&mut compressed, Some(9_000)).unwrap().is_some());
         let all = |head: &Parts, name: &str| {
             head.headers
                 .get_all(name)
@@ -299,7 +299,7 @@ mod tests {
         assert!(
             all(&compressed, "content-length").is_empty() && all(&compressed, "accept-ranges").is_empty()
         );
-        for other in [wish(None), EncodingPreference { encoding: Some(Compression::Gzip), is_head: true }] {
+        for other in [prefer(None), EncodingPreference { encoding: Some(Compression::Gzip), is_head: true }] {
             let mut plain = head(200, &lines);
             assert!(other.apply(&mut plain, Some(9_000)).unwrap().is_none());
             assert_eq!(all(&plain, "vary"), ["origin", "accept-encoding"], "a cache must know");

@@ -87,8 +87,8 @@ mod tests {
         let enough_for = |max| Descriptors { max }.connections_max();
         assert_eq!([0, 400, 1_024, 65_536].map(enough_for), [0, 150, 384, 32_256]);
         assert_eq!(Descriptors { max: 65_536 }.shortage(10_000), None);
-        let said = Descriptors { max: 1_024 }.shortage(10_000).unwrap();
-        assert!(said.contains("enough for 384") && said.contains("allow it 21024"), "{said}");
+        let message = Descriptors { max: 1_024 }.shortage(10_000).unwrap();
+        assert!(message.contains("enough for 384") && message.contains("allow it 21024"), "{message}");
         assert_eq!(Descriptors { max: 21_024 }.shortage(10_000), None, "what is advised is enough");
     }
 

@@ -52,7 +52,7 @@ pub(crate) struct Exchange {
     pub(crate) table: Arc<RoutingTable>,
     /// Index of the route in the table.
     pub(crate) route: usize,
-    pub(crate) asked: UpstreamRequest,
+    pub(crate) request: UpstreamRequest,
     pub(crate) began: Instant,
     pub(crate) attached: ResponseGuards,
     pub(crate) finish: ResponseFinalizer,
@@ -90,8 +90,8 @@ impl Exchange {
         tracing::debug_span!(
             "request",
             route = %self.table.routes[self.route].name,
-            method = %self.asked.method,
-            client = self.asked.address.to_str().unwrap_or_default(),
+            method = %self.request.method,
+            client = self.request.address.to_str().unwrap_or_default(),
         )
     }
 
@@ -118,7 +118,7 @@ impl Exchange {
     fn table_for_retry(&self) -> Option<Arc<RoutingTable>> {
         let is_given_up =
             self.attached.upstream.as_ref().is_some_and(|opened| *opened.load.given_up.borrow());
-        let table = (is_given_up && self.asked.room.is_some() && self.is_repeatable())
+        let table = (is_given_up && self.request.room.is_some() && self.is_repeatable())
             .then(|| self.finish.core.table())?;
         (table.routes.get(self.route)?.name == self.table.routes[self.route].name).then_some(table)
     }
@@ -126,7 +126,7 @@ impl Exchange {
     async fn exchange(&mut self, table: &RoutingTable) -> Result<UpstreamResponse, RequestError> {
         let route = &table.routes[self.route];
         let core = Rc::clone(&self.finish.core);
-        let mut fixed = match (self.asked.room, &self.asked.affinity) {
+        let mut fixed = match (self.request.room, &self.request.affinity) {
             (Some(room), _) => Some(Box::pin(self.upstream_of_room(table, route, room)).await?),
             (None, Some(affinity)) => Box::pin(affinity.upstream(&core, table, route)).await,
             (None, None) => None,
@@ -138,14 +138,14 @@ impl Exchange {
         while tried.len() < ATTEMPTS_MAX {
             let next = if let Some(fixed) = fixed.take() {
                 fixed
-            } else if self.asked.room.is_some() {
+            } else if self.request.room.is_some() {
                 // A room lives on one upstream. Trying another would split it.
                 return Err(RequestError::RoomUnavailable);
             } else {
                 let none =
                     if tried.is_empty() { RequestError::NoUpstream } else { RequestError::Unreachable };
                 let ip = self.finish.context.group.authority.as_ref().map(|authority| authority.ip());
-                choose(table, route, ip, &self.asked.address, &tried, &core.turns).ok_or(none)?
+                choose(table, route, ip, &self.request.address, &tried, &core.turns).ok_or(none)?
             };
             self.attached.upstream = Some(next.load.open(false));
             if let Some(logged) =
@@ -153,7 +153,7 @@ impl Exchange {
             {
                 logged.0.upstream = Some(next.name.clone());
             }
-            let attempt = if self.asked.room.is_some() {
+            let attempt = if self.request.room.is_some() {
                 Box::pin(self.attempt_in_room(route, next, asked_at)).await
             } else {
                 self.attempt(route, next, asked_at).await
@@ -161,11 +161,11 @@ impl Exchange {
             match attempt {
                 Ok(answered) => match self.handle_response(route, next, answered, asked_at)? {
                     UpstreamResult::Answered(mut answered) => {
-                        if let Some(affinity) = &self.asked.affinity {
+                        if let Some(affinity) = &self.request.affinity {
                             affinity.set_cookie(
                                 &core,
                                 (table, route),
-                                self.asked.room,
+                                self.request.room,
                                 next,
                                 &mut answered.response,
                             );
@@ -246,10 +246,10 @@ impl Exchange {
     ) -> Result<UpstreamResponse, AttemptError> {
         let core = Rc::clone(&self.finish.core);
         let pool = &core.pool;
-        let mut fresh = self.asked.client.is_some();
+        let mut fresh = self.request.client.is_some();
         loop {
             let connection = if fresh {
-                let purpose = if self.asked.client.is_some() { Purpose::Upgrade } else { Purpose::Requests };
+                let purpose = if self.request.client.is_some() { Purpose::Upgrade } else { Purpose::Requests };
                 Box::pin(pool.fresh(&upstream.target, purpose, route.connect_timeout)).await
             } else {
                 pool.connection(&upstream.target, route.connect_timeout, asked_at).await
@@ -273,7 +273,7 @@ impl Exchange {
             };
             match error {
                 UpstreamError::Unsent(body) => {
-                    self.asked.body = body;
+                    self.request.body = body;
                     if !reused {
                         return Err(AttemptError::Unreached);
                     }
@@ -290,7 +290,7 @@ impl Exchange {
                     // retried, because a request that crashes its upstream would crash the next one too.
                     let is_reset = matches!(&error, UpstreamError::Lost(error)
                         if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe));
-                    let may_retry = is_reset && self.is_repeatable() && self.asked.room.is_none();
+                    let may_retry = is_reset && self.is_repeatable() && self.request.room.is_none();
                     return Err(if may_retry {
                         AttemptError::Unreached
                     } else {
@@ -304,7 +304,7 @@ impl Exchange {
 
     /// Whether the request is idempotent (RFC 9110 section 9.2.2) and has no body that an attempt could consume.
     fn is_repeatable(&self) -> bool {
-        self.asked.method.is_idempotent() && !self.asked.has_body
+        self.request.method.is_idempotent() && !self.request.has_body
     }
 
     async fn send_http1(
@@ -314,8 +314,8 @@ impl Exchange {
         upstream: &Upstream,
         asked_at: Instant,
     ) -> Result<UpstreamResponse, UpstreamError> {
-        let body = self.asked.body.take();
-        let UpstreamRequest { method, target, headers, .. } = &self.asked;
+        let body = self.request.body.take();
+        let UpstreamRequest { method, target, headers, .. } = &self.request;
         let head = http1::RequestHead { method, target, headers };
         let response = connection.ask(&head, body, asked_at, route.response_timeout).await?;
         let max = self.table.limits.idle_per_upstream_max;
@@ -349,7 +349,7 @@ impl Exchange {
             Err(error) => error,
         };
         if let Some(unsent) = error.take_message() {
-            return Err(UpstreamError::Unsent(self.asked.has_body.then(|| unsent.into_body())));
+            return Err(UpstreamError::Unsent(self.request.has_body.then(|| unsent.into_body())));
         }
         // An error in the client's body surfaces as a stream reset.
         if upload.is_at_fault() {
@@ -361,10 +361,10 @@ impl Exchange {
     /// Builds the HTTP/2 request, with the host in `:authority` and no connection headers (RFC 9113 sections
     /// 8.2.2 and 8.3.1).
     fn for_http2(&mut self) -> Request<RequestBody> {
-        let mut request = Request::new(self.asked.body.take().unwrap_or_else(RequestBody::none));
-        *request.method_mut() = self.asked.method.clone();
+        let mut request = Request::new(self.request.body.take().unwrap_or_else(RequestBody::none));
+        *request.method_mut() = self.request.method.clone();
         *request.version_mut() = Version::HTTP_2;
-        let mut headers = self.asked.headers.to_map();
+        let mut headers = self.request.headers.to_map();
         headers::strip_hop_by_hop(&mut headers);
         let host = headers.remove(header::HOST);
         let authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
@@ -372,7 +372,7 @@ impl Exchange {
         parts.scheme = Some(Scheme::HTTP);
         // HTTP/2 needs an authority, so a request without a host gets a placeholder.
         parts.authority = Some(authority.unwrap_or_else(|| Authority::from_static("localhost")));
-        parts.path_and_query = Some(self.asked.target.clone());
+        parts.path_and_query = Some(self.request.target.clone());
         *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
         *request.headers_mut() = headers;
         request
@@ -403,14 +403,14 @@ impl Exchange {
         let (UpstreamBody::Http1(Some((connection, _))), true) = (from, is_agreed) else {
             return Err(RequestError::BadAnswer);
         };
-        let client = self.asked.client.take().ok_or(RequestError::BadAnswer)?;
+        let client = self.request.client.take().ok_or(RequestError::BadAnswer)?;
         // Register the tunnel before checking the room, so that no move is missed between the two.
-        let tunnel = Tunnel::new(core, context, upstream, self.asked.room, route.tunnel_idle_timeout);
-        if let Some(room) = self.asked.room
-            && !self.asked.has_body
+        let tunnel = Tunnel::new(core, context, upstream, self.request.room, route.tunnel_idle_timeout);
+        if let Some(room) = self.request.room
+            && !self.request.has_body
             && core.rooms.remembered(room).is_some_and(|place| place != upstream.name)
         {
-            self.asked.client = Some(client);
+            self.request.client = Some(client);
             return Ok(UpstreamResult::RoomMoved(room));
         }
         tokio::task::spawn_local(tunnel.run(client, connection.into_parts()));

@@ -26,7 +26,7 @@ pub(crate) struct ResponseFinalizer {
     pub(crate) is_traced: bool,
     /// The index of the route, and the evaluated values for its response header edits.
     pub(crate) edits: Option<(usize, Values)>,
-    pub(crate) wish: Option<EncodingPreference>,
+    pub(crate) encoding_preference: Option<EncodingPreference>,
 }
 
 impl ResponseFinalizer {
@@ -37,10 +37,10 @@ impl ResponseFinalizer {
         request: &Request<Incoming>,
     ) -> Self {
         let is_traced = table.limits.trace_headers
-            && request.headers().get(headers::TRACE).is_some_and(|wish| wish == "1");
+            && request.headers().get(headers::TRACE).is_some_and(|value| value == "1");
         let is_http2 = request.version() == Version::HTTP_2;
         let (core, context) = (Rc::clone(core), Rc::clone(context));
-        Self { core, context, is_http2, is_traced, edits: None, wish: None }
+        Self { core, context, is_http2, is_traced, edits: None, encoding_preference: None }
     }
 
     pub(crate) fn finish(
@@ -57,8 +57,8 @@ impl ResponseFinalizer {
             {
                 edits.apply(values, response.headers_mut());
             }
-            if let Some(wish) = self.wish {
-                response = compressed(response, wish);
+            if let Some(preference) = self.encoding_preference {
+                response = compressed(response, preference);
             }
         }
         self.core.count(status);
@@ -80,10 +80,10 @@ impl ResponseFinalizer {
 
 pub(crate) fn compressed(
     response: Response<ResponseBody>,
-    wish: EncodingPreference,
+    preference: EncodingPreference,
 ) -> Response<ResponseBody> {
     let (mut head, body) = response.into_parts();
-    let body = match wish.apply(&mut head, body.size_hint().exact()) {
+    let body = match preference.apply(&mut head, body.size_hint().exact()) {
         Ok(Some(encoder)) => body.with_encoder(encoder),
         Ok(None) => body,
         Err(error) => {

@@ -78,8 +78,8 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<Incoming>) -> 
         Router { core, context, table: &table }.route(request, began, &mut attached, &mut finish)
     };
     let response = match routed {
-        Ok(RoutingResult::Asks(route, asked)) => {
-            return Dispatch::Asks(Box::new(Exchange { table, route, asked, began, attached, finish }));
+        Ok(RoutingResult::Asks(route, request)) => {
+            return Dispatch::Asks(Box::new(Exchange { table, route, request, began, attached, finish }));
         }
         Ok(RoutingResult::Answered(response)) => response.map(|bytes| ResponseBody::own(bytes, attached)),
         Err(problem) => error_response(&problem, attached),
@@ -144,7 +144,7 @@ impl Router<'_> {
             }),
         });
         finish.edits = route.response_edits.as_ref().map(|edits| (place, edits.values(&facts)));
-        finish.wish =
+        finish.encoding_preference =
             (!route.compress.is_empty()).then(|| EncodingPreference::of(method, headers, &route.compress));
         if let Some(answer) = &route.own_answer {
             return direct_response::from_route(answer, &facts)
@@ -161,7 +161,7 @@ impl Router<'_> {
         let mut request = request;
         let client = websocket.then(|| hyper::upgrade::on(&mut request));
         let (head, body) = request.into_parts();
-        let told = ForwardedInfo {
+        let forwarded = ForwardedInfo {
             origin,
             address: address.clone(),
             host: host.header_override(),
@@ -175,7 +175,7 @@ impl Router<'_> {
         }
         let target = head.uri.path_and_query().cloned();
         let target = target.unwrap_or_else(|| PathAndQuery::from_static("/"));
-        let headers = UpstreamHeaders::new(head.headers, told, edits);
+        let headers = UpstreamHeaders::new(head.headers, forwarded, edits);
         let has_body = body.is_some();
         Ok(RoutingResult::Asks(
             place,

@@ -64,8 +64,8 @@ impl Host {
     /// Returns the value to set as `Host`, unless the header already has it.
     pub(crate) fn header_override(&self) -> Option<HeaderValue> {
         // An authority is always a valid header value.
-        let said = || HeaderValue::from_str(self.with_port()).unwrap_or(HeaderValue::from_static(""));
-        (!self.is_in_header).then(said)
+        let to_value = || HeaderValue::from_str(self.with_port()).unwrap_or(HeaderValue::from_static(""));
+        (!self.is_in_header).then(to_value)
     }
 }
 

@@ -49,7 +49,7 @@ pub(crate) struct Http1Connection {
     /// Whether another request may follow.
     keeps_alive: bool,
     /// Timer for the response head. It is reused across requests, so that it is rarely reset.
-    patience: LazyTimer,
+    head_timer: LazyTimer,
     /// The response timeout.
     limit: Duration,
 }
@@ -81,7 +81,7 @@ impl Http1Connection {
             sending: RequestWriter::default(),
             framing: Framing::Ended,
             keeps_alive: true,
-            patience: LazyTimer::default(),
+            head_timer: LazyTimer::default(),
             limit: Duration::ZERO,
         })
     }
@@ -99,14 +99,14 @@ impl Http1Connection {
     /// long as it makes progress.
     pub(crate) fn ask<'a>(
         &'a mut self,
-        asked: &RequestHead<'_>,
+        request: &RequestHead<'_>,
         body: Option<RequestBody>,
         begun: Instant,
         limit: Duration,
     ) -> impl Future<Output = Result<Response<()>, UpstreamError>> + use<'a> {
-        self.sending.begin(asked, body);
+        self.sending.begin(request, body);
         self.limit = limit;
-        let asked_for_head = *asked.method == http::Method::HEAD;
+        let asked_for_head = *request.method == http::Method::HEAD;
         let mut interim = 0;
         poll_fn(move |cx| {
             loop {
@@ -137,7 +137,7 @@ impl Http1Connection {
                     continue;
                 }
                 let over = self.sending.upstreams_turn_since(begun) + limit;
-                ready!(self.patience.poll_until(cx, over));
+                ready!(self.head_timer.poll_until(cx, over));
                 return Poll::Ready(Err(UpstreamError::Late(limit)));
             }
         })
@@ -201,7 +201,7 @@ impl Http1Connection {
                 return Poll::Ready(());
             }
             let over = self.sending.upstreams_turn_since(begun) + self.limit;
-            self.patience.poll_until(cx, over)
+            self.head_timer.poll_until(cx, over)
         })
         .await;
     }
@@ -247,8 +247,8 @@ mod tests {
     ) -> Result<Response<()>, UpstreamError> {
         let (target, passed) =
             (PathAndQuery::from_static("/x?y"), UpstreamHeaders::Edited(headers(&[("host", "a")])));
-        let asked = RequestHead { method: &method, target: &target, headers: &passed };
-        connection.ask(&asked, None, Instant::now(), limit).await
+        let request = RequestHead { method: &method, target: &target, headers: &passed };
+        connection.ask(&request, None, Instant::now(), limit).await
     }
 
     async fn body(connection: &mut Http1Connection) -> Vec<u8> {
@@ -265,9 +265,9 @@ mod tests {
             (Method::POST, "POST /x?y HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n"),
         ] {
             let server = async {
-                let mut asked = vec![0; wanted.len()];
-                there.read_exact(&mut asked).await.unwrap();
-                assert_eq!(String::from_utf8(asked).unwrap(), wanted);
+                let mut request = vec![0; wanted.len()];
+                there.read_exact(&mut request).await.unwrap();
+                assert_eq!(String::from_utf8(request).unwrap(), wanted);
                 there
                     .write_all(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n")
                     .await
@@ -297,14 +297,14 @@ mod tests {
         let begun = Instant::now();
         assert!(matches!(ask(&mut connection, Method::GET, limit).await, Err(UpstreamError::Late(_))));
         assert!(begun.elapsed() >= limit);
-        for (said, is_malformed) in [
+        for (response, is_malformed) in [
             (&b"HTTP/1.1 200 OK\r\n"[..], false),
             (b"", false),
             (b"SSH-2.0-OpenSSH\r\n", true),
             (&b"HTTP/1.1 100 Continue\r\n\r\n".repeat(INTERIM_MAX as usize + 1), true),
         ] {
             let (mut connection, mut there) = connected().await;
-            there.write_all(said).await.unwrap();
+            there.write_all(response).await.unwrap();
             there.shutdown().await.unwrap();
             let answered = ask(&mut connection, Method::GET, SOON).await.unwrap_err();
             assert_eq!(matches!(answered, UpstreamError::Malformed(_)), is_malformed, "{answered}");

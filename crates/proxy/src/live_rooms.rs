@@ -19,7 +19,7 @@ pub(crate) enum CloseReason {
 #[derive(Debug, Default)]
 pub(crate) struct CloseSignal {
     why: OnceLock<CloseReason>,
-    told: Notify,
+    notify: Notify,
     /// Whether the client has closed its side. A hung upstream never closes the other one.
     pub(crate) client_left: AtomicBool,
 }
@@ -27,7 +27,7 @@ pub(crate) struct CloseSignal {
 impl CloseSignal {
     fn send(&self, why: CloseReason) {
         if self.why.set(why).is_ok() {
-            self.told.notify_one();
+            self.notify.notify_one();
         }
     }
 
@@ -37,7 +37,7 @@ impl CloseSignal {
             if let Some(why) = self.why.get() {
                 return *why;
             }
-            self.told.notified().await;
+            self.notify.notified().await;
         }
     }
 }
@@ -151,8 +151,8 @@ mod tests {
         let (left, met, apart) =
             (rooms.register(room, &here), rooms.register(room, &there), rooms.register(other, &here));
         rooms.moved(room, &there);
-        let told = |tunnel: &LiveRoom| tunnel.close_signal.why.get().copied();
-        assert_eq!([&left, &met, &apart].map(told), [Some(CloseReason::RoomMoved), None, None]);
+        let close_reason = |tunnel: &LiveRoom| tunnel.close_signal.why.get().copied();
+        assert_eq!([&left, &met, &apart].map(close_reason), [Some(CloseReason::RoomMoved), None, None]);
         drop(left);
         assert_eq!(rooms.all(), [(room, there), (other, here)]);
         drop((met, apart));

@@ -71,15 +71,15 @@ mod tests {
     #[tokio::test]
     async fn the_future_is_polled_only_after_its_own_wake() {
         let tasks = tokio::task::LocalSet::new();
-        let asked = tasks.run_until(async { tokio::task::spawn_local(count_polls_with_one_wake()).await });
-        assert_eq!(asked.await.unwrap(), 2);
+        let polls = tasks.run_until(async { tokio::task::spawn_local(count_polls_with_one_wake()).await });
+        assert_eq!(polls.await.unwrap(), 2);
     }
 
     async fn count_polls_with_one_wake() -> u32 {
-        let (often, rare, asked) = (Notify::new(), Notify::new(), Cell::new(0));
+        let (often, rare, polls) = (Notify::new(), Notify::new(), Cell::new(0));
         let mut notified = Box::pin(rare.notified());
         let mut waited = poll_on_wake(poll_fn(|cx| {
-            asked.set(asked.get() + 1);
+            polls.set(polls.get() + 1);
             notified.as_mut().poll(cx)
         }));
         let turns = async {
@@ -87,7 +87,7 @@ mod tests {
                 often.notify_one();
                 tokio::task::yield_now().await;
             }
-            assert_eq!(asked.get(), 1);
+            assert_eq!(polls.get(), 1);
             rare.notify_one();
             std::future::pending::<()>().await;
         };
@@ -103,7 +103,7 @@ mod tests {
             }
         };
         tokio::time::timeout(Duration::from_secs(10), all).await.expect("its own ring is heard");
-        asked.get()
+        polls.get()
     }
 
     #[tokio::test]

@@ -460,11 +460,11 @@ mod tests {
         )) {
             let text = String::from_utf8_lossy(&bytes);
             let Some((pattern, host)) = text.split_once('/') else { return Ok(()) };
-            let (written, asked) = (pattern.to_ascii_lowercase(), host.to_ascii_lowercase());
+            let (written, requested) = (pattern.to_ascii_lowercase(), host.to_ascii_lowercase());
             let expected = match written.strip_prefix('*') {
                 Some("") => true,
-                Some(below) => asked.ends_with(below) && asked != below,
-                None => asked == written,
+                Some(below) => requested.ends_with(below) && requested != below,
+                None => requested == written,
             };
             proptest::prop_assert_eq!(HostPattern::new(pattern).matches(host), expected);
         }

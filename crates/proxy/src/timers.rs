@@ -42,12 +42,12 @@ impl LazyTimer {
 pub(crate) struct IdleTimeout {
     limit: Duration,
     since: Option<Instant>,
-    patience: LazyTimer,
+    timer: LazyTimer,
 }
 
 impl IdleTimeout {
     pub(crate) const fn new(limit: Duration) -> Self {
-        Self { limit, since: None, patience: LazyTimer { timer: None } }
+        Self { limit, since: None, timer: LazyTimer { timer: None } }
     }
 
     pub(crate) const fn limit(&self) -> Duration {
@@ -62,7 +62,7 @@ impl IdleTimeout {
     /// Ready once no data has arrived for the whole limit.
     pub(crate) fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let since = *self.since.get_or_insert_with(Instant::now);
-        self.patience.poll_until(cx, since + self.limit)
+        self.timer.poll_until(cx, since + self.limit)
     }
 }
 
@@ -73,11 +73,11 @@ mod tests {
 
     #[tokio::test]
     async fn the_timer_follows_earlier_and_later_deadlines() {
-        let mut patience = LazyTimer::default();
+        let mut timer = LazyTimer::default();
         let ms = Duration::from_millis;
         for (waits, is_over) in [(ms(20), true), (ms(3_600_000), false), (ms(20), true), (ms(40), true)] {
             let over = Instant::now() + waits;
-            let waiting = poll_fn(|cx| patience.poll_until(cx, over));
+            let waiting = poll_fn(|cx| timer.poll_until(cx, over));
             let waited = tokio::time::timeout(ms(1_000).min(waits * 50), waiting).await;
             assert_eq!(waited.is_ok(), is_over);
             assert_eq!(Instant::now() >= over, is_over);

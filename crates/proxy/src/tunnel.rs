@@ -211,7 +211,7 @@ impl Tunnel {
     fn phase_now(&mut self, leave_at: &mut Option<Instant>) -> Option<EndReason> {
         match *self.phases.borrow_and_update() {
             Phase::Open => *leave_at = None,
-            Phase::Draining(within) => *leave_at = Some(Instant::now() + within.mul_f64(fastrand::f64())),
+            Phase::Draining(window) => *leave_at = Some(Instant::now() + window.mul_f64(fastrand::f64())),
             Phase::Closed(CloseMode::Planned) => return Some(EndReason::Moved),
             Phase::Closed(CloseMode::Involuntary) => return Some(EndReason::Lost),
         }

@@ -64,8 +64,8 @@ fn source_of(name: &HeaderName) -> HeaderSource {
 
 impl UpstreamHeaders {
     /// Builds the headers and applies the route's edits.
-    pub(crate) fn new(headers: HeaderMap, told: ForwardedInfo, edits: Option<(&Edits, Values)>) -> Self {
-        let as_they_came = Self::AsTheyCame(headers, told);
+    pub(crate) fn new(headers: HeaderMap, forwarded: ForwardedInfo, edits: Option<(&Edits, Values)>) -> Self {
+        let as_they_came = Self::AsTheyCame(headers, forwarded);
         let Some((edits, values)) = edits else { return as_they_came };
         let mut edited = as_they_came.to_map();
         edits.apply(values, &mut edited);
@@ -84,7 +84,7 @@ impl UpstreamHeaders {
     /// Calls `give` for each header in order.
     pub(crate) fn each(&self, mut give: impl FnMut(&HeaderName, &HeaderValue)) {
         match self {
-            Self::AsTheyCame(headers, told) => told.each(headers, &mut give),
+            Self::AsTheyCame(headers, forwarded) => forwarded.each(headers, &mut give),
             Self::Edited(headers) => {
                 let framing = [header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
                 headers
@@ -179,8 +179,8 @@ mod tests {
         ForwardedInfo { origin, address: headers::address(client), host: None, version, websocket: false }
     }
 
-    fn passed(pairs: &[(&'static str, &'static str)], told: ForwardedInfo) -> HeaderMap {
-        UpstreamHeaders::new(headers::tests::headers(pairs), told, None).to_map()
+    fn passed(pairs: &[(&'static str, &'static str)], forwarded: ForwardedInfo) -> HeaderMap {
+        UpstreamHeaders::new(headers::tests::headers(pairs), forwarded, None).to_map()
     }
 
     fn all<'a>(map: &'a HeaderMap, name: &str) -> Vec<&'a str> {
@@ -242,12 +242,12 @@ mod tests {
 
     #[test]
     fn a_trusted_proxy_sets_scheme_host_and_port() {
-        let said = [("x-forwarded-host", "a.example"), ("x-forwarded-port", "443")];
+        let forwarded_headers = [("x-forwarded-host", "a.example"), ("x-forwarded-port", "443")];
         let host = ("host", "meet.example.org");
-        let map = passed(&[host, said[0], said[1]], forwarded_info(true, Version::HTTP_11));
+        let map = passed(&[host, forwarded_headers[0], forwarded_headers[1]], forwarded_info(true, Version::HTTP_11));
         assert_eq!(all(&map, "x-forwarded-for"), ["192.0.2.7"], "who it is was found out before");
         assert_eq!(all(&map, "x-forwarded-proto"), ["https"]);
-        for (name, value) in said {
+        for (name, value) in forwarded_headers {
             assert_eq!(all(&map, name), [value]);
         }
         for nonsense in [&["99999"][..], &[""], &["80", "81"]] {
@@ -273,9 +273,9 @@ mod tests {
 
     #[test]
     fn a_websocket_request_gets_upgrade_headers() {
-        let told = ForwardedInfo { websocket: true, ..forwarded_info(false, Version::HTTP_11) };
+        let forwarded = ForwardedInfo { websocket: true, ..forwarded_info(false, Version::HTTP_11) };
         let map =
-            passed(&[("host", "x"), ("connection", "keep-alive, Upgrade"), ("upgrade", "WebSocket")], told);
+            passed(&[("host", "x"), ("connection", "keep-alive, Upgrade"), ("upgrade", "WebSocket")], forwarded);
         assert_eq!((all(&map, "connection"), all(&map, "upgrade")), (vec!["upgrade"], vec!["websocket"]));
     }
 }

@@ -43,8 +43,8 @@ fn the_breaker_blocks_and_reports_moves_from_a_live_owner() {
     cluster.run(3 * SECOND);
     assert_eq!(cluster.owner(), before);
     assert_eq!(forbidden(&cluster), Some((Reason::SiteUnhealthy, vec![SafetyRule::BreakerClosed])));
-    let said = |notice: &&Notice| matches!(notice, Notice::Blocked { rules, .. } if failing(rules) == [SafetyRule::BreakerClosed]);
-    assert_eq!(cluster.notices.iter().filter(said).count(), 1);
+    let is_blocked_by_breaker = |notice: &&Notice| matches!(notice, Notice::Blocked { rules, .. } if failing(rules) == [SafetyRule::BreakerClosed]);
+    assert_eq!(cluster.notices.iter().filter(is_blocked_by_breaker).count(), 1);
     assert!(cluster.notices.iter().any(|n| matches!(n, Notice::AlarmRaised(Alarm::BreakerOpen { .. }))));
     cluster.request(OperatorAction::ResetBreaker).unwrap();
     cluster.run_until("the move", |cluster| cluster.owner() != before);
@@ -83,12 +83,12 @@ fn an_address_conflict_raises_an_alarm_without_a_move() {
     let mut cluster = Cluster::new(|_| {});
     let (owner, hardware) = (cluster.owner(), HardwareAddress([2, 0, 0, 0, 0, 7]));
     let alarm = Alarm::AddressConflict { ip: ip(), hardware };
-    let said = |cluster: &Cluster, notice: &Notice| cluster.notices.contains(notice);
+    let has_notice = |cluster: &Cluster, notice: &Notice| cluster.notices.contains(notice);
     cluster.stranger = Some(hardware);
     let raised = Notice::AlarmRaised(alarm.clone());
-    cluster.run_until("the alarm", |cluster| said(cluster, &raised));
+    cluster.run_until("the alarm", |cluster| has_notice(cluster, &raised));
     cluster.stranger = None;
-    cluster.run_until("its end", |cluster| said(cluster, &Notice::AlarmCleared(alarm.clone())));
+    cluster.run_until("its end", |cluster| has_notice(cluster, &Notice::AlarmCleared(alarm.clone())));
     assert_eq!(cluster.owner(), owner);
 }
 

@@ -13,7 +13,7 @@ fn begin(cluster: &Cluster, runner: NodeId, timeout: Duration) -> OperatorAction
         person: "operator anna".to_owned(),
         runner,
         incarnation: cluster.core.state.nodes[&runner].incarnation,
-        within: timeout,
+        timeout,
     }
 }
 
@@ -113,12 +113,12 @@ fn no_drill_begins_in_an_unhealthy_cluster() {
 fn a_runner_must_be_the_current_incarnation() {
     let mut cluster = Cluster::new(|_| {});
     cluster.run(Duration::from_secs(2));
-    let OperatorAction::BeginDrill { name, person, runner, within, .. } = begin(&cluster, WITNESS, LENGTH)
+    let OperatorAction::BeginDrill { name, person, runner, timeout, .. } = begin(&cluster, WITNESS, LENGTH)
     else {
         unreachable!()
     };
     let of_an_earlier_life =
-        OperatorAction::BeginDrill { name, person, runner, incarnation: Incarnation(1), within };
+        OperatorAction::BeginDrill { name, person, runner, incarnation: Incarnation(1), timeout };
     let refused = cluster.request(of_an_earlier_life).unwrap_err();
     assert_eq!(refused, OperatorRefusal::Refused(Refusal::UnknownNode(WITNESS)));
     assert!(cluster.request(begin(&cluster, WITNESS, LENGTH)).is_ok());

@@ -130,8 +130,8 @@ fn a_near_failover_is_reported_once() {
     cluster.run(Duration::from_millis(220));
     cluster.silent.clear();
     cluster.run(Duration::from_secs(1));
-    let said = near_failover(&cluster);
-    let [(GRA_1, silent_for)] = said[..] else { panic!("{said:?}") };
+    let warnings = near_failover(&cluster);
+    let [(GRA_1, silent_for)] = warnings[..] else { panic!("{warnings:?}") };
     assert!(silent_for > Duration::from_millis(200), "{silent_for:?}");
     assert_eq!(cluster.owner_node(), Some(GRA_1));
 }

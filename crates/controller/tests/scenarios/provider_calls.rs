@@ -23,7 +23,7 @@ fn routed() -> Cluster {
 }
 
 fn pending_call(cluster: &Cluster) -> Option<&ProviderCall> {
-    cluster.core.state.floating_ips[&ip()].errand.as_ref()
+    cluster.core.state.floating_ips[&ip()].call.as_ref()
 }
 
 fn sent(cluster: &Cluster) -> Vec<(NodeId, NodeId)> {
@@ -38,7 +38,7 @@ fn sent(cluster: &Cluster) -> Vec<(NodeId, NodeId)> {
 fn ended(cluster: &Cluster) -> Vec<(ProviderCallId, ProviderCallOutcome)> {
     let proposed = cluster.proposed.iter();
     let ended = proposed.filter_map(|command| match command {
-        Command::EndErrand { errand, end, .. } => Some((*errand, *end)),
+        Command::EndErrand { call, end, .. } => Some((*call, *end)),
         _ => None,
     });
     ended.collect()
@@ -100,8 +100,8 @@ fn calls_rotate_among_nodes_that_reach_the_provider() {
     cluster.run_until("some refusals", |cluster| sent(cluster).len() >= before + 4);
     let pause = cluster.core.state.spec.as_ref().unwrap().timing().provider_call / 4;
     assert!(cluster.since(began) >= 3 * pause, "a provider that refuses is not asked without end");
-    let asked: std::collections::BTreeSet<_> = sent(&cluster)[before..].iter().map(|(by, _)| *by).collect();
-    assert!(asked.len() > 1, "{asked:?}");
+    let callers: std::collections::BTreeSet<_> = sent(&cluster)[before..].iter().map(|(by, _)| *by).collect();
+    assert!(callers.len() > 1, "{callers:?}");
 }
 
 /// Nodes of a site that cannot query the provider must still announce the right address.
@@ -126,11 +126,11 @@ fn an_unfinished_call_is_cancelled_and_waited_out() {
     let by = pending_call(&cluster).unwrap().by;
     cluster.silent.insert(by);
     cluster.provider.unseen_by.insert(by);
-    cluster.run_until("the recall", |cluster| pending_call(cluster).is_some_and(|errand| errand.recalled));
-    let (recalled, within) = (cluster.now, pending_call(&cluster).unwrap().within);
+    cluster.run_until("the recall", |cluster| pending_call(cluster).is_some_and(|call| call.recalled));
+    let (recalled, timeout) = (cluster.now, pending_call(&cluster).unwrap().timeout);
     cluster.provider.serves = true;
     cluster.run_until("its end", |cluster| pending_call(cluster).is_none());
-    assert!(cluster.since(recalled) >= within, "{:?}", cluster.since(recalled));
+    assert!(cluster.since(recalled) >= timeout, "{:?}", cluster.since(recalled));
     assert_eq!(ended(&cluster).last(), Some(&(ProviderCallId(2), ProviderCallOutcome::WaitedOut)));
     cluster.run_until("the next", |cluster| cluster.provider.to == cluster.owner_node());
 }
@@ -142,13 +142,13 @@ fn a_new_leader_restarts_the_wait_for_a_cancelled_call() {
     cluster.provider.to = None;
     cluster.run_until("an errand", |cluster| pending_call(cluster).is_some());
     move_to(&mut cluster, GRA_2);
-    cluster.run_until("the recall", |cluster| pending_call(cluster).is_some_and(|errand| errand.recalled));
-    let within = pending_call(&cluster).unwrap().within;
-    cluster.run(within / 2);
+    cluster.run_until("the recall", |cluster| pending_call(cluster).is_some_and(|call| call.recalled));
+    let timeout = pending_call(&cluster).unwrap().timeout;
+    cluster.run(timeout / 2);
     cluster.elect();
     let elected = cluster.now;
     cluster.run_until("its end", |cluster| pending_call(cluster).is_none());
-    assert!(cluster.since(elected) >= within, "{:?}", cluster.since(elected));
+    assert!(cluster.since(elected) >= timeout, "{:?}", cluster.since(elected));
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn a_call_under_an_older_token_is_cancelled() {
     cluster.run_until("an errand", |cluster| pending_call(cluster).is_some());
     move_to(&mut cluster, SBG_1);
     cluster.run_until("the new owner", |cluster| cluster.owner_node() == Some(SBG_1));
-    assert!(pending_call(&cluster).is_some_and(|errand| errand.recalled));
+    assert!(pending_call(&cluster).is_some_and(|call| call.recalled));
     cluster.provider.serves = true;
     cluster.run_until("the routing", |cluster| cluster.provider.to == Some(SBG_1));
 }

@@ -241,12 +241,12 @@ fn a_failed_switch_returns_to_the_old_primary() {
 #[test]
 fn a_healthy_primary_is_switched_only_to_a_linked_replica() {
     let mut cluster = managed();
-    let wish = |to| OperatorAction::SwitchRedis { to, why: "asked by anna".to_owned() };
+    let switch_to = |to| OperatorAction::SwitchRedis { to, why: "asked by anna".to_owned() };
     let before = primary(&cluster);
-    assert!(matches!(cluster.request(wish(GRA_1)), Ok(OperatorAnswer::Unchanged { .. })));
+    assert!(matches!(cluster.request(switch_to(GRA_1)), Ok(OperatorAnswer::Unchanged { .. })));
     cluster.redis.dead.insert(SBG_1);
     cluster.run(Duration::from_secs(1));
-    let refusal = cluster.request(wish(SBG_1)).unwrap_err();
+    let refusal = cluster.request(switch_to(SBG_1)).unwrap_err();
     assert!(
         refusal.to_string().contains("sbg-1 cannot become primary now: it does not respond"),
         "{refusal}"
@@ -260,7 +260,7 @@ fn a_healthy_primary_is_switched_only_to_a_linked_replica() {
     cluster.request(OperatorAction::Pause { duration: Some(Duration::from_secs(60)), reason }).unwrap();
     cluster.redis.dead.insert(GRA_1);
     cluster.run(Duration::from_secs(1));
-    cluster.request(wish(SBG_1)).unwrap();
+    cluster.request(switch_to(SBG_1)).unwrap();
     cluster.run_until("the other one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
 }
 
@@ -280,16 +280,16 @@ fn a_pause_blocks_redis_failovers() {
 fn a_lone_primary_and_none_at_all_are_alarms() {
     let mut cluster = managed();
     let (alone, missing) = (Alarm::RedisAlone { node: GRA_1 }, Alarm::RedisMissing);
-    let said = |cluster: &Cluster, notice: Notice| cluster.notices.contains(&notice);
+    let has_notice = |cluster: &Cluster, notice: Notice| cluster.notices.contains(&notice);
     cluster.redis.dead.insert(SBG_1);
-    cluster.run_until("an alarm", |cluster| said(cluster, Notice::AlarmRaised(alone.clone())));
+    cluster.run_until("an alarm", |cluster| has_notice(cluster, Notice::AlarmRaised(alone.clone())));
     cluster.redis.dead.insert(GRA_1);
-    cluster.run_until("another one", |cluster| said(cluster, Notice::AlarmRaised(missing.clone())));
+    cluster.run_until("another one", |cluster| has_notice(cluster, Notice::AlarmRaised(missing.clone())));
     cluster.redis.restart(GRA_1, 10);
     cluster.redis.dead.remove(&SBG_1);
     cluster.run_until("the end of both", |cluster| {
-        said(cluster, Notice::AlarmCleared(alone.clone()))
-            && said(cluster, Notice::AlarmCleared(missing.clone()))
+        has_notice(cluster, Notice::AlarmCleared(alone.clone()))
+            && has_notice(cluster, Notice::AlarmCleared(missing.clone()))
     });
 }
 

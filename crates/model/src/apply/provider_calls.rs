@@ -14,22 +14,22 @@ impl State {
     pub(super) fn drive_provider_call(&mut self, command: &Command) -> HandlerResult {
         match command {
             Command::SendErrand { ip, .. } => self.order_provider_call(ip, command),
-            Command::RecallErrand { ip, errand } => {
-                let under_way = call_in_progress(self.provider_call_entry(ip)?, *errand)?;
+            Command::RecallErrand { ip, call } => {
+                let under_way = call_in_progress(self.provider_call_entry(ip)?, *call)?;
                 if under_way.recalled {
                     return Ok((Effect::Unchanged, Vec::new()));
                 }
                 under_way.recalled = true;
-                Ok((Effect::Done, vec![Event::ErrandRecalled { ip: ip.clone(), errand: *errand }]))
+                Ok((Effect::Done, vec![Event::ErrandRecalled { ip: ip.clone(), call: *call }]))
             }
-            Command::EndErrand { ip, errand, end } => {
+            Command::EndErrand { ip, call, end } => {
                 let entry = self.provider_call_entry(ip)?;
-                let known = call_in_progress(entry, *errand)?;
+                let known = call_in_progress(entry, *call)?;
                 if *end == ProviderCallOutcome::WaitedOut && !known.recalled {
-                    return Err(Refusal::ErrandStands(*errand));
+                    return Err(Refusal::ErrandStands(*call));
                 }
-                entry.errand = None;
-                Ok((Effect::Done, vec![Event::ErrandEnded { ip: ip.clone(), errand: *errand, end: *end }]))
+                entry.call = None;
+                Ok((Effect::Done, vec![Event::ErrandEnded { ip: ip.clone(), call: *call, end: *end }]))
             }
             _ => unreachable!("carry_out sends only the commands listed above"),
         }
@@ -40,7 +40,7 @@ impl State {
     }
 
     fn order_provider_call(&mut self, ip: &FloatingIpName, command: &Command) -> HandlerResult {
-        let Command::SendErrand { by, incarnation, token, to, within, .. } = command else {
+        let Command::SendErrand { by, incarnation, token, to, timeout, .. } = command else {
             unreachable!("called for SendErrand only");
         };
         let now = self.wall;
@@ -52,32 +52,32 @@ impl State {
             return Err(Refusal::UnknownNode(*by));
         }
         let entry = self.provider_call_entry(ip)?;
-        if let Some(errand) = &entry.errand {
-            return Err(Refusal::ErrandUnderWay(errand.id));
+        if let Some(call) = &entry.call {
+            return Err(Refusal::ErrandUnderWay(call.id));
         }
         let owner = entry.owner.as_ref().map(|owner| (owner.token, owner.node));
         if owner != Some((*token, *to)) {
             let current = owner.map(|(token, _)| token);
             return Err(Refusal::OwnerChanged { given: Some(*token), current });
         }
-        entry.errands = ProviderCallId(entry.errands.0 + 1);
-        let errand = ProviderCall {
-            id: entry.errands,
+        entry.last_call = ProviderCallId(entry.last_call.0 + 1);
+        let call = ProviderCall {
+            id: entry.last_call,
             by: *by,
             incarnation: *incarnation,
             token: *token,
             to: *to,
-            within: *within,
+            timeout: *timeout,
             since: now,
             recalled: false,
         };
-        entry.errand = Some(errand.clone());
-        Ok((Effect::Done, vec![Event::ErrandSent { ip: ip.clone(), errand }]))
+        entry.call = Some(call.clone());
+        Ok((Effect::Done, vec![Event::ErrandSent { ip: ip.clone(), call }]))
     }
 }
 
 fn call_in_progress(entry: &mut FloatingIpState, id: ProviderCallId) -> Result<&mut ProviderCall, Refusal> {
-    entry.errand.as_mut().filter(|errand| errand.id == id).ok_or(Refusal::NoSuchErrand(id))
+    entry.call.as_mut().filter(|call| call.id == id).ok_or(Refusal::NoSuchErrand(id))
 }
 
 #[cfg(test)]
@@ -118,8 +118,8 @@ mod tests {
         fn send(&mut self, token: Token, to: NodeId) -> Result<Effect, Refusal> {
             let by = *self.state.nodes.keys().next().unwrap();
             let incarnation = self.state.nodes[&by].incarnation;
-            let (ip, within) = (self.ip.clone(), Duration::from_secs(10));
-            self.apply(Command::SendErrand { ip, by, incarnation, token, to, within })
+            let (ip, timeout) = (self.ip.clone(), Duration::from_secs(10));
+            self.apply(Command::SendErrand { ip, by, incarnation, token, to, timeout })
         }
 
         fn owner(&self) -> (Token, NodeId) {
@@ -127,8 +127,8 @@ mod tests {
             (owner.token, owner.node)
         }
 
-        fn end(&mut self, errand: u64, end: ProviderCallOutcome) -> Result<Effect, Refusal> {
-            self.apply(Command::EndErrand { ip: self.ip.clone(), errand: ProviderCallId(errand), end })
+        fn end(&mut self, call: u64, end: ProviderCallOutcome) -> Result<Effect, Refusal> {
+            self.apply(Command::EndErrand { ip: self.ip.clone(), call: ProviderCallId(call), end })
         }
     }
 
@@ -152,7 +152,7 @@ mod tests {
         );
         assert_eq!(cluster.send(token, owner), Ok(Effect::Done));
         assert_eq!(
-            cluster.state.floating_ips[&cluster.ip].errands,
+            cluster.state.floating_ips[&cluster.ip].last_call,
             ProviderCallId(2),
             "numbers do not come back"
         );
@@ -167,7 +167,7 @@ mod tests {
             cluster.end(1, ProviderCallOutcome::WaitedOut),
             Err(Refusal::ErrandStands(ProviderCallId(1)))
         );
-        let recall = Command::RecallErrand { ip: cluster.ip.clone(), errand: ProviderCallId(1) };
+        let recall = Command::RecallErrand { ip: cluster.ip.clone(), call: ProviderCallId(1) };
         assert_eq!(cluster.apply(recall.clone()), Ok(Effect::Done));
         assert_eq!(cluster.apply(recall), Ok(Effect::Unchanged));
         assert_eq!(cluster.end(1, ProviderCallOutcome::WaitedOut), Ok(Effect::Done));

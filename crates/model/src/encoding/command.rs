@@ -123,21 +123,21 @@ pub(super) fn write(command: &Command) -> Wire {
             token: Some(write_token(*token)),
         }),
         Command::ExpireRooms { before } => Wire::ExpireRooms(wire::ExpireRooms { before_ms: before.0 }),
-        Command::SendErrand { ip, by, incarnation, token, to, within } => {
+        Command::SendErrand { ip, by, incarnation, token, to, timeout } => {
             Wire::SendErrand(wire::SendErrand {
                 ip: write_name(ip),
                 by: by.0,
                 incarnation: incarnation.0,
                 token: Some(write_token(*token)),
                 to: to.0,
-                within_ns: write_nanos(*within),
+                within_ns: write_nanos(*timeout),
             })
         }
-        Command::RecallErrand { ip, errand } => {
-            Wire::RecallErrand(wire::RecallErrand { ip: write_name(ip), errand: errand.0 })
+        Command::RecallErrand { ip, call } => {
+            Wire::RecallErrand(wire::RecallErrand { ip: write_name(ip), errand: call.0 })
         }
-        Command::EndErrand { ip, errand, end } => {
-            Wire::EndErrand(wire::EndErrand { ip: write_name(ip), errand: errand.0, end: end.write() })
+        Command::EndErrand { ip, call, end } => {
+            Wire::EndErrand(wire::EndErrand { ip: write_name(ip), errand: call.0, end: end.write() })
         }
         Command::BeginDrill { name, by, runner, incarnation, until } => Wire::BeginDrill(wire::BeginDrill {
             name: name.clone(),
@@ -257,14 +257,14 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             incarnation: Incarnation(c.incarnation),
             token: required_token(c.token)?,
             to: NodeId(c.to),
-            within: read_nanos(c.within_ns),
+            timeout: read_nanos(c.within_ns),
         },
         Wire::RecallErrand(c) => {
-            Command::RecallErrand { ip: read_name(c.ip, "ip")?, errand: ProviderCallId(c.errand) }
+            Command::RecallErrand { ip: read_name(c.ip, "ip")?, call: ProviderCallId(c.errand) }
         }
         Wire::EndErrand(c) => Command::EndErrand {
             ip: read_name(c.ip, "ip")?,
-            errand: ProviderCallId(c.errand),
+            call: ProviderCallId(c.errand),
             end: ProviderCallOutcome::read_required(c.end, "end")?,
         },
         Wire::BeginDrill(c) => Command::BeginDrill {

@@ -6,28 +6,28 @@ use crate::ids::{Incarnation, NodeId, ProviderCallId};
 use crate::provider_call::ProviderCall;
 use crate::time::WallTime;
 
-pub(super) fn write(errand: &ProviderCall) -> wire::SnapshotErrand {
+pub(super) fn write(call: &ProviderCall) -> wire::SnapshotErrand {
     wire::SnapshotErrand {
-        id: errand.id.0,
-        by: errand.by.0,
-        incarnation: errand.incarnation.0,
-        token: Some(write_token(errand.token)),
-        to: errand.to.0,
-        within_ns: write_nanos(errand.within),
-        since_ms: errand.since.0,
-        recalled: errand.recalled,
+        id: call.id.0,
+        by: call.by.0,
+        incarnation: call.incarnation.0,
+        token: Some(write_token(call.token)),
+        to: call.to.0,
+        within_ns: write_nanos(call.timeout),
+        since_ms: call.since.0,
+        recalled: call.recalled,
     }
 }
 
-pub(super) fn read(errand: wire::SnapshotErrand) -> Result<ProviderCall, DecodeError> {
+pub(super) fn read(call: wire::SnapshotErrand) -> Result<ProviderCall, DecodeError> {
     Ok(ProviderCall {
-        id: ProviderCallId(errand.id),
-        by: NodeId(errand.by),
-        incarnation: Incarnation(errand.incarnation),
-        token: required_token(errand.token)?,
-        to: NodeId(errand.to),
-        within: read_nanos(errand.within_ns),
-        since: WallTime(errand.since_ms),
-        recalled: errand.recalled,
+        id: ProviderCallId(call.id),
+        by: NodeId(call.by),
+        incarnation: Incarnation(call.incarnation),
+        token: required_token(call.token)?,
+        to: NodeId(call.to),
+        timeout: read_nanos(call.within_ns),
+        since: WallTime(call.since_ms),
+        recalled: call.recalled,
     })
 }

@@ -220,8 +220,8 @@ fn write_floating_ip((ip, entry): (&FloatingIpName, &FloatingIpState)) -> wire::
         epoch: entry.epoch.0,
         owner: entry.owner.as_ref().map(operation::write_owner),
         operation: entry.operation.as_ref().map(operation::write),
-        errands: entry.errands.0,
-        errand: entry.errand.as_ref().map(provider_call::write),
+        errands: entry.last_call.0,
+        errand: entry.call.as_ref().map(provider_call::write),
         failed_owners: write_failed_owners(&entry.failed_owners),
     }
 }
@@ -262,8 +262,8 @@ fn read_floating_ip(
         epoch: Epoch(entry.epoch),
         owner: entry.owner.map(operation::read_owner).transpose()?,
         operation: entry.operation.map(operation::read).transpose()?,
-        errands: ProviderCallId(entry.errands),
-        errand: entry.errand.map(provider_call::read).transpose()?,
+        last_call: ProviderCallId(entry.errands),
+        call: entry.errand.map(provider_call::read).transpose()?,
         failed_owners: entry.failed_owners.map(read_failed_owners).transpose()?.unwrap_or_default(),
     };
     Ok((read_name(entry.ip, "ip")?, state))

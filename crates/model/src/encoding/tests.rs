@@ -149,8 +149,8 @@ fn invalid_values_are_refused() {
     assert!(invalid(altered_state(|state| state.spec.as_mut().unwrap().json.truncate(10))));
     assert!(invalid(altered_state(|state| state.format = 0)));
     assert!(invalid(altered_state(|state| state.floating_ips[0].errands = 1)), "format 1 has no errands");
-    let errand = altered_proposal("send-errand", |_| {}); // with the header of format 1
-    assert!(matches!(decode_proposal(&errand), Err(DecodeError::Invalid { .. })));
+    let call = altered_proposal("send-errand", |_| {}); // with the header of format 1
+    assert!(matches!(decode_proposal(&call), Err(DecodeError::Invalid { .. })));
     let drill = altered_proposal("begin-drill", |_| {});
     assert!(matches!(decode_proposal(&drill), Err(DecodeError::Invalid { .. })));
     let drill = drill::write(&samples::state_with_drill().drill.unwrap());

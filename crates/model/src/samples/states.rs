@@ -281,14 +281,14 @@ pub(crate) fn state_with_provider_call() -> State {
     spec.floating_ips[0].provider = ProviderKind::Ovh;
     state.spec = Some(Arc::new(spec));
     if let Some(ip) = state.floating_ips.get_mut(&"public".parse().unwrap()) {
-        ip.errands = ProviderCallId(3);
-        ip.errand = Some(ProviderCall {
+        ip.last_call = ProviderCallId(3);
+        ip.call = Some(ProviderCall {
             id: ProviderCallId(3),
             by: NodeId(2),
             incarnation: Incarnation(22),
             token: Token::new(2, 6),
             to: NodeId(1),
-            within: Duration::from_secs(10),
+            timeout: Duration::from_secs(10),
             since: WallTime(1_800_000_000_800),
             recalled: true,
         });

@@ -249,9 +249,9 @@ mod tests {
         let mut spec = sound_spec();
         spec.upstreams[2].media_ports = Some(range("41500-41599"));
         let plan = MediaPlan::of(&spec).unwrap();
-        let said: Vec<_> = plan.iter().map(|(name, ports)| format!("{name} {}", ports.all())).collect();
+        let allocations: Vec<_> = plan.iter().map(|(name, ports)| format!("{name} {}", ports.all())).collect();
         assert_eq!(
-            said,
+            allocations,
             [
                 "gra-meet-1 40000-40999",
                 "gra-meet-2 42000-42999",

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Default timeout of a command.
-const PATIENCE: HumanDuration = HumanDuration(Duration::from_secs(5));
+const DEFAULT_TIMEOUT: HumanDuration = HumanDuration(Duration::from_secs(5));
 
 /// The Redis that meeting servers share. They reach it through the endpoint on their own host.
 ///
@@ -59,7 +59,7 @@ pub struct RedisServerSpec {
 
 impl Default for RedisSpec {
     fn default() -> Self {
-        Self { url: None, sentinel: None, servers: Vec::new(), timeout: PATIENCE, serve_stale: None }
+        Self { url: None, sentinel: None, servers: Vec::new(), timeout: DEFAULT_TIMEOUT, serve_stale: None }
     }
 }
 

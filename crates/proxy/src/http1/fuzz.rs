@@ -55,9 +55,9 @@ async fn theirs(sent: &[u8]) -> Option<ParsedResponse> {
     let talk = async {
         let answered = sender.send_request(Request::new(Empty::<Bytes>::new()));
         let server = async {
-            let mut asked = Vec::new();
-            while !asked.ends_with(b"\r\n\r\n") {
-                asked.push(there.read_u8().await.ok()?);
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(there.read_u8().await.ok()?);
             }
             there.write_all(sent).await.ok()?;
             there.shutdown().await.ok()

@@ -39,25 +39,25 @@ pub(super) fn read(read: &Bytes, asked_for_head: bool) -> Result<Option<(usize, 
     let status =
         parsed.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or(ProtocolViolation::Head)?;
     let version = if parsed.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
-    let mut said = FramingHeaders::default();
+    let mut framing_headers = FramingHeaders::default();
     let mut headers = HeaderMap::with_capacity(parsed.headers.len());
     for line in &*parsed.headers {
         let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| ProtocolViolation::Head)?;
         let value = HeaderValue::from_maybe_shared(read.slice_ref(line.value))
             .map_err(|_| ProtocolViolation::Head)?;
-        if said.is_for_clients(&name, &value) || status == StatusCode::SWITCHING_PROTOCOLS {
+        if framing_headers.is_for_clients(&name, &value) || status == StatusCode::SWITCHING_PROTOCOLS {
             headers.append(name, value);
         }
     }
-    for name in &said.named {
+    for name in &framing_headers.named {
         headers.remove(name);
     }
-    let framing = said.framing(status, version, asked_for_head)?;
-    if said.is_chunked || said.is_unclear {
+    let framing = framing_headers.framing(status, version, asked_for_head)?;
+    if framing_headers.is_chunked || framing_headers.is_unclear {
         // Only a response without a body gets here with a length. It is not forwarded (RFC 9112 section 6.3).
         headers.remove(CONTENT_LENGTH);
     }
-    let keeps_alive = framing != Framing::Close && said.keeps_alive(version);
+    let keeps_alive = framing != Framing::Close && framing_headers.keeps_alive(version);
     let mut response = Response::new(());
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
     if let Some(reason) = parsed.reason.filter(|reason| Some(*reason) != status.canonical_reason())
@@ -170,8 +170,8 @@ mod tests {
 
     #[test]
     fn ambiguous_framing_is_rejected() {
-        let framing = |status: &str, said: &str| {
-            head(&format!("HTTP/1.1 {status} \r\n{said}\r\n")).map(|head| head.unwrap().1.framing)
+        let framing = |status: &str, header_lines: &str| {
+            head(&format!("HTTP/1.1 {status} \r\n{header_lines}\r\n")).map(|head| head.unwrap().1.framing)
         };
         assert_eq!(framing("200", "Transfer-Encoding: Chunked\r\n"), Ok(Framing::Size));
         assert_eq!(framing("200", ""), Ok(Framing::Close));
@@ -197,8 +197,8 @@ mod tests {
 
     #[test]
     fn keep_alive_follows_the_version_and_connection_header() {
-        let kept = |version: &str, said: &str| {
-            whole(&format!("HTTP/{version} 200 OK\r\nContent-Length: 0\r\n{said}\r\n")).keeps_alive
+        let kept = |version: &str, header_lines: &str| {
+            whole(&format!("HTTP/{version} 200 OK\r\nContent-Length: 0\r\n{header_lines}\r\n")).keeps_alive
         };
         assert!(kept("1.1", "") && !kept("1.1", "Connection: x, Close\r\nConnection: keep-alive\r\n"));
         assert!(!kept("1.0", "") && kept("1.0", "Connection: keep-alive\r\n"));

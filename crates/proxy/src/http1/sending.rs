@@ -59,10 +59,10 @@ pub(super) struct RequestWriter {
 
 impl RequestWriter {
     /// Starts a new request.
-    pub(super) fn begin(&mut self, asked: &RequestHead<'_>, body: Option<RequestBody>) {
+    pub(super) fn begin(&mut self, request: &RequestHead<'_>, body: Option<RequestBody>) {
         let mut head = std::mem::take(&mut self.head);
         head.clear();
-        for part in [asked.method.as_str(), " ", asked.target.as_str(), " HTTP/1.1\r\n"] {
+        for part in [request.method.as_str(), " ", request.target.as_str(), " HTTP/1.1\r\n"] {
             head.extend_from_slice(part.as_bytes());
         }
         let mut line = |name: &HeaderName, value: &HeaderValue| {
@@ -70,12 +70,12 @@ impl RequestWriter {
                 head.extend_from_slice(part);
             }
         };
-        asked.headers.each(&mut line);
+        request.headers.each(&mut line);
         let body = body.filter(|body| !body.is_end_stream());
         let length = body.as_ref().map(|body| body.size_hint().exact());
         // Writing to memory cannot fail.
         let _written = match length {
-            None if expects_body(asked.method) => head.write_all(b"content-length: 0\r\n\r\n"),
+            None if expects_body(request.method) => head.write_all(b"content-length: 0\r\n\r\n"),
             None => head.write_all(b"\r\n"),
             Some(Some(length)) => write!(head, "content-length: {length}\r\n\r\n"),
             Some(None) => head.write_all(b"transfer-encoding: chunked\r\n\r\n"),

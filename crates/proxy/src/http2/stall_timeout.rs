@@ -52,15 +52,15 @@ pub(crate) fn current_stream() -> Option<Rc<StreamTimeout>> {
 /// Runs a future until it ends or its client stalls for too long. Dropping the unfinished future resets its stream.
 pub(super) async fn with_stall_timeout<F: Future>(future: F) {
     let mut future = pin!(future);
-    let (patience, mut timer) = (Rc::<StreamTimeout>::default(), None::<Pin<Box<Sleep>>>);
+    let (stream_timeout, mut timer) = (Rc::<StreamTimeout>::default(), None::<Pin<Box<Sleep>>>);
     let answered = poll_fn(|cx| {
-        CURRENT.set(Some(Rc::clone(&patience)));
+        CURRENT.set(Some(Rc::clone(&stream_timeout)));
         let polled = future.as_mut().poll(cx);
         CURRENT.set(None);
         if polled.is_ready() {
             return Poll::Ready(());
         }
-        let Some(over) = patience.deadline() else {
+        let Some(over) = stream_timeout.deadline() else {
             timer = None;
             return Poll::Pending;
         };

@@ -284,8 +284,8 @@ mod tests {
     #[test]
     fn having_no_certificate_is_reported_with_a_reason() {
         let now = wall_clock();
-        let said = CertificatesState::default().unusable_reason(now);
-        assert_eq!(said.as_deref(), Some("none was read yet"));
+        let reason = CertificatesState::default().unusable_reason(now);
+        assert_eq!(reason.as_deref(), Some("none was read yet"));
         let missing = CertificateSpec {
             name: "missing".parse().unwrap(),
             chain: "/none.pem".into(),

@@ -177,7 +177,7 @@ async fn ip_hash_agrees_on_all_addresses_of_a_node() {
 #[tokio::test]
 async fn every_core_serves() {
     let bench = TestProxy::new(&three().await).await;
-    let cores = |asked: &[String]| asked.iter().cloned().collect::<BTreeSet<_>>();
+    let cores = |lookups: &[String]| lookups.iter().cloned().collect::<BTreeSet<_>>();
     // At a floating IP each connection goes to the core that has the fewest.
     let mut kept = Vec::new();
     for _ in 0..4 {
@@ -185,9 +185,9 @@ async fn every_core_serves() {
         ask_again(&mut stream, "/rooms/?roomId=r").await;
         kept.push(stream);
     }
-    let asked = std::mem::take(&mut *bench.book.asked_by.lock().unwrap());
+    let lookups = std::mem::take(&mut *bench.book.asked_by.lock().unwrap());
     for core in ["proxy-0", "proxy-1"] {
-        assert_eq!(asked.iter().filter(|by| *by == core).count(), 2, "{core} in {asked:?}");
+        assert_eq!(lookups.iter().filter(|by| *by == core).count(), 2, "{core} in {lookups:?}");
     }
     // At the node's own addresses the kernel spreads connections randomly.
     for _ in 0..64 {
@@ -208,9 +208,9 @@ async fn a_tunnel_counts_for_its_core() {
         ask(bench.floating, &get("/rooms/?roomId=r")).await;
         until("the connection is forgotten", || bench.proxy.load().connections == 1).await;
     }
-    let asked = bench.book.asked_by.lock().unwrap().clone();
+    let lookups = bench.book.asked_by.lock().unwrap().clone();
     // A tunnel's core looks up the room twice: before connecting, and after the handshake.
-    assert_eq!(asked[0], asked[1]);
-    let others = asked[2..].iter().filter(|by| **by != asked[0]).count();
-    assert_eq!(others, asked.len() - 2, "the core with the tunnel has more than the other: {asked:?}");
+    assert_eq!(lookups[0], lookups[1]);
+    let others = lookups[2..].iter().filter(|by| **by != lookups[0]).count();
+    assert_eq!(others, lookups.len() - 2, "the core with the tunnel has more than the other: {lookups:?}");
 }

@@ -50,15 +50,15 @@ async fn a_response_body_is_streamed() {
 async fn a_request_body_is_streamed_for_any_method() {
     for method in ["POST", "GET", "DELETE"] {
         let first_came = Arc::new(Notify::new());
-        let tell = Arc::clone(&first_came);
+        let notify = Arc::clone(&first_came);
         let address = scripted(move |mut stream| {
-            let tell = Arc::clone(&tell);
+            let notify = Arc::clone(&notify);
             async move {
                 let head = read_until(&mut stream, b"5\r\nfirst\r\n").await;
                 let head = String::from_utf8(head).unwrap().to_lowercase();
                 assert!(head.contains("transfer-encoding: chunked\r\n"), "{head}");
                 assert!(!head.contains("content-length"), "{head}");
-                tell.notify_one();
+                notify.notify_one();
                 read_until(&mut stream, b"4\r\nlast\r\n0\r\n\r\n").await;
                 stream.write_all(OK).await.unwrap();
             }
@@ -202,12 +202,12 @@ async fn an_upload_continues_after_an_early_response() {
 
 #[tokio::test]
 async fn a_head_response_keeps_its_content_length() {
-    let told = scripted(|mut stream| async move {
+    let address = scripted(|mut stream| async move {
         read_until(&mut stream, b"\r\n\r\n").await;
         stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 12345\r\n\r\n").await.unwrap();
     })
     .await;
-    let bench = TestProxy::new(&[("told", told)]).await;
+    let bench = TestProxy::new(&[("told", address)]).await;
     let answer = ask(bench.own, "HEAD /web/ HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert!(answer.contains("content-length: 12345\r\n") && answer.ends_with("\r\n\r\n"), "{answer}");
 }

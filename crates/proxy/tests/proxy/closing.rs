@@ -69,13 +69,13 @@ async fn an_upstream_is_given_up_once_its_route_has_another() {
 
 #[tokio::test]
 async fn a_handshake_that_outlasts_its_upstream_is_ended() {
-    let (asked, given_up) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (tell, wait) = (Arc::clone(&asked), Arc::clone(&given_up));
+    let (request_arrived, given_up) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let (notify, wait) = (Arc::clone(&request_arrived), Arc::clone(&given_up));
     let slow = scripted(move |mut stream| {
-        let (tell, wait) = (Arc::clone(&tell), Arc::clone(&wait));
+        let (notify, wait) = (Arc::clone(&notify), Arc::clone(&wait));
         async move {
             read_until(&mut stream, b"\r\n\r\n").await;
-            tell.notify_one();
+            notify.notify_one();
             wait.notified().await;
             stream.write_all(SWITCHING).await.unwrap();
             drop(stream.read_to_end(&mut Vec::new()).await);
@@ -85,7 +85,7 @@ async fn a_handshake_that_outlasts_its_upstream_is_ended() {
     let mut bench = TestProxy::new(&[("slow", slow), ("two", upstream("two").await)]).await;
     let mut client = TcpStream::connect(bench.own).await.unwrap();
     client.write_all(UPGRADE).await.unwrap();
-    timeout(SOON, asked.notified()).await.unwrap();
+    timeout(SOON, request_arrived.notified()).await.unwrap();
     bench.judge("slow", Verdict::Unhealthy);
     given_up.notify_one();
     read_until(&mut client, GOING_AWAY).await;
@@ -148,7 +148,7 @@ async fn unfinished() -> SocketAddr {
 
 #[tokio::test]
 async fn closing_returns_only_after_all_sockets_are_closed() {
-    for (closing, within) in [
+    for (closing, close_timeout) in [
         (CloseMode::Planned, SOON),
         (CloseMode::Planned, Duration::from_millis(5)),
         (CloseMode::Planned, Duration::ZERO),
@@ -177,10 +177,10 @@ async fn closing_returns_only_after_all_sockets_are_closed() {
         until("all have come in", || bench.proxy.in_flight(&public()).connections == 18).await;
         assert_eq!(bench.proxy.in_flight(&public()).tunnels, 6);
         let ip = public();
-        timeout(SOON, bench.proxy.close_floating(&ip, closing, within)).await.unwrap();
+        timeout(SOON, bench.proxy.close_floating(&ip, closing, close_timeout)).await.unwrap();
         assert_eq!(bench.proxy.in_flight(&public()).connections, 0);
         let open = clients.into_iter().filter_map(|client| (!is_closed(client)).then_some(())).count();
-        assert_eq!(open, 0, "of 18 after {closing:?} within {within:?}");
+        assert_eq!(open, 0, "of 18 after {closing:?} within {close_timeout:?}");
     }
 }
 

@@ -159,14 +159,14 @@ async fn moving_a_room_closes_its_old_tunnels() {
 
 #[tokio::test]
 async fn a_handshake_follows_a_room_that_moves() {
-    let (asked, mut asking) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     let answers = watch::Sender::new(false);
     let late = |at: &'static str| {
-        let (asked, answers) = (asked.clone(), answers.subscribe());
+        let (sender, answers) = (sender.clone(), answers.subscribe());
         scripted(move |stream| {
-            let (asked, mut answers) = (asked.clone(), answers.clone());
+            let (sender, mut answers) = (sender.clone(), answers.clone());
             async move {
-                asked.send(at).unwrap();
+                sender.send(at).unwrap();
                 answers.wait_for(|answers| *answers).await.unwrap();
                 serve(at, stream).await;
             }
@@ -175,7 +175,7 @@ async fn a_handshake_follows_a_room_that_moves() {
     let bench = TestProxy::new(&[("one", late("one").await), ("two", late("two").await)]).await;
     let to = bench.own;
     let client = tokio::spawn(async move { websocket(to, "/rooms/?roomId=e").await });
-    let home = tokio::time::timeout(SOON, asking.recv()).await.unwrap().unwrap();
+    let home = tokio::time::timeout(SOON, receiver.recv()).await.unwrap().unwrap();
     let other = if home == "one" { "two" } else { "one" };
     bench.book.move_all(&name(other));
     answers.send_replace(true);
@@ -214,8 +214,8 @@ async fn no_bytes_are_sent_without_the_lease() {
 
     bench.authority.holds.store(false, Ordering::Relaxed);
     kept.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
-    let said = tokio::time::timeout(SOON, kept.read(&mut [0; 4_096])).await.unwrap();
-    assert!(matches!(said, Ok(0) | Err(_)), "an old connection was answered: {said:?}");
+    let result = tokio::time::timeout(SOON, kept.read(&mut [0; 4_096])).await.unwrap();
+    assert!(matches!(result, Ok(0) | Err(_)), "an old connection was answered: {result:?}");
     let new = ask(bench.floating, &get("/web/")).await;
     assert!(!new.contains("HTTP/1.1"), "a new connection was answered: {new}");
     let _lost = socket.send(Message::text("anybody?")).await;

@@ -14,7 +14,7 @@ async fn the_route_and_the_upstream_see_the_same_host() {
         spec.routes.push(other);
     })
     .await;
-    let asked = async |target: &str, hosts: &[&str]| {
+    let send_request = async |target: &str, hosts: &[&str]| {
         let hosts: Vec<_> = hosts.iter().map(|host| format!("Host: {host}\r\n")).collect();
         let hosts = hosts.concat();
         ask(bench.own, &format!("GET {target} HTTP/1.1\r\n{hosts}Connection: close\r\n\r\n"))
@@ -28,7 +28,7 @@ async fn the_route_and_the_upstream_see_the_same_host() {
         ("http://b.example.org:81/web/", "a.example.org", "two", "b.example.org:81"),
         ("http://user:secret@a.example.org/web/", "b.example.org", "one", "a.example.org"),
     ] {
-        let answer = asked(target, &[host]).await;
+        let answer = send_request(target, &[host]).await;
         assert!(answer.contains(&format!("\r\n\r\n{place}\n")), "{target} {host}: {answer}");
         assert!(answer.contains(&format!("\r\nhost: {seen}\r\n")), "{target} {host}: {answer}");
         assert!(answer.contains(&format!("\r\nx-forwarded-host: {seen}\r\n")), "{target} {host}: {answer}");
@@ -43,7 +43,7 @@ async fn the_route_and_the_upstream_see_the_same_host() {
         ("/web/", &["user@a.example.org"]),
         ("/web/", &["a.example.org, b.example.org"]),
     ] {
-        let answer = asked(target, hosts).await;
+        let answer = send_request(target, hosts).await;
         assert!(answer.starts_with("http/1.1 400 "), "{target} {hosts:?}: {answer}");
     }
 }

@@ -225,9 +225,9 @@ async fn a_client_without_a_handshake_is_disconnected() {
     let certificate = Certificate::new("meet", HOST);
     let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     bench.enable_tls(&[&certificate]).await;
-    for said in [&b""[..], b"\x16\x03\x01", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"] {
+    for payload in [&b""[..], b"\x16\x03\x01", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"] {
         let mut stream = TcpStream::connect(bench.floating).await.unwrap();
-        stream.write_all(said).await.unwrap();
+        stream.write_all(payload).await.unwrap();
         let mut answer = Vec::new();
         drop(timeout(SOON, stream.read_to_end(&mut answer)).await.unwrap());
         assert!(!answer.starts_with(b"HTTP"), "{answer:?}");

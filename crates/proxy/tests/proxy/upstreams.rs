@@ -40,10 +40,10 @@ async fn http2_upstream(connections: Arc<AtomicUsize>) -> SocketAddr {
             }
             connections.fetch_add(1, Ordering::Relaxed);
             let service = service_fn(|request: Request<Incoming>| async move {
-                let said = format!("{:?} {} {:?}", request.version(), request.uri(), request.headers());
+                let echo = format!("{:?} {} {:?}", request.version(), request.uri(), request.headers());
                 let body = request.into_body().collect().await.unwrap().to_bytes();
-                let said = [said.as_bytes(), b"\n", &body].concat();
-                Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(said))))
+                let echo = [echo.as_bytes(), b"\n", &body].concat();
+                Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(echo))))
             });
             let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             drop(server.serve_connection(TokioIo::new(stream), service).await);
@@ -61,11 +61,11 @@ async fn h2c_carries_requests_and_http1_carries_websockets() {
     let connections = Arc::new(AtomicUsize::new(0));
     let one = http2_upstream(Arc::clone(&connections)).await;
     let bench = TestProxy::with(&[("one", one)], speaks(UpstreamProtocol::H2c)).await;
-    let asked = (0..40).map(|_| {
+    let requests = (0..40).map(|_| {
         let request = "POST /web/a?b=c HTTP/1.1\r\nHost: meet.example.org\r\nConnection: close\r\nContent-Length: 4\r\n\r\nbody";
         ask(bench.own, request)
     });
-    for answer in futures_util::future::join_all(asked).await {
+    for answer in futures_util::future::join_all(requests).await {
         assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
         assert!(answer.contains("HTTP/2.0 http://meet.example.org/web/a?b=c"), "{answer}");
         assert!(
@@ -175,8 +175,8 @@ async fn a_heavier_upstream_gets_more() {
 
 #[tokio::test]
 async fn a_failing_upstream_is_ejected_on_this_node() {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&asked);
+    let attempts = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&attempts);
     let bad = scripted(move |stream| {
         counted.fetch_add(1, Ordering::Relaxed);
         async move { drop(stream) }
@@ -190,10 +190,10 @@ async fn a_failing_upstream_is_ejected_on_this_node() {
     .await;
     let request = get("/web/");
     drop(futures_util::future::join_all((0..40).map(|_| ask(bench.own, &request))).await);
-    let before = asked.load(Ordering::Relaxed);
+    let before = attempts.load(Ordering::Relaxed);
     assert!(before >= 2);
     assert_eq!(count_responders(&bench, 20).await, BTreeMap::from([("good".to_owned(), 20)]));
-    assert_eq!(asked.load(Ordering::Relaxed), before, "it was asked again");
+    assert_eq!(attempts.load(Ordering::Relaxed), before, "it was asked again");
 }
 
 #[tokio::test]
