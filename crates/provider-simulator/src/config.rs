@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn errors_name_the_problem_and_its_location() {
-        let said = |text: &str| match text.parse::<Config>() {
+        let describe_error = |text: &str| match text.parse::<Config>() {
             Err(error) => error.to_string(),
             Ok(config) => config.check(SimulatedProvider::HetznerRobot).unwrap_err().to_string(),
         };
@@ -411,7 +411,7 @@ mod tests {
                 "via",
             ),
         ] {
-            assert!(said(&text).contains(expected), "{text}: {}", said(&text));
+            assert!(describe_error(&text).contains(expected), "{text}: {}", describe_error(&text));
         }
     }
 }

@@ -67,31 +67,31 @@ pub struct ControlSocketError {
 }
 
 /// Sends a request to the simulator that owns this folder.
-pub fn ask(directory: &Path, wish: &SimulatorRequest) -> Result<SimulatorResponse, ControlSocketError> {
+pub fn ask(directory: &Path, request: &SimulatorRequest) -> Result<SimulatorResponse, ControlSocketError> {
     let path = directory.join(SOCKET);
-    let asked = || -> io::Result<SimulatorResponse> {
+    let exchange = || -> io::Result<SimulatorResponse> {
         let mut stream = Stream::connect(&path)?;
         stream.set_read_timeout(Some(ASKING_MAX))?;
         stream.set_write_timeout(Some(ASKING_MAX))?;
-        stream.write_all(&line(wish)?)?;
+        stream.write_all(&line(request)?)?;
         let mut answer = String::new();
         BufReader::new(stream.take(LINE_MAX)).read_line(&mut answer)?;
         Ok(serde_json::from_str(&answer)?)
     };
-    asked().map_err(|source| ControlSocketError { path, source })
+    exchange().map_err(|source| ControlSocketError { path, source })
 }
 
-fn line(said: &impl Serialize) -> io::Result<Vec<u8>> {
-    let mut line = serde_json::to_vec(said)?;
+fn line(message: &impl Serialize) -> io::Result<Vec<u8>> {
+    let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
     Ok(line)
 }
 
 /// Executes a control request.
-pub(crate) fn execute(wish: SimulatorRequest, shared: &SimulatorContext) -> SimulatorResponse {
-    let outcome = match wish {
+pub(crate) fn execute(request: SimulatorRequest, shared: &SimulatorContext) -> SimulatorResponse {
+    let outcome = match request {
         SimulatorRequest::View => return SimulatorResponse::View(Box::new(view(shared))),
-        SimulatorRequest::Trouble(said) => inject_fault(said, shared),
+        SimulatorRequest::Trouble(fault) => inject_fault(fault, shared),
         SimulatorRequest::Heal(number) => match (shared.state().schedule.end(number), number) {
             (0, Some(number)) => SimulatorResponse::Refused(format!("there is no fault {number}")),
             (0, None) => SimulatorResponse::Done("there was no fault".to_owned()),
@@ -113,14 +113,14 @@ pub(crate) fn execute(wish: SimulatorRequest, shared: &SimulatorContext) -> Simu
     outcome
 }
 
-fn inject_fault(said: ScheduledApiFault, shared: &SimulatorContext) -> SimulatorResponse {
+fn inject_fault(fault: ScheduledApiFault, shared: &SimulatorContext) -> SimulatorResponse {
     if let Err(problem) =
-        said.check(shared.provider).and_then(|()| shared.config.check_fault_targets(&said.trouble))
+        fault.check(shared.provider).and_then(|()| shared.config.check_fault_targets(&fault.trouble))
     {
         return SimulatorResponse::Refused(problem);
     }
-    let text = said.to_string();
-    match shared.state().schedule.add(said, shared.clock.now()) {
+    let text = fault.to_string();
+    match shared.state().schedule.add(fault, shared.clock.now()) {
         Some(number) => {
             tracing::info!(number, trouble = text, "fault injected");
             SimulatorResponse::Done(format!("fault {number}: {text}"))
@@ -168,10 +168,10 @@ pub(crate) async fn serve(listener: UnixListener, shared: Arc<SimulatorContext>)
 
 async fn handle_connection(stream: UnixStream, shared: &SimulatorContext) -> io::Result<()> {
     let (reading, mut writing) = stream.into_split();
-    let mut asked = Vec::new();
-    tokio::io::BufReader::new(reading.take(LINE_MAX)).read_until(b'\n', &mut asked).await?;
-    let outcome = match serde_json::from_slice(&asked) {
-        Ok(wish) => execute(wish, shared),
+    let mut request_line = Vec::new();
+    tokio::io::BufReader::new(reading.take(LINE_MAX)).read_until(b'\n', &mut request_line).await?;
+    let outcome = match serde_json::from_slice(&request_line) {
+        Ok(request) => execute(request, shared),
         Err(error) => SimulatorResponse::Refused(format!("invalid request: {error}")),
     };
     writing.write_all(&line(&outcome)?).await

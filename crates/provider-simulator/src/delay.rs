@@ -127,8 +127,8 @@ mod tests {
     #[test]
     fn invalid_delays_are_rejected_with_examples() {
         for wrong in ["", "30", "90s..20s", "4m, p99 35s", "0s, p99 4m", "20s..", "2years", "-3s"] {
-            let said = wrong.parse::<Delay>().unwrap_err().to_string();
-            assert!(said.contains("20s..90s"), "{wrong}: {said}");
+            let message = wrong.parse::<Delay>().unwrap_err().to_string();
+            assert!(message.contains("20s..90s"), "{wrong}: {message}");
         }
     }
 

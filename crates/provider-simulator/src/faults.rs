@@ -301,23 +301,23 @@ impl ScheduledApiFault {
 
     /// Parses the command-line syntax: a kind, followed by `KEY=VALUE` parameters.
     pub fn from_words(kind: &str, words: &[String]) -> Result<Self, String> {
-        let mut said = Map::from_iter([("kind".to_owned(), Value::from(kind))]);
+        let mut fields = Map::from_iter([("kind".to_owned(), Value::from(kind))]);
         for word in words {
             let (key, value) =
                 word.split_once('=').ok_or_else(|| format!("`{word}`: write KEY=VALUE, as in for=5m"))?;
             let number = value.parse::<u64>().ok().filter(|_| NUMBERS.contains(&key));
             let value = number.map_or_else(|| Value::from(value), Value::from);
-            if said.insert(key.to_owned(), value).is_some() {
+            if fields.insert(key.to_owned(), value).is_some() {
                 return Err(format!("`{key}` is given twice"));
             }
         }
-        Self::from_map(said)
+        Self::from_map(fields)
     }
 
-    fn from_map(mut said: Map<String, Value>) -> Result<Self, String> {
-        let (after, lasts) = (taken(&mut said, "after")?, taken(&mut said, "for")?);
+    fn from_map(mut fields: Map<String, Value>) -> Result<Self, String> {
+        let (after, lasts) = (taken(&mut fields, "after")?, taken(&mut fields, "for")?);
         let trouble: ApiFault =
-            serde_json::from_value(Value::Object(said)).map_err(|error| error.to_string())?;
+            serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())?;
         if matches!(trouble, ApiFault::MoveByHand { .. }) && lasts.is_some() {
             return Err("for: does not apply, because move-by-hand happens once".to_owned());
         }
@@ -335,8 +335,8 @@ impl ScheduledApiFault {
     }
 }
 
-fn taken<T: DeserializeOwned>(said: &mut Map<String, Value>, key: &str) -> Result<Option<T>, String> {
-    let value = said.remove(key).map(serde_json::from_value).transpose();
+fn taken<T: DeserializeOwned>(fields: &mut Map<String, Value>, key: &str) -> Result<Option<T>, String> {
+    let value = fields.remove(key).map(serde_json::from_value).transpose();
     value.map_err(|error| format!("{key}: {error}"))
 }
 
@@ -350,10 +350,10 @@ impl<'de> Deserialize<'de> for ScheduledApiFault {
 impl fmt::Display for ScheduledApiFault {
     /// Formats the fault in command-line syntax.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Ok(Value::Object(mut said)) = serde_json::to_value(self) else { return Err(fmt::Error) };
-        let kind = said.remove("kind");
+        let Ok(Value::Object(mut fields)) = serde_json::to_value(self) else { return Err(fmt::Error) };
+        let kind = fields.remove("kind");
         f.write_str(kind.as_ref().and_then(Value::as_str).unwrap_or_default())?;
-        for (key, value) in &said {
+        for (key, value) in &fields {
             match value {
                 Value::Null => {}
                 Value::String(text) => write!(f, " {key}={text}")?,
@@ -415,11 +415,11 @@ mod tests {
             "down after=5m for=1m",
             "move-by-hand address=198.51.100.7 to=ns1",
         ];
-        for (said, line) in file.trouble.iter().zip(lines) {
-            assert_eq!(said, &typed(line).unwrap());
-            assert_eq!(&typed(&said.to_string()).unwrap(), said, "as it is shown: {said}");
-            let json = serde_json::to_string(said).unwrap();
-            assert_eq!(&serde_json::from_str::<ScheduledApiFault>(&json).unwrap(), said, "{json}");
+        for (fault, line) in file.trouble.iter().zip(lines) {
+            assert_eq!(fault, &typed(line).unwrap());
+            assert_eq!(&typed(&fault.to_string()).unwrap(), fault, "as it is shown: {fault}");
+            let json = serde_json::to_string(fault).unwrap();
+            assert_eq!(&serde_json::from_str::<ScheduledApiFault>(&json).unwrap(), fault, "{json}");
         }
     }
 
@@ -437,8 +437,8 @@ mod tests {
             ("move-by-hand address=198.51.100.7 for=5m", "happens once"),
             ("unreachable from=here", "not an address prefix"),
         ] {
-            let said = typed(line).unwrap_err();
-            assert!(said.contains(expected), "{line}: {said}");
+            let message = typed(line).unwrap_err();
+            assert!(message.contains(expected), "{line}: {message}");
         }
     }
 
@@ -454,8 +454,8 @@ mod tests {
             ("revoked-permission action=fly", SimulatedProvider::Ovh, "ip:apiovh:move"),
             ("down for=2years", SimulatedProvider::Ovh, "a year"),
         ] {
-            let said = typed(line).unwrap().check(provider).unwrap_err();
-            assert!(said.contains(expected), "{line}: {said}");
+            let message = typed(line).unwrap().check(provider).unwrap_err();
+            assert!(message.contains(expected), "{line}: {message}");
         }
         assert_eq!(
             typed("revoked-permission action=ip:apiovh:move").unwrap().check(SimulatedProvider::Ovh),

@@ -12,7 +12,7 @@ const TROUBLES_MAX: usize = 2_000;
 #[derive(Debug)]
 struct ScheduleEntry {
     number: u64,
-    said: ScheduledApiFault,
+    fault: ScheduledApiFault,
     from: ScaledInstant,
     until: Option<ScaledInstant>,
 }
@@ -50,14 +50,14 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     /// Adds a fault and returns its number, or `None` if the schedule is full.
-    pub(crate) fn add(&mut self, said: ScheduledApiFault, now: ScaledInstant) -> Option<u64> {
+    pub(crate) fn add(&mut self, fault: ScheduledApiFault, now: ScaledInstant) -> Option<u64> {
         if self.noted.len() >= TROUBLES_MAX {
             return None;
         }
-        let from = now.after(said.after.map_or(Duration::ZERO, |after| after.0));
-        let until = said.lasts.map(|lasts| from.after(lasts.0));
+        let from = now.after(fault.after.map_or(Duration::ZERO, |after| after.0));
+        let until = fault.lasts.map(|lasts| from.after(lasts.0));
         self.numbers += 1;
-        self.noted.push(ScheduleEntry { number: self.numbers, said, from, until });
+        self.noted.push(ScheduleEntry { number: self.numbers, fault, from, until });
         Some(self.numbers)
     }
 
@@ -70,16 +70,16 @@ impl Schedule {
 
     /// Returns the active faults, newest first.
     pub(crate) fn now(&self, now: ScaledInstant) -> impl Iterator<Item = &ApiFault> {
-        self.noted.iter().rev().filter(move |noted| noted.is_on(now)).map(|noted| &noted.said.trouble)
+        self.noted.iter().rev().filter(move |noted| noted.is_on(now)).map(|noted| &noted.fault.trouble)
     }
 
     /// Drops expired faults, then removes and returns the one-shot faults that are due.
     pub(crate) fn due(&mut self, now: ScaledInstant) -> Vec<ApiFault> {
         self.noted.retain(|noted| !noted.is_over(now));
         let is_due = |noted: &mut ScheduleEntry| {
-            noted.from <= now && matches!(noted.said.trouble, ApiFault::MoveByHand { .. })
+            noted.from <= now && matches!(noted.fault.trouble, ApiFault::MoveByHand { .. })
         };
-        self.noted.extract_if(.., is_due).map(|noted| noted.said.trouble).collect()
+        self.noted.extract_if(.., is_due).map(|noted| noted.fault.trouble).collect()
     }
 
     /// Returns the next time at which a fault begins or ends.
@@ -97,7 +97,7 @@ impl Schedule {
         };
         let view = |noted: &ScheduleEntry| ApiFaultView {
             number: noted.number,
-            what: ScheduledApiFault::now(noted.said.trouble.clone()).to_string(),
+            what: ScheduledApiFault::now(noted.fault.trouble.clone()).to_string(),
             begins_in: (noted.from > now).then(|| left(noted.from)),
             ends_in: noted.until.map(left),
         };

@@ -25,7 +25,7 @@ use tokio_rustls::TlsAcceptor;
 /// Maximum number of concurrent connections. Further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 512;
 /// Timeout for the handshake, the request head and the body, each.
-const PATIENCE: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum body size, in bytes.
 const BODY_MAX: usize = 64 * 1024;
 /// Maximum time that an unanswered connection is kept open.
@@ -87,7 +87,7 @@ async fn handle_connection(
         None => {}
     }
     stream.set_nodelay(true).ok();
-    let stream = match timeout(PATIENCE, tls.accept(stream)).await {
+    let stream = match timeout(READ_TIMEOUT, tls.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
             tracing::warn!(client = %from, %error, "TLS handshake failed; does the client trust the simulator's CA?");
@@ -98,7 +98,7 @@ async fn handle_connection(
     let service = service_fn(|request| handle_request(request, from, shared));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(PATIENCE)
+        .header_read_timeout(READ_TIMEOUT)
         .max_buf_size(32 * 1024)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = connection.await {
@@ -152,7 +152,7 @@ async fn handle_request(
 /// Reads the whole request. Returns `None` if it is incomplete or too large.
 async fn read_request(request: Request<Incoming>, from: IpAddr) -> Option<ApiRequest> {
     let (head, body) = request.into_parts();
-    let body = timeout(PATIENCE, Limited::new(body, BODY_MAX).collect()).await.ok()?.ok()?.to_bytes();
+    let body = timeout(READ_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await.ok()?.ok()?.to_bytes();
     let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let target = head.uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
     let query = head.uri.query().unwrap_or_default();

@@ -157,9 +157,9 @@ impl Simulator {
     }
 
     /// Executes a state-changing control request directly, without the socket.
-    pub fn ask(&self, wish: SimulatorRequest) -> Result<String, String> {
-        match control::execute(wish, &self.shared) {
-            SimulatorResponse::Done(said) => Ok(said),
+    pub fn ask(&self, request: SimulatorRequest) -> Result<String, String> {
+        match control::execute(request, &self.shared) {
+            SimulatorResponse::Done(message) => Ok(message),
             SimulatorResponse::Refused(why) => Err(why),
             SimulatorResponse::View(_) => Ok(String::new()),
         }

@@ -200,9 +200,9 @@ mod tests {
 
     #[test]
     fn faults_use_the_syntax_of_the_simulator() {
-        let said = |text: &str| ProviderFaultSpec::try_from(text.to_owned());
-        assert_eq!(said(" down  for=10m ").unwrap().to_string(), "down for=10m");
-        assert!(said("").unwrap_err().contains("as in"));
-        assert!(said("rain").unwrap_err().contains("unknown variant"));
+        let parse = |text: &str| ProviderFaultSpec::try_from(text.to_owned());
+        assert_eq!(parse(" down  for=10m ").unwrap().to_string(), "down for=10m");
+        assert!(parse("").unwrap_err().contains("as in"));
+        assert!(parse("rain").unwrap_err().contains("unknown variant"));
     }
 }

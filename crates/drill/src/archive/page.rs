@@ -98,9 +98,9 @@ fn cards(html: &mut String, report: &DrillReport) {
     let back: usize = report.runs.iter().map(|run| run.tunnels.back).fold(0, usize::saturating_add);
     let longest = report.runs.iter().map(|run| run.tunnels.longest_ms).max().unwrap_or_default();
     let two = report.audit.two_hosts_ms.unwrap_or_default().max(report.audit.dual_answer_ms);
-    let asked =
+    let probe_interval =
         report.runs.iter().filter_map(|run| run.answering.as_ref()).map(|found| found.probed_every_us);
-    let asked = asked.max().map_or_else(
+    let method = probe_interval.max().map_or_else(
         || "measured from the answers to clients".to_owned(),
         |us| format!("each host probed every {:.1} ms", us as f64 / 1_000.0),
     );
@@ -119,7 +119,7 @@ fn cards(html: &mut String, report: &DrillReport) {
             format!("{back} reconnected within {}", duration(longest)),
             back < lost,
         ),
-        ("two owners responding".to_owned(), duration(two), asked, two > 0),
+        ("two owners responding".to_owned(), duration(two), method, two > 0),
     ];
     for (what, number, more, bad) in all {
         let class = if bad { "card bad" } else { "card" };

@@ -226,11 +226,11 @@ impl<'a> Run<'a> {
             Action::Recover(recover) => self.recover(recover).await?,
             Action::RestartRolling => self.restart_rolling().await?,
             Action::Wait(wait) => {
-                let within = wait.within.in_timing(&self.timing);
+                let timeout = wait.within.in_timing(&self.timing);
                 self.report_progress(&format!("waiting until {}", wait.until.as_str()));
-                if !self.wait(wait.until, within).await {
+                if !self.wait(wait.until, timeout).await {
                     return Err(StepError(format!(
-                        "condition not met within {within:?}: {}",
+                        "condition not met within {timeout:?}: {}",
                         wait.until.as_str()
                     )));
                 }

@@ -127,10 +127,10 @@ fn unhealthy(status: &ClusterStatus, layout: &Layout) -> Option<String> {
 pub(super) async fn wait_healthy(
     backend: &mut dyn DrillBackend,
     api: &dyn ClusterApi,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<ClusterStatus, EngineError> {
     let layout = backend.layout().clone();
-    let deadline = Instant::now() + within;
+    let deadline = Instant::now() + timeout;
     loop {
         backend.tend()?;
         let why = match api.status().await {
@@ -144,7 +144,7 @@ pub(super) async fn wait_healthy(
             Err(error) => error.to_string(),
         };
         if Instant::now() >= deadline {
-            return Err(EngineError::NotHealthy { within, why });
+            return Err(EngineError::NotHealthy { timeout, why });
         }
         sleep(POLL).await;
     }

@@ -11,10 +11,10 @@ pub enum EngineError {
     #[error("the drill was not started: {0}")]
     Guard(String),
     /// The cluster did not become healthy before or after a run.
-    #[error("the cluster did not become healthy within {}: {why}", humantime::format_duration(*within))]
+    #[error("the cluster did not become healthy within {}: {why}", humantime::format_duration(*timeout))]
     NotHealthy {
         /// The timeout.
-        within: Duration,
+        timeout: Duration,
         /// The reason why the cluster was not healthy.
         why: String,
     },

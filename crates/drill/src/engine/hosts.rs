@@ -30,12 +30,12 @@ pub(super) fn report(found: &HostProbeAnalysis, since: impl Fn(Instant) -> i64) 
 }
 
 /// Returns timeline lines for each host's first and last responses within a period.
-pub(super) fn lines(found: &HostProbeAnalysis, within: Period) -> Vec<(Instant, String)> {
+pub(super) fn lines(found: &HostProbeAnalysis, window: Period) -> Vec<(Instant, String)> {
     let mut lines = Vec::new();
     for host in &found.hosts {
         let firsts = host.periods.iter().map(|period| (period.from, "first"));
         let lasts = host.periods.iter().map(|period| (period.to, "last"));
-        let inside = |at: Instant| (within.from..within.to).contains(&at);
+        let inside = |at: Instant| (window.from..window.to).contains(&at);
         let mut of_host: Vec<_> = firsts.chain(lasts).filter(|(at, _)| inside(*at)).collect();
         of_host.sort_unstable();
         let in_words = |(at, which)| (at, format!("{which} answer of host {}", host.host));
@@ -75,7 +75,7 @@ mod tests {
         let report = report(&found, since);
         assert_eq!((report.two_hosts_longest_ms, report.two_hosts_ms), (1, 2));
         assert_eq!(report.hosts[0].answered, [(-20, 30)]);
-        let within = Period { from: fault, to: fault + 2 * after };
-        assert_eq!(lines(&found, within), [(fault + after, "last answer of host gra-1".to_owned())]);
+        let window = Period { from: fault, to: fault + 2 * after };
+        assert_eq!(lines(&found, window), [(fault + after, "last answer of host gra-1".to_owned())]);
     }
 }

@@ -113,12 +113,12 @@ pub async fn run(
     let _awake = CpuIdleInhibitor::keep();
     let pulse = StallMonitor::start()?;
     for number in 1..=runs {
-        let mut tell = |now: &str, clients: Option<&Arc<Recorder>>| {
+        let mut on_progress = |now: &str, clients: Option<&Arc<Recorder>>| {
             progress(DrillProgress { run: number, runs, now: now.to_owned(), clients: clients.cloned() });
         };
         // A run changes the cluster only from its first step on, so it can be cancelled at any point before.
         let began = Instant::now();
-        let new = run::Run::new(scenario, backend, api, options.abort.clone(), &mut tell);
+        let new = run::Run::new(scenario, backend, api, options.abort.clone(), &mut on_progress);
         let Some(run) = options.abort.run_until_cancelled(new).await else {
             aborted = true;
             break;

@@ -173,13 +173,13 @@ impl Run<'_> {
         Ok((report, audit))
     }
 
-    async fn wait_settled(&mut self, within: Duration) {
-        let deadline = Instant::now() + within;
+    async fn wait_settled(&mut self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
         for condition in [Condition::Answering, Condition::MovesEnded, Condition::ParticipantsBack] {
             let left = deadline.saturating_duration_since(Instant::now());
             if !self.wait(condition, left).await && !self.is_aborted() {
                 self.broken.push(format!(
-                    "condition not met within {within:?} after the last step: {}",
+                    "condition not met within {timeout:?} after the last step: {}",
                     condition.as_str()
                 ));
             }
@@ -251,7 +251,7 @@ impl Run<'_> {
     /// Restores the cluster. Returns the time since which it is healthy, or `None` if it was rebuilt.
     pub(super) async fn way_back(&mut self) -> Result<Option<Instant>, EngineError> {
         self.report_progress("returning to the initial state");
-        let within = self.scenario.way_back.within.in_timing(&self.timing);
+        let timeout = self.scenario.way_back.within.in_timing(&self.timing);
         if self.scenario.way_back.by == ReturnMethod::Rebuild {
             self.rebuild().await?;
             return Ok(None);
@@ -261,8 +261,8 @@ impl Run<'_> {
             self.backend.thaw(&process)?;
             self.backend.start(&process)?;
         }
-        let healed = match self.backend.wait_healthy(within).await {
-            Ok(()) => self.wait_restored(within).await,
+        let healed = match self.backend.wait_healthy(timeout).await {
+            Ok(()) => self.wait_restored(timeout).await,
             Err(error) => Err(error.into()),
         };
         if let Err(error) = healed {
@@ -271,10 +271,10 @@ impl Run<'_> {
             self.rebuild().await?;
             return Ok(None);
         }
-        if !self.wait(Condition::ParticipantsBack, within).await {
+        if !self.wait(Condition::ParticipantsBack, timeout).await {
             self.broken.push("not all participants reconnected after the return".to_owned());
         }
-        self.wait_announced(within).await;
+        self.wait_announced(timeout).await;
         Ok(Some(Instant::now()))
     }
 

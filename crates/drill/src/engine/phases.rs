@@ -106,7 +106,7 @@ pub(crate) fn describe_event(event: &Event, name: impl Fn(NodeId) -> String) -> 
         Event::TicketKeyRotated => "session ticket key rotated".to_owned(),
         Event::CertificateWithdrawn { serial, .. } => format!("certificate {serial} is withdrawn"),
         Event::FormatRaised(_) => "format version raised".to_owned(),
-        Event::ErrandSent { errand, .. } => format!("{} calls the provider", name(errand.by)),
+        Event::ErrandSent { call, .. } => format!("{} calls the provider", name(call.by)),
         Event::ErrandRecalled { .. } => "the provider call is recalled".to_owned(),
         Event::ErrandEnded { end, .. } => format!("the provider call ends: {}", end.as_str()),
         Event::DrillBegan { name, by, .. } => format!("{by} begins the drill {name}"),

@@ -33,7 +33,7 @@ pub(super) struct Run<'a> {
     pub(super) scenario: &'a Scenario,
     pub(super) backend: &'a mut dyn DrillBackend,
     pub(super) api: &'a dyn ClusterApi,
-    pub(super) tell: &'a mut ProgressCallback<'a>,
+    pub(super) on_progress: &'a mut ProgressCallback<'a>,
     /// Cancelled when an abort is requested. The return phase ignores the abort.
     pub(super) abort: CancellationToken,
     pub(super) layout: Layout,
@@ -71,15 +71,15 @@ impl<'a> Run<'a> {
         backend: &'a mut dyn DrillBackend,
         api: &'a dyn ClusterApi,
         abort: CancellationToken,
-        tell: &'a mut ProgressCallback<'a>,
+        on_progress: &'a mut ProgressCallback<'a>,
     ) -> Result<Self, EngineError> {
         let layout = backend.layout().clone();
         let timing = Timing::of(layout.profile);
-        tell("waiting until the cluster is healthy", None);
-        let within = scenario.way_back.within.in_timing(&timing);
-        backend.wait_healthy(within).await?;
-        let healthy = super::conditions::wait_healthy(backend, api, within).await?;
-        tell("checking the guards", None);
+        on_progress("waiting until the cluster is healthy", None);
+        let health_timeout = scenario.way_back.within.in_timing(&timing);
+        backend.wait_healthy(health_timeout).await?;
+        let healthy = super::conditions::wait_healthy(backend, api, health_timeout).await?;
+        on_progress("checking the guards", None);
         let before = arrange_leader(scenario.guards.leader, api, &layout, healthy).await?;
         // Failovers of an earlier run must not count against the breaker.
         api.reset_breaker().await?;
@@ -90,7 +90,7 @@ impl<'a> Run<'a> {
             Some(url) => Some(StoreFollower::start(&url, &layout.cluster).await?),
             None => None,
         };
-        tell("starting the clients", None);
+        on_progress("starting the clients", None);
         let load = LoadGenerator::start(&scenario.load.plan(), &layout);
         let recorder = Arc::clone(load.recorder());
         let prober = backend.prober()?;
@@ -104,7 +104,7 @@ impl<'a> Run<'a> {
             scenario,
             backend,
             api,
-            tell,
+            on_progress,
             abort,
             layout,
             timing,
@@ -137,7 +137,7 @@ impl<'a> Run<'a> {
 
     pub(super) fn report_progress(&mut self, now: &str) {
         let step = self.step.map(|(number, of)| format!("step {number}/{of}: ")).unwrap_or_default();
-        (self.tell)(&format!("{step}{now}"), Some(&self.recorder));
+        (self.on_progress)(&format!("{step}{now}"), Some(&self.recorder));
     }
 
     /// Whether an abort was requested.

@@ -30,13 +30,13 @@ pub(super) struct AbortMonitor {
     me: String,
     ip: FloatingIpName,
     /// How long a problem is tolerated: long enough for an election, and for the new leader to get reports from all nodes.
-    patience: Duration,
+    grace_period: Duration,
     heard: Vec<NodeName>,
     healthy: Vec<UpstreamName>,
     /// Start time and description of the current problem.
     bad: Option<(Instant, String)>,
     /// Number of planned moves that the drill requested, and of those that were seen to start.
-    asked: u32,
+    requested: u32,
     began: u32,
 }
 
@@ -54,26 +54,26 @@ impl AbortMonitor {
             drill,
             me,
             ip,
-            patience: 2 * timing.lease + 4 * timing.election_max + Duration::from_secs(1),
+            grace_period: 2 * timing.lease + 4 * timing.election_max + Duration::from_secs(1),
             heard: before.cluster.heard.iter().cloned().collect(),
             healthy: healthy
                 .filter(|(_, verdict)| **verdict == Verdict::Healthy)
                 .map(|(name, _)| name.clone())
                 .collect(),
             bad: None,
-            asked: 0,
+            requested: 0,
             began: 0,
         }
     }
 
     /// Records that the drill requests a planned move.
     pub(super) fn asks_for_move(&mut self) {
-        self.asked += 1;
+        self.requested += 1;
     }
 
     /// Records that the requested move was refused.
     pub(super) fn was_refused(&mut self) {
-        self.asked = self.asked.saturating_sub(1);
+        self.requested = self.requested.saturating_sub(1);
     }
 
     /// Processes a cluster event. A move that the drill did not request is a real one.
@@ -85,7 +85,7 @@ impl AbortMonitor {
                     return real(format!("a real {} began: {}", kind.as_str(), reason.as_str()));
                 }
                 self.began += 1;
-                if self.began > self.asked {
+                if self.began > self.requested {
                     return real("someone else is moving the address".to_owned());
                 }
                 Ok(())
@@ -115,7 +115,7 @@ impl AbortMonitor {
             return Ok(());
         };
         let since = self.bad.get_or_insert((now, problem.clone())).0;
-        if now.saturating_duration_since(since) < self.patience {
+        if now.saturating_duration_since(since) < self.grace_period {
             return Ok(());
         }
         Err(Abort::because(format!("the cluster is unhealthy: {problem}")))

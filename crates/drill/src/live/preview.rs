@@ -122,19 +122,19 @@ pub async fn prepare(
     let moves = steps.iter().filter_map(|step| step.moves_to.as_ref());
     let count = u32::try_from(moves.clone().count()).unwrap_or(u32::MAX);
     // Plan a move to each target site. A move back to the current site cannot be planned before the address has left it.
-    let mut asked: Vec<&SiteName> = Vec::new();
+    let mut planned_sites: Vec<&SiteName> = Vec::new();
     for site in moves.filter(|site| **site != places.owner_site) {
-        if asked.contains(&site) {
+        if planned_sites.contains(&site) {
             continue;
         }
-        asked.push(site);
+        planned_sites.push(site);
         let plan = live.plan(site).await?;
         preview.predicted_outage = preview.predicted_outage.max(plan.outage.saturating_mul(count));
         preview.rooms = plan.rooms.or(preview.rooms);
         preview.tunnels = plan.tunnels.or(preview.tunnels);
         guards.push(about_move(site, &plan));
     }
-    if !asked.is_empty() {
+    if !planned_sites.is_empty() {
         guards.push(way_back(&places, &status));
     }
     preview.steps = steps;
@@ -207,7 +207,7 @@ fn about_cluster(
     }
     let leader = status.cluster.leader.as_ref();
     let leader_site = leader.and_then(|leader| places.site_of(leader));
-    let (holds, wish) = match scenario.guards.leader {
+    let (holds, placement) = match scenario.guards.leader {
         LeaderRequirement::AwayFromOwnerSite => {
             (leader_site.is_some_and(|site| *site != places.owner_site), " away from the owner's site")
         }
@@ -219,7 +219,7 @@ fn about_cluster(
     };
     let name = leader.map_or("nobody", |leader| leader.as_str());
     let remedy = if holds { "" } else { "; transfer the leadership with `twinsite members lead`" };
-    guards.push(guard("leader", holds, format!("{name} leads; required: a leader{wish}{remedy}")));
+    guards.push(guard("leader", holds, format!("{name} leads; required: a leader{placement}{remedy}")));
     let moving = if status.cluster.moving { "a move is in progress" } else { "no move is in progress" };
     guards.push(guard("address-rests", !status.cluster.moving, moving.to_owned()));
     let unheard: Vec<_> = places.nodes().filter(|node| !status.cluster.heard.contains(*node)).collect();

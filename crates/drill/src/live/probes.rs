@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_testbed::load::http::{Failure, get_once};
-use twinsite_testbed::load::{IDENTITY_PATH, PATIENCE};
+use twinsite_testbed::load::{IDENTITY_PATH, REQUEST_TIMEOUT};
 use twinsite_testbed::measure::{Kind, Recorder, Recording, ResponderIdentity, ResponseRecord};
 
 /// The pause between new connections.
@@ -92,7 +92,7 @@ impl LiveProbeState {
     }
 
     async fn request(self: Arc<Self>) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let first = self.attempt().await;
         self.recorder.connect(first);
         self.tracker().connected(first);
@@ -234,7 +234,7 @@ mod tests {
         loop {
             let seen = probes.seen();
             if seen.given_up > 0 {
-                assert!(seen.gap >= PATIENCE && seen.refused > 2 && seen.ok == 0, "{seen:?}");
+                assert!(seen.gap >= REQUEST_TIMEOUT && seen.refused > 2 && seen.ok == 0, "{seen:?}");
                 break;
             }
             assert!(Instant::now() < deadline, "{seen:?}");

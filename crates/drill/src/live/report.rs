@@ -86,13 +86,13 @@ impl ReportInput<'_> {
         };
         let entry = |at_ms, source: &'static str, what| TimelineEntry { at_ms, source: source.into(), what };
         let done = self.actions.iter().map(|(at, what)| entry(since(fault, *at), "drill", what.clone()));
-        let told = self.journal.iter().filter(|item| is_about(&item.event, self.ip)).filter_map(|item| {
+        let events = self.journal.iter().filter(|item| is_about(&item.event, self.ip)).filter_map(|item| {
             let at = item.at.0.cast_signed() - fault_wall.0.cast_signed();
             Some(entry(at, "cluster", phases::describe_event(&item.event, name)?))
         });
         let answered = phases::owner_response_lines(&self.recording.answers, fault);
         let answered = answered.into_iter().map(|(at, what)| entry(since(fault, at), "clients", what));
-        let mut entries: Vec<_> = done.chain(told).chain(answered).collect();
+        let mut entries: Vec<_> = done.chain(events).chain(answered).collect();
         entries.sort_by_key(|entry| entry.at_ms);
         entries
     }

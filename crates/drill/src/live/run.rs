@@ -82,11 +82,11 @@ pub fn run<'a>(
     drill_context: &'a DrillContext,
     live: &'a dyn LiveCluster,
     probes: &'a dyn Probes,
-    tell: &'a mut (dyn FnMut(LiveDrillProgress) + Send),
+    on_progress: &'a mut (dyn FnMut(LiveDrillProgress) + Send),
 ) -> BoxFuture<'a, LiveDrillResult> {
     Box::pin(async move {
         let began = wall_now();
-        match Run::open(scenario, drill_context, live, probes, tell).await {
+        match Run::open(scenario, drill_context, live, probes, on_progress).await {
             Ok(mut run) => {
                 let aborted = run.perform().await.err();
                 run.finish(aborted, began).await
@@ -101,7 +101,7 @@ pub(super) struct Run<'a> {
     drill_context: &'a DrillContext,
     pub(super) live: &'a dyn LiveCluster,
     probes: &'a dyn Probes,
-    tell: &'a mut (dyn FnMut(LiveDrillProgress) + Send),
+    on_progress: &'a mut (dyn FnMut(LiveDrillProgress) + Send),
     pub(super) timing: Timing,
     limits: Limits,
     pub(super) places: LiveRoles,
@@ -112,7 +112,7 @@ pub(super) struct Run<'a> {
     pub(super) newest: LiveStatus,
     phase: Phase,
     what: String,
-    told: Option<Instant>,
+    reported_at: Option<Instant>,
     looked: Option<Instant>,
     deadline: Instant,
     /// The time just before the first step.
@@ -136,7 +136,7 @@ impl<'a> Run<'a> {
         drill_context: &'a DrillContext,
         live: &'a dyn LiveCluster,
         probes: &'a dyn Probes,
-        tell: &'a mut (dyn FnMut(LiveDrillProgress) + Send),
+        on_progress: &'a mut (dyn FnMut(LiveDrillProgress) + Send),
     ) -> Result<Self, String> {
         let timing = drill_context.spec.timing();
         let changes = live.watch().await.map_err(|error| error.to_string())?;
@@ -151,7 +151,7 @@ impl<'a> Run<'a> {
             drill_context,
             live,
             probes,
-            tell,
+            on_progress,
             limits: super::admissible::measured(&scenario.limits),
             places,
             abort_monitor,
@@ -161,7 +161,7 @@ impl<'a> Run<'a> {
             before,
             phase: Phase::Before,
             what: "observing the cluster before the first step".to_owned(),
-            told: None,
+            reported_at: None,
             looked: None,
             deadline: now + steps_at_most(scenario, &timing),
             fault: (now, wall_now()),
@@ -218,9 +218,9 @@ impl<'a> Run<'a> {
             self.broken.insert(0, format!("aborted: {}", abort.why));
         }
         self.phase = Phase::WayBack;
-        let within = self.scenario.way_back.within.in_timing(&self.timing);
+        let return_timeout = self.scenario.way_back.within.in_timing(&self.timing);
         let why = aborted.as_ref().map(|abort| abort.why.as_str());
-        let back = self.way_back(why, may_move, Instant::now() + within.max(limits::ASK_MAX)).await;
+        let back = self.way_back(why, may_move, Instant::now() + return_timeout.max(limits::ASK_MAX)).await;
         if let Err(problem) = back {
             self.broken.push(format!("the return failed: {problem}"));
         }
@@ -252,7 +252,7 @@ impl<'a> Run<'a> {
     /// Reports the current activity.
     pub(super) fn set_activity(&mut self, what: &str) {
         what.clone_into(&mut self.what);
-        self.told = None;
+        self.reported_at = None;
         self.report_progress();
     }
 
@@ -263,11 +263,11 @@ impl<'a> Run<'a> {
     }
 
     fn report_progress(&mut self) {
-        if self.told.is_some_and(|told| told.elapsed() < TELL_EVERY) {
+        if self.reported_at.is_some_and(|reported_at| reported_at.elapsed() < TELL_EVERY) {
             return;
         }
-        self.told = Some(Instant::now());
-        (self.tell)(LiveDrillProgress {
+        self.reported_at = Some(Instant::now());
+        (self.on_progress)(LiveDrillProgress {
             phase: self.phase,
             what: self.what.clone(),
             seen: self.probes.seen(),

@@ -128,11 +128,11 @@ impl Run<'_> {
     }
 
     async fn wait_for(&mut self, wait: &WaitStep) -> Result<StepOutcome, Abort> {
-        let within = wait.within.in_timing(&self.timing);
+        let wait_timeout = wait.within.in_timing(&self.timing);
         let until = wait.until;
         self.set_activity(&format!("until {}", until.as_str()));
-        let so = self.wait(within, |run| run.holds(until)).await?;
-        Ok(if so { Ok(()) } else { Err(format!("condition not met within {within:?}: {}", until.as_str())) })
+        let so = self.wait(wait_timeout, |run| run.holds(until)).await?;
+        Ok(if so { Ok(()) } else { Err(format!("condition not met within {wait_timeout:?}: {}", until.as_str())) })
     }
 
     fn holds(&self, condition: Condition) -> bool {
@@ -226,7 +226,7 @@ impl Run<'_> {
     }
 
     async fn return_address(&mut self, why: Option<&str>, deadline: Instant) -> Result<(), String> {
-        let (mut called_off, mut asked) = (why.is_none(), 0);
+        let (mut called_off, mut attempts) = (why.is_none(), 0);
         let mut last = String::new();
         let home = self.places.owner_site.clone();
         loop {
@@ -250,7 +250,7 @@ impl Run<'_> {
                 Ok(()) if self.owner_site() == Some(&home) => return Ok(()),
                 Ok(()) => match self.live.plan(&home).await {
                     Ok(plan) if plan.refusal.is_none() => {
-                        asked += 1;
+                        attempts += 1;
                         self.record_action(format!("switchover to {home}"));
                         self.abort_monitor.asks_for_move();
                         if let Err(error) = self.live.switchover(&home).await {
@@ -261,7 +261,7 @@ impl Run<'_> {
                     Err(error) => last = error.to_string(),
                 },
             }
-            if Instant::now() >= deadline || asked > RETURNS_MAX {
+            if Instant::now() >= deadline || attempts > RETURNS_MAX {
                 return Err(format!(
                     "the address is not back at {home} ({last}); `twinsite switchover --to {home}` moves it"
                 ));

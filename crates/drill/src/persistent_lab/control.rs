@@ -187,9 +187,9 @@ pub enum ControlError {
 pub const ANSWER_PATIENCE: Duration = Duration::from_secs(20);
 
 /// Sends a request to a lab's supervisor and returns the response.
-pub fn ask(control: &Path, wish: LabRequest, timeout: Duration) -> Result<LabResponse, ControlError> {
-    let question = serde_json::to_vec(&RequestEnvelope { version: VERSION, wish });
-    let asked = || -> io::Result<String> {
+pub fn ask(control: &Path, request: LabRequest, timeout: Duration) -> Result<LabResponse, ControlError> {
+    let question = serde_json::to_vec(&RequestEnvelope { version: VERSION, wish: request });
+    let exchange = || -> io::Result<String> {
         let mut stream = Stream::connect(control)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(ASKING_MAX))?;
@@ -199,7 +199,7 @@ pub fn ask(control: &Path, wish: LabRequest, timeout: Duration) -> Result<LabRes
         BufReader::new(stream.take(ANSWER_MAX)).read_line(&mut line)?;
         if line.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(line) }
     };
-    let line = asked().map_err(|source| ControlError::Silent { path: control.to_owned(), source })?;
+    let line = exchange().map_err(|source| ControlError::Silent { path: control.to_owned(), source })?;
     let strange = |problem: String| ControlError::Strange { path: control.to_owned(), problem };
     let reply: ResponseEnvelope = serde_json::from_str(&line).map_err(|error| strange(error.to_string()))?;
     if reply.version == VERSION {
@@ -212,14 +212,14 @@ pub fn ask(control: &Path, wish: LabRequest, timeout: Duration) -> Result<LabRes
 /// A request and the channel for its response.
 #[derive(Debug)]
 pub(super) struct QueuedRequest {
-    pub(super) wish: LabRequest,
+    pub(super) request: LabRequest,
     pub(super) answer: oneshot::Sender<LabResponse>,
 }
 
 /// The control socket of a lab's supervisor. Stops listening on drop.
 #[derive(Debug)]
 pub struct ControlSocket {
-    asked: mpsc::Receiver<QueuedRequest>,
+    receiver: mpsc::Receiver<QueuedRequest>,
     listening: JoinHandle<()>,
 }
 
@@ -229,13 +229,13 @@ impl ControlSocket {
         let listener = UnixListener::bind(path)?;
         // The socket's folder already excludes other users.
         fs::set_permissions(path, Permissions::from_mode(0o600))?;
-        let (queue, asked) = mpsc::channel(ASKERS_MAX);
-        Ok(Self { asked, listening: tokio::spawn(listen(listener, queue)) })
+        let (queue, receiver) = mpsc::channel(ASKERS_MAX);
+        Ok(Self { receiver, listening: tokio::spawn(listen(listener, queue)) })
     }
 
     /// Returns the next request.
     pub(super) async fn next(&mut self) -> Option<QueuedRequest> {
-        self.asked.recv().await
+        self.receiver.recv().await
     }
 }
 
@@ -275,7 +275,7 @@ async fn handle_connection(stream: UnixStream, queue: &mpsc::Sender<QueuedReques
         Ok(read) => {
             read?;
             match parse_request(&line) {
-                Ok(wish) => dispatch(wish, queue).await,
+                Ok(request) => dispatch(request, queue).await,
                 Err(problem) => LabResponse::Refused(problem),
             }
         }
@@ -301,10 +301,10 @@ fn parse_request(line: &[u8]) -> Result<LabRequest, String> {
     Ok(question.wish)
 }
 
-async fn dispatch(wish: LabRequest, queue: &mpsc::Sender<QueuedRequest>) -> LabResponse {
+async fn dispatch(request: LabRequest, queue: &mpsc::Sender<QueuedRequest>) -> LabResponse {
     let (answer, answered) = oneshot::channel();
     let carried_out = async {
-        queue.send(QueuedRequest { wish, answer }).await.ok()?;
+        queue.send(QueuedRequest { request, answer }).await.ok()?;
         answered.await.ok()
     };
     match timeout(ANSWERING_MAX, carried_out).await {

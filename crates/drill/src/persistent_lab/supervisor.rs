@@ -43,14 +43,14 @@ impl LabSupervisor {
 
     /// Handles requests until one asks for shutdown.
     pub async fn serve(&mut self, control: &mut ControlSocket) {
-        while let Some(QueuedRequest { wish, answer }) = control.next().await {
-            if wish == LabRequest::Down {
+        while let Some(QueuedRequest { request, answer }) = control.next().await {
+            if request == LabRequest::Down {
                 // Shut down even if the client does not wait for the response.
                 answer.send(LabResponse::Done("going down".to_owned())).ok();
                 return;
             }
-            let said = self.handle_request(wish).await;
-            answer.send(said).ok();
+            let response = self.handle_request(request).await;
+            answer.send(response).ok();
         }
     }
 
@@ -59,8 +59,8 @@ impl LabSupervisor {
         self.cluster.stop().await;
     }
 
-    async fn handle_request(&mut self, wish: LabRequest) -> LabResponse {
-        let done = match wish {
+    async fn handle_request(&mut self, request: LabRequest) -> LabResponse {
+        let done = match request {
             LabRequest::Status => return LabResponse::Status(Box::new(self.status())),
             LabRequest::Link(change) => self.change(&change),
             LabRequest::Heal { from, to } => self.set(&from, &to, LinkShape::default()),

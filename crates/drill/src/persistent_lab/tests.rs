@@ -129,10 +129,10 @@ async fn malformed_requests_are_rejected_without_side_effects() {
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     let keeper = tokio::spawn(async move {
         let mut lab_requests = Vec::new();
-        while let Some(asked) = socket.next().await {
-            asked.answer.send(LabResponse::Done("done".to_owned())).unwrap();
-            lab_requests.push(asked.wish.clone());
-            if asked.wish == LabRequest::Down {
+        while let Some(queued) = socket.next().await {
+            queued.answer.send(LabResponse::Done("done".to_owned())).unwrap();
+            lab_requests.push(queued.request.clone());
+            if queued.request == LabRequest::Down {
                 break;
             }
         }

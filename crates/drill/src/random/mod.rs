@@ -55,28 +55,28 @@ pub struct RandomDrill {
 }
 
 /// Generates a drill. The same options yield the same drill. An error means a bug in this program.
-pub fn scenario(wish: &RandomDrillOptions) -> Result<RandomDrill, Vec<ScenarioError>> {
-    let mut drawing = ScenarioGenerator { rng: Rng::with_seed(wish.seed), text: head(wish), faults: 0 };
-    let minutes = wish.minutes.clamp(*MINUTES.start(), *MINUTES.end());
+pub fn scenario(options: &RandomDrillOptions) -> Result<RandomDrill, Vec<ScenarioError>> {
+    let mut drawing = ScenarioGenerator { rng: Rng::with_seed(options.seed), text: head(options), faults: 0 };
+    let minutes = options.minutes.clamp(*MINUTES.start(), *MINUTES.end());
     // The names of nodes and instances depend only on the shape.
-    let layout = Layout::on(wish.ground, 0, Profile::Lan, &wish.shape, StoreChoice::Embedded);
-    let catalog = FaultCatalog::new(&layout, wish.own_redis);
+    let layout = Layout::on(options.ground, 0, Profile::Lan, &options.shape, StoreChoice::Embedded);
+    let catalog = FaultCatalog::new(&layout, options.own_redis);
     for _ in 0..minutes * 60 / SECONDS_EACH {
         drawing.episode(&catalog);
     }
     let ScenarioGenerator { text, faults, .. } = drawing;
-    let scenario = Scenario::parse(&format!("random-{}.toml", wish.seed), &text)?;
+    let scenario = Scenario::parse(&format!("random-{}.toml", options.seed), &text)?;
     Ok(RandomDrill { text, scenario, faults })
 }
 
 /// Returns the scenario's text without the steps.
-fn head(wish: &RandomDrillOptions) -> String {
-    let RandomDrillOptions { seed, minutes, shape, .. } = wish;
+fn head(options: &RandomDrillOptions) -> String {
+    let RandomDrillOptions { seed, minutes, shape, .. } = options;
     let mut guards = String::new();
-    if wish.own_redis {
+    if options.own_redis {
         guards.push_str("store = \"own-redis\"\n");
     }
-    if wish.ground == NetworkMode::Lab {
+    if options.ground == NetworkMode::Lab {
         guards.push_str("network = \"lab\"\n");
     }
     format!(

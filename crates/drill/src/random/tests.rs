@@ -88,17 +88,17 @@ proptest! {
     ) {
         let shape = ClusterShape { nodes_per_site, instances_per_site, ..ClusterShape::default() };
         let ground = if lab { NetworkMode::Lab } else { NetworkMode::Loopback };
-        let wish = RandomDrillOptions { seed, minutes, shape, ground, own_redis };
-        let drawn = scenario(&wish);
+        let drill_options = RandomDrillOptions { seed, minutes, shape, ground, own_redis };
+        let drawn = scenario(&drill_options);
         let drawn = drawn.map_err(|errors| TestCaseError::fail(format!("{errors:?}")))?;
         let store = if own_redis { StoreChoice::OwnRedis } else { StoreChoice::Embedded };
         prop_assert!(crate::engine::suits(&drawn.scenario, ground, &store).is_ok());
         prop_assert!(drawn.text.len() <= crate::scenario::FILE_BYTES_MAX);
-        prop_assert_eq!(drawn.scenario.topology.shape(), wish.shape.clone());
+        prop_assert_eq!(drawn.scenario.topology.shape(), drill_options.shape.clone());
         let worst = worst(&drawn.scenario);
         prop_assert!(worst.cluster <= 1 && worst.instances <= 1 && worst.store <= 1, "{:?}", worst);
         prop_assert_eq!(worst.store > 0, own_redis && drawn.text.contains("do.redis"));
-        prop_assert_eq!(scenario(&wish).map(|again| again.text).ok(), Some(drawn.text));
+        prop_assert_eq!(scenario(&drill_options).map(|again| again.text).ok(), Some(drawn.text));
     }
 }
 

@@ -23,7 +23,7 @@ const TOKENS_MAX: usize = 2_000;
 /// The runtime state of a consumer key.
 pub(super) struct Key {
     pub(super) number: usize,
-    pub(super) said: ConsumerKey,
+    pub(super) config: ConsumerKey,
     pub(super) made: ScaledInstant,
     /// Validation token of a key that was requested over the API and is not yet approved by a person.
     pub(super) awaits: Option<String>,
@@ -61,13 +61,13 @@ impl OvhAuthenticator {
     }
 
     /// Adds a consumer key. Returns `false` if the limit is reached.
-    pub(super) fn add(&mut self, said: ConsumerKey, awaits: Option<String>, now: ScaledInstant) -> bool {
+    pub(super) fn add(&mut self, config: ConsumerKey, awaits: Option<String>, now: ScaledInstant) -> bool {
         if self.keys.len() >= KEYS_MAX {
             return false;
         }
         self.numbers += 1;
-        let expires = said.expires_after.map(|lasts| now.after(lasts.0));
-        self.keys.push(Key { number: self.numbers, said, made: now, awaits, expires });
+        let expires = config.expires_after.map(|lasts| now.after(lasts.0));
+        self.keys.push(Key { number: self.numbers, config, made: now, awaits, expires });
         true
     }
 
@@ -75,14 +75,14 @@ impl OvhAuthenticator {
     pub(super) fn application(&self, key: &str) -> Option<&SimulatorSecret> {
         self.keys
             .iter()
-            .find(|known| known.said.application_key == key)
-            .map(|known| &known.said.application_secret)
+            .find(|known| known.config.application_key == key)
+            .map(|known| &known.config.application_secret)
     }
 
     /// The consumer key that a call names.
     pub(super) fn named(&self, call: &ApiRequest) -> Option<&Key> {
         let consumer = call.header("x-ovh-consumer")?;
-        self.keys.iter().find(|key| key.said.consumer_key.reveal() == consumer)
+        self.keys.iter().find(|key| key.config.consumer_key.reveal() == consumer)
     }
 
     /// Authenticates and authorises a call. Returns the consumer key if the call used one.
@@ -131,7 +131,7 @@ impl OvhAuthenticator {
         self.application(application).ok_or(Refusal::InvalidKey)?;
         let consumer = call.header("x-ovh-consumer").ok_or(Refusal::Anonymous)?;
         let is_key = |key: &&Key| {
-            key.said.application_key == application && key.said.consumer_key.reveal() == consumer
+            key.config.application_key == application && key.config.consumer_key.reveal() == consumer
         };
         let key = self.keys.iter().find(is_key).ok_or(Refusal::NotCredential)?;
         let has_ended = key.expires.is_some_and(|expires| call_context.now >= expires);
@@ -139,13 +139,13 @@ impl OvhAuthenticator {
             return Err(Refusal::InvalidCredential);
         }
         check_signature(key, call, call_context)?;
-        if !key.said.allowed_ips.is_empty()
-            && !key.said.allowed_ips.iter().any(|cidr| cidr.contains(call.from))
+        if !key.config.allowed_ips.is_empty()
+            && !key.config.allowed_ips.iter().any(|cidr| cidr.contains(call.from))
         {
             return Err(Refusal::Forbidden);
         }
-        let asked = format!("{} {}", call.method, need.path);
-        let is_granted = key.said.rules.iter().any(|rule| grants(rule, &asked));
+        let request = format!("{} {}", call.method, need.path);
+        let is_granted = key.config.rules.iter().any(|rule| grants(rule, &request));
         let is_granted = is_granted && !need.actions.iter().any(|action| is_revoked(action, call_context));
         if is_granted { Ok(key) } else { Err(Refusal::NotGranted) }
     }
@@ -217,7 +217,7 @@ fn check_signature(key: &Key, call: &ApiRequest, call_context: &CallContext<'_>)
     if timestamp.abs_diff(time(call_context)) > tolerance {
         return Err(Refusal::QueryTimeOut);
     }
-    let (secret, consumer) = (&key.said.application_secret, &key.said.consumer_key);
+    let (secret, consumer) = (&key.config.application_secret, &key.config.consumer_key);
     let expected = signature(secret, consumer, call.method.as_str(), &call.url, &call.body, timestamp);
     if call.header("x-ovh-signature") == Some(expected.as_str()) {
         Ok(())

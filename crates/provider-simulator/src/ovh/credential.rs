@@ -94,7 +94,7 @@ pub(super) fn accept(
         return ApiResponse::html(StatusCode::OK, "The key is valid without end");
     }
     key.expires = Some(call_context.now.after(LASTS));
-    key.said.expires_after = Some(HumanDuration(LASTS));
+    key.config.expires_after = Some(HumanDuration(LASTS));
     ApiResponse::html(
         StatusCode::OK,
         "The key is valid for 24 hours; with &amp;duration=unlimited it had no end",
@@ -128,8 +128,8 @@ pub(super) fn current(
         "expiration": key.expires.map(date),
         "lastUse": date(call_context.now),
         "ovhSupport": false,
-        "allowedIPs": (!key.said.allowed_ips.is_empty()).then_some(&key.said.allowed_ips),
-        "rules": key.said.rules.iter().map(rule).collect::<Vec<_>>(),
+        "allowedIPs": (!key.config.allowed_ips.is_empty()).then_some(&key.config.allowed_ips),
+        "rules": key.config.rules.iter().map(rule).collect::<Vec<_>>(),
     }))
 }
 

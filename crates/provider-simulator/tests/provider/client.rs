@@ -171,7 +171,7 @@ impl Client {
         headers: &[(&str, &str)],
         body: &str,
     ) -> Result<Answer, String> {
-        let told = |error: &dyn std::error::Error| error.to_string();
+        let describe = |error: &dyn std::error::Error| error.to_string();
         let stream = match self.from {
             Some(from) => {
                 let socket = TcpSocket::new_v4().unwrap();
@@ -180,20 +180,20 @@ impl Client {
             }
             None => TcpStream::connect(self.address).await,
         };
-        let stream = stream.map_err(|error| told(&error))?;
+        let stream = stream.map_err(|error| describe(&error))?;
         let name = TlsName::try_from("localhost").unwrap();
-        let stream = self.tls.connect(name, stream).await.map_err(|error| told(&error))?;
+        let stream = self.tls.connect(name, stream).await.map_err(|error| describe(&error))?;
         let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| told(&error))?;
+            http1::handshake(TokioIo::new(stream)).await.map_err(|error| describe(&error))?;
         let connection = tokio::spawn(connection);
         let mut request = Request::builder().method(method).uri(target).header("host", &self.host);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
         let request = request.body(Full::new(bytes::Bytes::from(body.to_owned()))).unwrap();
-        let response = sender.send_request(request).await.map_err(|error| told(&error))?;
+        let response = sender.send_request(request).await.map_err(|error| describe(&error))?;
         let (head, body) = response.into_parts();
-        let body = body.collect().await.map_err(|error| told(&error))?.to_bytes();
+        let body = body.collect().await.map_err(|error| describe(&error))?.to_bytes();
         connection.abort();
         let text = String::from_utf8(body.to_vec()).unwrap();
         Ok(Answer { status: head.status, headers: head.headers, text })

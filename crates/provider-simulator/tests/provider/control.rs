@@ -13,9 +13,9 @@ async fn start(provider: SimulatedProvider, directory: &Path) -> Simulator {
 }
 
 /// Sends a control request from another thread, like a separate process.
-async fn control_request(directory: &Path, wish: SimulatorRequest) -> SimulatorResponse {
+async fn control_request(directory: &Path, request: SimulatorRequest) -> SimulatorResponse {
     let directory = directory.to_owned();
-    tokio::task::spawn_blocking(move || ask(&directory, &wish)).await.unwrap().unwrap()
+    tokio::task::spawn_blocking(move || ask(&directory, &request)).await.unwrap().unwrap()
 }
 
 async fn view(directory: &Path) -> View {
@@ -67,14 +67,14 @@ async fn the_folder_holds_client_files_and_secrets_are_private() {
         }
         let authority = std::fs::read_to_string(folder.path().join("ca.pem")).unwrap();
         assert_eq!(authority, simulator.authority());
-        let said = simulator.introduction(folder.path());
+        let introduction = simulator.introduction(folder.path());
         let url = simulator.url();
         for expected in [url.as_str(), "ca.pem", "node.toml", "trouble down"] {
-            assert!(said.contains(expected), "{expected}: {said}");
+            assert!(introduction.contains(expected), "{expected}: {introduction}");
         }
         for secret in secrets.iter().filter(|name| !name.contains('.')) {
             let secret = std::fs::read_to_string(folder.path().join(secret)).unwrap();
-            assert!(!said.contains(&secret), "a secret is printed");
+            assert!(!introduction.contains(&secret), "a secret is printed");
             assert!(!format!("{:?}", simulator.config()).contains(&secret), "a secret is in a dump");
         }
     }
@@ -114,7 +114,7 @@ async fn a_program_that_fails_is_the_providers_error() {
     let client = Client::new(&simulator);
     let task = client.begin(SBG).await;
     client.until(task, "ovhError").await;
-    let said = client.get(&format!("/ip/198.51.100.7/task/{task}")).await.json();
-    assert!(said["comment"].as_str().unwrap().contains("no way"), "{said}");
+    let body = client.get(&format!("/ip/198.51.100.7/task/{task}")).await.json();
+    assert!(body["comment"].as_str().unwrap().contains("no way"), "{body}");
     assert_ne!(client.routed_to().await, SBG);
 }

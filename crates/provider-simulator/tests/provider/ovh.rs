@@ -10,12 +10,12 @@ use twinsite_provider_simulator::{SimulatedProvider, Status, TaskId};
 
 #[track_caller]
 fn refused(answer: &Answer, status: u16, class: &str, code: Option<&str>) {
-    let said = answer.json();
-    assert_eq!((answer.status.as_u16(), said["class"].as_str()), (status, Some(class)), "{said}");
-    assert_eq!(said["errorCode"].as_str(), code, "{said}");
-    assert!(said["httpCode"].as_str().unwrap().starts_with(&status.to_string()), "{said}");
-    assert!(said["message"].as_str().is_some_and(|message| !message.is_empty()), "{said}");
-    assert!(answer.headers.contains_key("x-ovh-queryid"), "{said}");
+    let body = answer.json();
+    assert_eq!((answer.status.as_u16(), body["class"].as_str()), (status, Some(class)), "{body}");
+    assert_eq!(body["errorCode"].as_str(), code, "{body}");
+    assert!(body["httpCode"].as_str().unwrap().starts_with(&status.to_string()), "{body}");
+    assert!(body["message"].as_str().is_some_and(|message| !message.is_empty()), "{body}");
+    assert!(answer.headers.contains_key("x-ovh-queryid"), "{body}");
 }
 
 #[tokio::test]
@@ -24,9 +24,9 @@ async fn a_move_follows_the_api_contract() {
     let client = Client::new(&simulator);
     let before = client.get("/ip/198.51.100.7%2F32").await;
     assert!(before.headers.contains_key("x-ovh-queryid"));
-    let said = before.json();
-    assert_eq!((&said["ip"], &said["type"]), (&json!("198.51.100.7/32"), &json!("failover")));
-    assert_eq!((&said["routedTo"]["serviceName"], &said["campus"]), (&json!(GRA), &json!("GRA")));
+    let body = before.json();
+    assert_eq!((&body["ip"], &body["type"]), (&json!("198.51.100.7/32"), &json!("failover")));
+    assert_eq!((&body["routedTo"]["serviceName"], &body["campus"]), (&json!(GRA), &json!("GRA")));
 
     let destinations = client.get("/ip/198.51.100.7%2F32/move").await.json();
     let legal = json!([{ "service": GRA, "nexthop": [] }, { "service": SBG, "nexthop": [] }]);
@@ -279,10 +279,10 @@ async fn a_service_account_calls_with_a_token() {
     };
     let right = "grant_type=client_credentials&scope=all&client_id=EU.mover&client_secret=secret";
     let given = token(right).await;
-    let said = given.json();
-    assert_eq!((given.status.as_u16(), &said["token_type"]), (200, &json!("Bearer")), "{said}");
-    assert_eq!(said["expires_in"], 3, "an hour is 3.6 s here");
-    let bearer = format!("Bearer {}", said["access_token"].as_str().unwrap());
+    let grant = given.json();
+    assert_eq!((given.status.as_u16(), &grant["token_type"]), (200, &json!("Bearer")), "{grant}");
+    assert_eq!(grant["expires_in"], 3, "an hour is 3.6 s here");
+    let bearer = format!("Bearer {}", grant["access_token"].as_str().unwrap());
     let headers = [("authorization", bearer.as_str()), ("content-type", "application/json")];
     let target = "/1.0/ip/198.51.100.7%2F32/move";
     let moved = client.send(Method::POST, target, &headers, &format!(r#"{{"to":"{SBG}"}}"#)).await.unwrap();
@@ -337,12 +337,12 @@ async fn a_consumer_key_is_requested_and_approved() {
     for wrong in [r"{}", r#"{"accessRules":[]}"#, r#"{"accessRules":[{"method":"SING","path":"/"}]}"#] {
         refused(&ask(wrong).await, 400, "Client::BadRequest", None);
     }
-    let said = ask(r#"{"accessRules":[{"method":"GET","path":"/ip/*"}],"redirection":null}"#).await.json();
-    assert_eq!(said["state"], "pendingValidation");
-    let keys = [KEYS[0], KEYS[1], said["consumerKey"].as_str().unwrap()];
+    let credential = ask(r#"{"accessRules":[{"method":"GET","path":"/ip/*"}],"redirection":null}"#).await.json();
+    assert_eq!(credential["state"], "pendingValidation");
+    let keys = [KEYS[0], KEYS[1], credential["consumerKey"].as_str().unwrap()];
     let read = || client.signed_by(keys, Method::GET, "/ip/198.51.100.7", "");
     refused(&read().await.unwrap(), 403, "Client::Forbidden", Some("INVALID_CREDENTIAL"));
-    let page = said["validationUrl"].as_str().unwrap();
+    let page = credential["validationUrl"].as_str().unwrap();
     let page = page.strip_prefix(&format!("https://{}", simulator.address())).unwrap();
     assert_eq!(client.send(Method::GET, page, &[], "").await.unwrap().status, 200);
     assert_eq!(read().await.unwrap().status, 200);

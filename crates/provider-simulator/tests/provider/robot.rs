@@ -40,11 +40,11 @@ impl Robot {
 
 #[track_caller]
 fn refused(answer: &Answer, status: u16, code: &str) -> Value {
-    let said = answer.json()["error"].clone();
-    let seen = (answer.status.as_u16(), &said["status"], &said["code"]);
-    assert_eq!(seen, (status, &json!(status), &json!(code)), "{said}");
-    assert!(said["message"].is_string(), "{said}");
-    said
+    let error = answer.json()["error"].clone();
+    let seen = (answer.status.as_u16(), &error["status"], &error["code"]);
+    assert_eq!(seen, (status, &json!(status), &json!(code)), "{error}");
+    assert!(error["message"].is_string(), "{error}");
+    error
 }
 
 #[tokio::test]
@@ -131,8 +131,8 @@ async fn moves_are_limited_to_fifty_an_hour() {
         refused(&robot.post(ONE, "active_server_ip=203.0.113.1").await, 409, "FAILOVER_ALREADY_ROUTED");
     }
     let limited = robot.post(ONE, "active_server_ip=203.0.113.1").await;
-    let said = refused(&limited, 403, "RATE_LIMIT_EXCEEDED");
-    assert_eq!((&said["max_request"], &said["interval"]), (&json!(50), &json!(3600)));
+    let error = refused(&limited, 403, "RATE_LIMIT_EXCEEDED");
+    assert_eq!((&error["max_request"], &error["interval"]), (&json!(50), &json!(3600)));
     assert_eq!(robot.get(ONE).await.status, 200, "those who ask have another limit");
 }
 

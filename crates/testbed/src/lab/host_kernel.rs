@@ -24,7 +24,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use twinsite_model::{FloatingIpName, NodeName};
 
 /// The nftables set in which the provider `netlink` keeps the address while it is unblocked.
-const LIT: &str = "lit";
+const UNBLOCKED_SET: &str = "lit";
 /// Size limit for reading a host's routes and addresses. A lab's host has few.
 const ADDRESSES_BYTES_MAX: u64 = 256 * 1024;
 /// Maximum number of attempts to read a list that changes during the read.
@@ -178,7 +178,7 @@ impl Firewall {
         // The kernel handles a request synchronously, so the response is either ready or never comes.
         socket.set_non_blocking(true)?;
         let elements = SetElementMessage {
-            attributes: vec![SetElementList::Table(table.to_owned()), SetElementList::Set(LIT.to_owned())],
+            attributes: vec![SetElementList::Table(table.to_owned()), SetElementList::Set(UNBLOCKED_SET.to_owned())],
         };
         let header = NetfilterHeader::new(NetfilterProtoFamily::Inet, 0, 0);
         let question = NetfilterMessage::new(header, NfTablesMessage::GetSetElement(elements));
@@ -211,7 +211,7 @@ impl Firewall {
     /// Reads the response. Returns `None` if the set changed during the read and the element was not seen.
     /// Expired elements are not listed.
     fn answer(&self) -> io::Result<Option<FirewallState>> {
-        let (mut is_lit, mut is_whole) = (false, true);
+        let (mut is_unblocked, mut is_whole) = (false, true);
         while let Some(datagram) = self.receive()? {
             let mut rest = &datagram[..];
             while !rest.is_empty() {
@@ -220,7 +220,7 @@ impl Firewall {
                 rest = rest.get(length..).unwrap_or_default();
                 is_whole &= message.header.flags & NLM_F_DUMP_INTR == 0;
                 match message.payload {
-                    NetlinkPayload::InnerMessage(inner) => is_lit |= has_element(inner),
+                    NetlinkPayload::InnerMessage(inner) => is_unblocked |= has_element(inner),
                     NetlinkPayload::Done(done) if done.code < 0 => {
                         return Err(io::Error::from_raw_os_error(done.code.abs()));
                     }
@@ -232,7 +232,7 @@ impl Firewall {
                 }
             }
         }
-        Ok(match (is_lit, is_whole) {
+        Ok(match (is_unblocked, is_whole) {
             (true, _) => Some(FirewallState::Light),
             (false, true) => Some(FirewallState::Dark),
             (false, false) => None,

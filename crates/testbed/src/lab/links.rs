@@ -53,22 +53,22 @@ impl Links {
         let way = |from: &SiteName, to: &SiteName| directions.get(&(from.clone(), to.clone())).cloned();
         let ways = sites.iter().map(|from| sites.iter().map(|to| way(from, to)).collect()).collect();
         let (stop, stopped) = oneshot::channel();
-        let (tell, told) = threads::sync_channel(1);
+        let (ready_sender, ready_receiver) = threads::sync_channel(1);
         let ended = Arc::<OnceLock<String>>::default();
         let why = Arc::clone(&ended);
         let namespace = namespace.to_owned();
         let run = move || match open(&namespace, ways) {
             Ok((runtime, carrier)) => {
-                drop(tell.send(Ok(())));
+                drop(ready_sender.send(Ok(())));
                 if let Some(reason) = runtime.block_on(carrier.run(stopped)) {
                     why.get_or_init(|| reason);
                 }
             }
-            Err(error) => drop(tell.send(Err(error))),
+            Err(error) => drop(ready_sender.send(Err(error))),
         };
         let thread = std::thread::Builder::new().name("lab-links".to_owned()).spawn(run);
         let thread = thread.map_err(|error| LabError::Link(error.to_string()))?;
-        told.recv().unwrap_or_else(|_| Err(LabError::Link("the link thread exited".to_owned())))?;
+        ready_receiver.recv().unwrap_or_else(|_| Err(LabError::Link("the link thread exited".to_owned())))?;
         Ok(Self { directions, ended, stop: Some(stop), thread: Some(thread) })
     }
 

@@ -75,24 +75,24 @@ impl Prober {
         let stop = Arc::<AtomicBool>::default();
         let network = Network { floating, ends, sites: layout.sites.len() };
         let clients = namespace(CLIENTS);
-        let (tell, told) = mpsc::sync_channel(1);
+        let (ready_sender, ready_receiver) = mpsc::sync_channel(1);
         let (stopped, hears) = (Arc::clone(&stop), Arc::clone(&heard));
         let run = move || {
             let opened = ProbeLoop::open(&network, &clients, places, hears, began);
             match opened {
                 Ok(asking) => {
-                    drop(tell.send(Ok(())));
+                    drop(ready_sender.send(Ok(())));
                     asking.run(every, &stopped)
                 }
                 Err(error) => {
-                    drop(tell.send(Err(error)));
+                    drop(ready_sender.send(Err(error)));
                     Err(io::ErrorKind::NotConnected.into())
                 }
             }
         };
         let thread = thread::Builder::new().name("lab-prober".to_owned()).spawn(run);
         let thread = thread.map_err(|error| failed(error.to_string()))?;
-        told.recv().unwrap_or_else(|_| Err(failed("the prober thread exited".to_owned())))?;
+        ready_receiver.recv().unwrap_or_else(|_| Err(failed("the prober thread exited".to_owned())))?;
         Ok(Self { began, heard, stop, thread: Some(thread) })
     }
 
@@ -170,7 +170,7 @@ struct Target {
     site: usize,
     request: Request,
     pending: VecDeque<PendingProbe>,
-    asked: HostProbeLog,
+    log: HostProbeLog,
 }
 
 /// The state of the probing thread.
@@ -220,7 +220,7 @@ impl ProbeLoop {
             site: place.site,
             request: Request::new([own, mac], network.ends, mark, number as u16),
             pending: VecDeque::new(),
-            asked: HostProbeLog::new(place.host),
+            log: HostProbeLog::new(place.host),
         });
         Ok(Self { out, ears, mark, targets: targets.collect(), heard, began })
     }
@@ -248,7 +248,7 @@ impl ProbeLoop {
             self.listen(end)?;
         }
         self.settle(Some(Instant::now()));
-        let hosts = self.targets.into_iter().map(|target| target.asked).collect();
+        let hosts = self.targets.into_iter().map(|target| target.log).collect();
         Ok(ProbeRecording { hosts, rounds, between, apart })
     }
 
@@ -274,7 +274,7 @@ impl ProbeLoop {
                 pending.probe.answered.is_some() || before.is_some_and(|before| pending.probe.sent <= before)
             };
             while let Some(pending) = target.pending.front().copied().filter(settled) {
-                target.asked.probe(pending.probe);
+                target.log.probe(pending.probe);
                 target.pending.pop_front();
             }
         }
@@ -315,7 +315,7 @@ impl ProbeLoop {
         let Some(host) = self.targets.iter().position(here) else { return };
         let target = &mut self.targets[host];
         match answered(frame, self.mark) {
-            Some((asked, number)) if usize::from(asked) == host => {
+            Some((probed_host, number)) if usize::from(probed_host) == host => {
                 let place = target.pending.binary_search_by_key(&number, |pending| pending.number);
                 if let Some(pending) = place.ok().and_then(|place| target.pending.get_mut(place)) {
                     pending.probe.answered.get_or_insert(now);
@@ -326,7 +326,7 @@ impl ProbeLoop {
             // as a frame with the address too.
             _ => {
                 if let Some(kind) = kind(frame) {
-                    target.asked.frame(kind, now);
+                    target.log.frame(kind, now);
                 }
             }
         }

@@ -101,10 +101,10 @@ impl EchoClient {
 
     /// Measures one round trip. Skips replies to earlier datagrams.
     fn round_trip(&mut self) -> Option<Duration> {
-        let (asked, number) = (Instant::now(), self.send(100));
+        let (sent_at, number) = (Instant::now(), self.send(100));
         while let Some(answered) = self.answer() {
             if answered == number {
-                return Some(asked.elapsed());
+                return Some(sent_at.elapsed());
             }
         }
         None
@@ -318,11 +318,11 @@ fn two_hosts_are_found(lab: &LabNetwork, layout: &Layout) {
 /// Probes a host that ignores echo requests but still sends frames with the address, which would attract the traffic.
 fn probe_leaking_host(family: Family, answers_nobody: &'static str) -> Option<HostProbeAnalysis> {
     let (lab, layout) = lab_of(family)?;
-    let darken = move || {
+    let ignore_echoes = move || {
         enter(&namespace("gra-2")).unwrap();
         std::fs::write(answers_nobody, "1").unwrap();
     };
-    std::thread::spawn(darken).join().unwrap();
+    std::thread::spawn(ignore_echoes).join().unwrap();
     set_address(&layout, "add", "gra-2");
     let prober = lab.prober(&layout).unwrap();
     set_address(&layout, "add", "gra-1");

@@ -1,8 +1,8 @@
 //! The clients of a drill. They use the floating address from many source addresses and record all observations.
 //!
 //! * **New connections** (every 2 ms by default) send one request each, to see which node responds.
-//! * **Keep-alive clients** are patient. They wait up to [`PATIENCE`] for a listener, and retry on a new
-//!   connection if a used one breaks before the response. A request that still fails is a failed request.
+//! * **Keep-alive clients** are patient. They wait up to [`REQUEST_TIMEOUT`] for a listener, and retry on a
+//!   new connection if a used one breaks before the response. A request that still fails is a failed request.
 //!   Every attempt that a retry hides is counted too.
 //! * **Participants** join rooms over WebSocket and reconnect as Socket.IO does.
 //!
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// How long a client waits for a response or a listener before its request fails.
-pub const PATIENCE: Duration = Duration::from_secs(2);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings of the load generator.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -97,7 +97,7 @@ struct RoomConnection {
     me: String,
     /// Messages that await their echo, with their send times.
     unanswered: VecDeque<(u64, Instant)>,
-    said: u64,
+    last_sequence: u64,
 }
 
 impl Participant {
@@ -147,19 +147,19 @@ impl Participant {
             }
             self.login = Login::Stored;
         }
-        let within = self.plan.silence_max;
+        let silence_max = self.plan.silence_max;
         let late = |_| WsError::Io(std::io::ErrorKind::TimedOut.into());
-        let stream = http::connect(self.source, self.entry, within)
+        let stream = http::connect(self.source, self.entry, silence_max)
             .await
             .map_err(|failure| WsError::Io(std::io::Error::other(failure)))?;
         let mut request = format!("ws://{}{}", self.entry, self.path).into_client_request()?;
         request.headers_mut().insert("x-twinsite-trace", HeaderValue::from_static("1"));
         self.cookies.add_to(request.headers_mut());
         let upgrade = tokio_tungstenite::client_async(request, stream);
-        let (mut socket, answer) = timeout(within, upgrade).await.map_err(late)??;
+        let (mut socket, answer) = timeout(silence_max, upgrade).await.map_err(late)??;
         self.cookies.store(answer.headers());
         let identity = http::identity(answer.headers());
-        let welcome = timeout(within, next(&mut socket)).await.map_err(late)??;
+        let welcome = timeout(silence_max, next(&mut socket)).await.map_err(late)??;
         let now = Instant::now();
         if welcome.kind == "rejected" {
             self.client.recorder.participant_lost(now);
@@ -187,7 +187,7 @@ impl Participant {
             floating: self.entry == self.client.floating,
             me: format!("p{}", self.number),
             unanswered: VecDeque::new(),
-            said: 0,
+            last_sequence: 0,
         })
     }
 
@@ -202,7 +202,7 @@ impl Participant {
                 },
                 _ = ticks.tick() => {
                     let oldest = seat.unanswered.front();
-                    if oldest.is_some_and(|(_, said)| said.elapsed() > self.plan.silence_max) {
+                    if oldest.is_some_and(|(_, sent_at)| sent_at.elapsed() > self.plan.silence_max) {
                         return DisconnectReason::Silent;
                     }
                     if seat.send_message().await.is_err() {
@@ -224,13 +224,13 @@ enum DisconnectReason {
 
 impl RoomConnection {
     async fn send_message(&mut self) -> Result<(), WsError> {
-        self.said += 1;
-        self.unanswered.push_back((self.said, Instant::now()));
+        self.last_sequence += 1;
+        self.unanswered.push_back((self.last_sequence, Instant::now()));
         if self.unanswered.len() > UNANSWERED_MAX {
             self.unanswered.pop_front();
         }
         // A frozen proxy fills the socket, which must not block the participant's timer.
-        let sent = timeout(SPEAK_ON_EVERY, self.socket.send(Message::text(self.said.to_string()))).await;
+        let sent = timeout(SPEAK_ON_EVERY, self.socket.send(Message::text(self.last_sequence.to_string()))).await;
         sent.unwrap_or(Ok(()))
     }
 
@@ -241,8 +241,8 @@ impl RoomConnection {
         let number = heard.data.as_deref().and_then(|data| data.parse::<u64>().ok()).filter(|_| own);
         let mut sent = None;
         if let Some(number) = number {
-            while let Some((said, at)) = self.unanswered.pop_front_if(|(said, _)| *said <= number) {
-                if said == number {
+            while let Some((sequence, at)) = self.unanswered.pop_front_if(|(sequence, _)| *sequence <= number) {
+                if sequence == number {
                     sent = Some(at);
                 }
             }

@@ -1,7 +1,7 @@
 //! The HTTP clients: new connections, and browsers with keep-alive.
 
 use super::http::{self, ClientResponse, Failure, KeepAliveConnection};
-use super::{Client, LoadPlan, PATIENCE};
+use super::{Client, LoadPlan, REQUEST_TIMEOUT};
 use crate::layout::Layout;
 use crate::measure::{self, Kind};
 use std::net::IpAddr;
@@ -81,7 +81,7 @@ impl Browser {
 
     /// Performs one request as a browser's user sees it. Returns whether it needed a retry.
     async fn request(&mut self) -> Result<bool, Failure> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let mut retried = false;
         if let Some(connection) = self.connection.take() {
             match self.attempt(connection, deadline).await {

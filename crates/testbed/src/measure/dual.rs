@@ -47,10 +47,10 @@ pub fn find(answers: &[ResponseRecord], slack: Duration) -> OwnerOverlap {
             let late = answer.received.duration_since(since);
             if answer.sent.is_some_and(|sent| sent >= since) || late > slack {
                 let what = kind_word(answer.kind);
-                let asked = if answer.sent.is_some_and(|sent| sent >= since) { "asked and " } else { "" };
+                let prefix = if answer.sent.is_some_and(|sent| sent >= since) { "asked and " } else { "" };
                 dual.note(late, answer.received, || {
                     format!(
-                        "{} answered under {token} on {what}, {asked}{late:?} after {newer} had",
+                        "{} answered under {token} on {what}, {prefix}{late:?} after {newer} had",
                         identity.node
                     )
                 });

@@ -87,13 +87,13 @@ mod tests {
 
     #[test]
     fn an_address_that_moves_between_queries_is_on_one_host() {
-        let (light, dark) = (holding(true, FirewallState::Light), holding(true, FirewallState::Dark));
+        let (unblocked, blocked) = (holding(true, FirewallState::Light), holding(true, FirewallState::Dark));
         let absent = holding(false, FirewallState::Dark);
-        let moved = seen(vec![host("gra-1", &[light, absent]), host("sbg-1", &[light])]);
-        assert_eq!(moved, BTreeMap::from([("sbg-1".parse().unwrap(), light)]));
-        let twice = seen(vec![host("gra-1", &[light, light]), host("sbg-1", &[light])]);
+        let moved = seen(vec![host("gra-1", &[unblocked, absent]), host("sbg-1", &[unblocked])]);
+        assert_eq!(moved, BTreeMap::from([("sbg-1".parse().unwrap(), unblocked)]));
+        let twice = seen(vec![host("gra-1", &[unblocked, unblocked]), host("sbg-1", &[unblocked])]);
         assert_eq!(twice.len(), 2);
-        let frozen = seen(vec![host("gra-1", &[dark]), host("gra-2", &[absent]), host("sbg-1", &[light])]);
+        let frozen = seen(vec![host("gra-1", &[blocked]), host("gra-2", &[absent]), host("sbg-1", &[unblocked])]);
         assert_eq!(frozen.len(), 2, "what is dark is recorded too");
     }
 

@@ -86,7 +86,7 @@ impl fmt::Display for Frame {
 struct Span {
     /// Send times of the first and the last probe.
     sent: (Instant, Instant),
-    light: Option<ReplyTimes>,
+    replies: Option<ReplyTimes>,
 }
 
 /// The reply times of a span of answered probes.
@@ -103,7 +103,7 @@ struct ReplyTimes {
 impl Span {
     /// Returns the period in which the host was provably unblocked.
     fn proven(&self) -> Option<(Instant, Instant)> {
-        let from = self.light?.first;
+        let from = self.replies?.first;
         (from < self.sent.1).then_some((from, self.sent.1))
     }
 }
@@ -138,27 +138,27 @@ impl HostProbeLog {
         self.probes += 1;
         self.answers += u64::from(probe.answered.is_some());
         match (self.spans.last_mut(), probe.answered) {
-            (Some(Span { sent, light: None }), None) => sent.1 = probe.sent,
-            (Some(Span { sent, light: Some(light) }), Some(answered))
+            (Some(Span { sent, replies: None }), None) => sent.1 = probe.sent,
+            (Some(Span { sent, replies: Some(replies) }), Some(answered))
                 if answered.duration_since(sent.1) <= CONTINUOUS
-                    && light.last.duration_since(probe.sent) <= CONTINUOUS =>
+                    && replies.last.duration_since(probe.sent) <= CONTINUOUS =>
             {
                 sent.1 = probe.sent;
-                light.first = light.first.min(answered);
-                light.last = light.last.max(answered);
-                let (from, to) = light.tightest;
+                replies.first = replies.first.min(answered);
+                replies.last = replies.last.max(answered);
+                let (from, to) = replies.tightest;
                 if answered.duration_since(probe.sent) < to.duration_since(from) {
-                    light.tightest = (probe.sent, answered);
+                    replies.tightest = (probe.sent, answered);
                 }
             }
             (_, answered) => {
-                let light = answered.map(|answered| ReplyTimes {
+                let replies = answered.map(|answered| ReplyTimes {
                     first: answered,
                     last: answered,
                     tightest: (probe.sent, answered),
                 });
                 if self.spans.len() < SPANS_MAX {
-                    self.spans.push(Span { sent: (probe.sent, probe.sent), light });
+                    self.spans.push(Span { sent: (probe.sent, probe.sent), replies });
                 } else {
                     self.overflow = true;
                 }
@@ -180,7 +180,7 @@ impl HostProbeLog {
     /// Returns the periods without replies: from the first unanswered probe to the next answered one, if there is one.
     fn silent_periods(&self) -> impl Iterator<Item = (Instant, Instant)> {
         let next = self.spans.iter().skip(1).map(Some).chain([None]);
-        let dark = self.spans.iter().zip(next).filter(|(span, _)| span.light.is_none());
+        let dark = self.spans.iter().zip(next).filter(|(span, _)| span.replies.is_none());
         dark.map(|(span, next)| (span.sent.0, next.map_or(span.sent.1, |next| next.sent.0)))
     }
 
@@ -189,12 +189,12 @@ impl HostProbeLog {
         let mut periods: Vec<Period> = Vec::new();
         let mut dark = Duration::MAX;
         for span in &self.spans {
-            match (span.light, periods.last_mut()) {
+            match (span.replies, periods.last_mut()) {
                 (None, _) => dark = span.sent.1.duration_since(span.sent.0),
-                (Some(light), Some(period)) if dark <= BLINK => period.to = light.last,
-                (Some(light), _) => periods.push(Period { from: light.first, to: light.last }),
+                (Some(replies), Some(period)) if dark <= BLINK => period.to = replies.last,
+                (Some(replies), _) => periods.push(Period { from: replies.first, to: replies.last }),
             }
-            if span.light.is_some() {
+            if span.replies.is_some() {
                 dark = Duration::ZERO;
             }
         }
@@ -302,11 +302,11 @@ pub fn find(probing: &ProbeRecording, window: Period) -> HostProbeAnalysis {
     found.hosts = probing
         .hosts
         .iter()
-        .map(|asked| HostAnswers {
-            host: asked.host.clone(),
-            probes: asked.probes,
-            answers: asked.answers,
-            periods: asked.periods(),
+        .map(|log| HostAnswers {
+            host: log.host.clone(),
+            probes: log.probes,
+            answers: log.answers,
+            periods: log.periods(),
         })
         .collect();
     found
@@ -331,7 +331,7 @@ fn overlap(one: &Span, other: &Span) -> Option<(Instant, Instant)> {
     let both = one.proven().zip(other.proven());
     let both = both.map(|(a, b)| (a.0.max(b.0), a.1.min(b.1))).filter(|(from, to)| from < to);
     let moment = |single: &Span, row: &Span| {
-        let ((sent, answered), (from, to)) = single.light.map(|light| light.tightest).zip(row.proven())?;
+        let ((sent, answered), (from, to)) = single.replies.map(|replies| replies.tightest).zip(row.proven())?;
         (from <= sent && answered <= to).then_some((sent, sent))
     };
     both.or_else(|| moment(one, other)).or_else(|| moment(other, one))
@@ -362,11 +362,11 @@ fn share(times: Vec<(Instant, Instant)>, min: Duration) -> DurationSummary {
 
 /// Returns the periods in which no host answered.
 fn periods_without_replies(hosts: &[HostProbeLog], window: Period) -> Vec<(Instant, Instant)> {
-    let within = |(from, to): (Instant, Instant)| (from.max(window.from), to.min(window.to));
+    let clip = |(from, to): (Instant, Instant)| (from.max(window.from), to.min(window.to));
     let mut all = vec![(window.from, window.to)];
     for host in hosts {
         let mut left = Vec::new();
-        let mut dark = host.silent_periods().map(within).filter(|(from, to)| from < to).peekable();
+        let mut dark = host.silent_periods().map(clip).filter(|(from, to)| from < to).peekable();
         let mut before = all.into_iter().peekable();
         while let (Some(a), Some(b)) = (before.peek(), dark.peek()) {
             let both = (a.0.max(b.0), a.1.min(b.1));
@@ -385,14 +385,14 @@ fn periods_without_replies(hosts: &[HostProbeLog], window: Period) -> Vec<(Insta
 }
 
 /// Counts the blocked periods in which a host sent frames with the address, and describes the first one.
-fn frames_while_blocked(asked: &HostProbeLog, late: Duration) -> (u64, Option<Evidence>) {
+fn frames_while_blocked(log: &HostProbeLog, late: Duration) -> (u64, Option<Evidence>) {
     let mut evidence = None;
     let mut times = 0;
-    for span in asked.spans.iter().filter(|span| span.light.is_none()) {
+    for span in log.spans.iter().filter(|span| span.replies.is_none()) {
         // A burst that includes later frames may have a pause at the span's end, so leave that part out.
         let Some(to) = span.sent.1.checked_sub(TOGETHER) else { continue };
         let from = span.sent.0 + late;
-        let seen = asked.frames.iter().find_map(|(frame, all)| {
+        let seen = log.frames.iter().find_map(|(frame, all)| {
             // Bursts are sorted, so only the first one that ends at or after `from` can match.
             let next = all.get(all.partition_point(|frames| frames.last < from))?;
             (next.first <= to && from < to).then(|| (*frame, next.first.max(from)))
@@ -402,7 +402,7 @@ fn frames_while_blocked(asked: &HostProbeLog, late: Duration) -> (u64, Option<Ev
         evidence.get_or_insert_with(|| {
             let dark = at.duration_since(span.sent.0);
             let line =
-                format!("{} sent {frame} with the address after being blocked for {dark:?}", asked.host);
+                format!("{} sent {frame} with the address after being blocked for {dark:?}", log.host);
             Evidence { at, line }
         });
     }

@@ -62,7 +62,7 @@ impl ResponseMode {
     /// Reads the mode from the file. Returns `Well` if the file names no known mode.
     pub(super) async fn read_from(file: &Path) -> Self {
         match tokio::fs::metadata(file).await {
-            Ok(told) if told.len() <= FILE_BYTES_MAX => {}
+            Ok(metadata) if metadata.len() <= FILE_BYTES_MAX => {}
             _ => return Self::Well,
         }
         let text = tokio::fs::read_to_string(file).await.unwrap_or_default();

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Server {
     address: SocketAddr,
@@ -35,7 +35,7 @@ impl Server {
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{headers}\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
-        timeout(PATIENCE, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
+        timeout(TIMEOUT, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
         answer
     }
 
@@ -59,7 +59,7 @@ impl Server {
 
 async fn next(socket: &mut WebSocketStream<TcpStream>) -> Value {
     loop {
-        let message = timeout(PATIENCE, socket.next()).await.unwrap().unwrap().unwrap();
+        let message = timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
         if let Message::Text(text) = message {
             return serde_json::from_str(&text).unwrap();
         }
@@ -152,7 +152,7 @@ async fn a_message_that_is_too_long_ends_its_connection_only() {
     let (mut anna, _) = server.join("board", "anna").await;
     let (mut bert, _) = server.join("board", "bert").await;
     anna.send(Message::text("x".repeat(17 * 1024))).await.unwrap();
-    let ended = timeout(PATIENCE, async { while let Some(Ok(_)) = anna.next().await {} }).await;
+    let ended = timeout(TIMEOUT, async { while let Some(Ok(_)) = anna.next().await {} }).await;
     assert!(ended.is_ok(), "the connection stays open");
     bert.send(Message::text("still here")).await.unwrap();
     assert_eq!(next(&mut bert).await["data"], "still here");
@@ -175,22 +175,22 @@ async fn an_address_in_use_is_an_error_that_names_it() {
 #[tokio::test]
 async fn the_mode_file_selects_broken_responses() {
     let server = server().await;
-    let tell = |word: &str| std::fs::write(server.directory.path().join("answers"), word).unwrap();
+    let set_mode = |word: &str| std::fs::write(server.directory.path().join("answers"), word).unwrap();
     server.announce("192.0.2.1");
-    tell("errors\n");
+    set_mode("errors\n");
     assert!(server.get("/", "").await.starts_with("HTTP/1.1 500 "));
-    tell("wrong");
+    set_mode("wrong");
     let wrong = server.json("/health").await;
     assert_eq!(wrong["status"], "error", "{wrong}");
-    tell("slow");
-    let asked = tokio::time::Instant::now();
+    set_mode("slow");
+    let sent_at = tokio::time::Instant::now();
     assert_eq!(server.json("/health").await["status"], "ok");
-    assert!(asked.elapsed() >= Duration::from_millis(1_500), "{:?}", asked.elapsed());
+    assert!(sent_at.elapsed() >= Duration::from_millis(1_500), "{:?}", sent_at.elapsed());
     for nonsense in ["nonsense", &"well".repeat(100)] {
-        tell(nonsense);
+        set_mode(nonsense);
         assert_eq!(server.json("/health").await["status"], "ok");
     }
-    tell("errors");
+    set_mode("errors");
     assert_eq!(
         server.json("/announced").await["announcedIp"],
         "192.0.2.1",

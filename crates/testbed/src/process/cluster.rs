@@ -529,13 +529,13 @@ impl Cluster {
         let program = self.launcher.twinsite.display().to_string();
         let output =
             command.output().await.map_err(|source| ProcessError::Spawn { process, program, source })?;
-        let said =
+        let combined_output =
             [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).join("");
         if output.status.success() {
-            Ok(said)
+            Ok(combined_output)
         } else {
             let status = output.status.to_string();
-            Err(ProcessError::Recover { node: survivor.clone(), status, output: said })
+            Err(ProcessError::Recover { node: survivor.clone(), status, output: combined_output })
         }
     }
 

@@ -58,11 +58,11 @@ fn readiness_checks(layout: &Layout) -> Vec<(&'static str, Vec<ReadinessCheck>)>
     ]
 }
 
-/// Waits until all checks pass. Fails as soon as `look` reports a process error, or after `patience`.
+/// Waits until all checks pass. Fails as soon as `look` reports a process error, or after `startup_timeout`.
 pub(super) async fn wait(
     layout: &Layout,
     logs: &Path,
-    patience: Duration,
+    startup_timeout: Duration,
     look: &mut (dyn FnMut() -> Result<(), ProcessError> + Send),
     progress: &mut (dyn FnMut(StartupProgress) + Send),
 ) -> Result<(), ProcessError> {
@@ -74,10 +74,10 @@ pub(super) async fn wait(
         progress(StartupProgress { stage, done: 0, of });
         while !missing.is_empty() {
             look()?;
-            if start.elapsed() > patience {
+            if start.elapsed() > startup_timeout {
                 let addresses: Vec<_> = missing.iter().map(ReadinessCheck::to_string).collect();
                 let waiting_for = format!("{stage}: {}", addresses.join(", "));
-                return Err(ProcessError::NotReady { after: patience, waiting_for, logs: logs.to_owned() });
+                return Err(ProcessError::NotReady { after: startup_timeout, waiting_for, logs: logs.to_owned() });
             }
             let mut still_missing = Vec::new();
             for sign in missing {

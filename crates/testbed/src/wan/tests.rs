@@ -4,7 +4,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Long enough for loopback to deliver what it is going to deliver.
 const SILENCE: Duration = Duration::from_millis(250);
 
@@ -37,8 +37,8 @@ impl Bench {
     }
 
     async fn connect(&self) -> (TcpStream, TcpStream) {
-        let near = timeout(PATIENCE, TcpStream::connect(self.via)).await.unwrap().unwrap();
-        let (far, _) = timeout(PATIENCE, self.target.accept()).await.unwrap().unwrap();
+        let near = timeout(TIMEOUT, TcpStream::connect(self.via)).await.unwrap().unwrap();
+        let (far, _) = timeout(TIMEOUT, self.target.accept()).await.unwrap().unwrap();
         (near, far)
     }
 
@@ -54,7 +54,7 @@ impl Bench {
 async fn arrives(from: &mut TcpStream, to: &mut TcpStream, text: &str) {
     from.write_all(text.as_bytes()).await.unwrap();
     let mut got = vec![0; text.len()];
-    timeout(PATIENCE, to.read_exact(&mut got)).await.unwrap().unwrap();
+    timeout(TIMEOUT, to.read_exact(&mut got)).await.unwrap().unwrap();
     assert_eq!(got, text.as_bytes());
 }
 
@@ -66,7 +66,7 @@ async fn vanishes(from: &mut TcpStream, to: &mut TcpStream) {
 
 async fn is_reset(stream: &mut TcpStream) {
     let mut byte = [0];
-    let error = timeout(PATIENCE, stream.read(&mut byte)).await.unwrap().unwrap_err();
+    let error = timeout(TIMEOUT, stream.read(&mut byte)).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
 }
 
@@ -78,11 +78,11 @@ async fn a_healthy_path_forwards_both_ways_and_closes_cleanly() {
     arrives(&mut far, &mut near, "and back").await;
     near.shutdown().await.unwrap();
     let mut rest = Vec::new();
-    assert_eq!(timeout(PATIENCE, far.read_to_end(&mut rest)).await.unwrap().unwrap(), 0);
+    assert_eq!(timeout(TIMEOUT, far.read_to_end(&mut rest)).await.unwrap().unwrap(), 0);
     // Half closed: the other direction still works.
     far.write_all(b"last").await.unwrap();
     drop(far);
-    timeout(PATIENCE, near.read_to_end(&mut rest)).await.unwrap().unwrap();
+    timeout(TIMEOUT, near.read_to_end(&mut rest)).await.unwrap().unwrap();
     assert_eq!(rest, b"last");
 }
 
@@ -124,7 +124,7 @@ async fn connection_attempts_over_a_cut_get_no_answer_until_it_heals() {
         assert!(!attempt.is_finished(), "{from} -> {to} is cut and the attempt was answered");
         bench.wan.heal().unwrap();
         // The kernel repeats the SYN after 1 s.
-        timeout(PATIENCE, attempt).await.unwrap().unwrap().unwrap();
+        timeout(TIMEOUT, attempt).await.unwrap().unwrap().unwrap();
     }
 }
 
@@ -152,7 +152,7 @@ async fn delay_applies_to_one_direction_and_keeps_the_order() {
         tokio::time::sleep(ms(5)).await;
     }
     let mut got = [0; 4];
-    timeout(PATIENCE, far.read_exact(&mut got)).await.unwrap().unwrap();
+    timeout(TIMEOUT, far.read_exact(&mut got)).await.unwrap().unwrap();
     assert!(start.elapsed() >= ms(150), "{:?}", start.elapsed());
     assert_eq!(&got, b"abcd");
     let start = Instant::now();
@@ -172,7 +172,7 @@ async fn a_rate_is_held_over_all_connections_together() {
     two.write_all(&piece).await.unwrap();
     let (mut a, mut b) = (vec![0; 40_000], vec![0; 40_000]);
     let both = async { tokio::try_join!(one_far.read_exact(&mut a), two_far.read_exact(&mut b)) };
-    timeout(PATIENCE, both).await.unwrap().unwrap();
+    timeout(TIMEOUT, both).await.unwrap().unwrap();
     // 80 kB at 200 kB/s take 400 ms.
     assert!(start.elapsed() >= Duration::from_millis(380), "{:?}", start.elapsed());
 }
@@ -182,7 +182,7 @@ async fn a_target_that_is_down_resets() {
     let bench = Bench::new().await;
     let via = bench.via;
     drop(bench.target);
-    match timeout(PATIENCE, TcpStream::connect(via)).await.unwrap() {
+    match timeout(TIMEOUT, TcpStream::connect(via)).await.unwrap() {
         Ok(mut near) => is_reset(&mut near).await,
         Err(error) => assert_eq!(error.kind(), io::ErrorKind::ConnectionReset),
     }
@@ -201,7 +201,7 @@ async fn dropping_the_wan_ends_its_connections() {
     let (_near, mut far) = bench.connect().await;
     drop(bench.wan);
     let mut byte = [0];
-    let read = timeout(PATIENCE, far.read(&mut byte)).await.unwrap();
+    let read = timeout(TIMEOUT, far.read(&mut byte)).await.unwrap();
     assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
 }
 
@@ -227,8 +227,8 @@ async fn an_address_that_moves_is_cut_with_the_site_that_holds_it() {
     let wan = Wan::start(&[passage("gra"), passage("sbg")], &[floating], &holder, &Arc::new(())).unwrap();
     wan.cut(&site("wit"), &site("gra")).unwrap();
     let connect = async || {
-        let near = timeout(PATIENCE, TcpStream::connect(via)).await.unwrap().unwrap();
-        let (far, _) = timeout(PATIENCE, target.accept()).await.unwrap().unwrap();
+        let near = timeout(TIMEOUT, TcpStream::connect(via)).await.unwrap().unwrap();
+        let (far, _) = timeout(TIMEOUT, target.accept()).await.unwrap().unwrap();
         (near, far)
     };
     let (mut near, mut far) = connect().await;

@@ -63,7 +63,7 @@ pub(super) struct FakeState {
     /// The clients' observations, apart from the responding node.
     pub(super) seen: ClientObservations,
     /// The requests that the cluster received, in order.
-    pub(super) asked: Vec<String>,
+    pub(super) requests: Vec<String>,
     recording: Recording,
     watchers: Vec<mpsc::Sender<DrillEvent>>,
     move_number: u64,
@@ -93,7 +93,7 @@ impl FakeLiveCluster {
             refuses: None,
             no_quorum: false,
             seen: ClientObservations::default(),
-            asked: Vec::new(),
+            requests: Vec::new(),
             recording: Recording::default(),
             watchers: Vec::new(),
             move_number: 0,
@@ -108,15 +108,15 @@ impl FakeLiveCluster {
         self.world().status.cluster.owner.as_ref().unwrap().0.to_string()
     }
 
-    pub(super) fn asked(&self) -> Vec<String> {
-        self.world().asked.clone()
+    pub(super) fn requests(&self) -> Vec<String> {
+        self.world().requests.clone()
     }
 
-    /// Runs `happens` in the background once the cluster has received the request `asked`.
-    pub(super) fn after(&self, asked: &'static str, happens: impl FnOnce(&Self) + Send + 'static) {
+    /// Runs `happens` in the background once the cluster has received `request`.
+    pub(super) fn after(&self, request: &'static str, happens: impl FnOnce(&Self) + Send + 'static) {
         let this = self.clone();
         tokio::spawn(async move {
-            while !this.world().asked.iter().any(|known| known.starts_with(asked)) {
+            while !this.world().requests.iter().any(|known| known.starts_with(request)) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
             happens(&this);
@@ -171,7 +171,7 @@ impl FakeLiveCluster {
 
     fn ask(&self, what: String) -> Result<(), ClusterApiError> {
         let mut world = self.world();
-        world.asked.push(what);
+        world.requests.push(what);
         if world.no_quorum { Err(error("no quorum", true)) } else { Ok(()) }
     }
 }
@@ -286,7 +286,7 @@ impl LiveCluster for FakeLiveCluster {
 
 impl Probes for FakeLiveCluster {
     fn begin(&self) {
-        self.world().asked.push("begin".to_owned());
+        self.world().requests.push("begin".to_owned());
     }
 
     fn seen(&self) -> ClientObservations {

@@ -32,7 +32,7 @@ async fn drill(fake: &FakeLiveCluster, scenario: &Scenario) -> LiveDrillResult {
 }
 
 fn switchovers(fake: &FakeLiveCluster) -> Vec<String> {
-    fake.asked().into_iter().filter(|asked| asked.starts_with("switchover")).collect()
+    fake.requests().into_iter().filter(|request| request.starts_with("switchover")).collect()
 }
 
 #[tokio::test]
@@ -108,7 +108,7 @@ async fn an_abort_cancels_a_move_in_progress() {
     let LiveDrillResult { outcome, report } = drill(&fake, &scenario(THERE)).await;
     assert_eq!(outcome, DrillOutcome::Aborted);
     assert!(report.broken.iter().any(|line| line.contains("failed_requests is 0")), "{:?}", report.broken);
-    assert!(fake.asked().contains(&"call off".to_owned()));
+    assert!(fake.requests().contains(&"call off".to_owned()));
     assert_eq!(switchovers(&fake), ["switchover sbg"]);
     assert_eq!(fake.owner(), "gra-1");
 }
@@ -135,7 +135,7 @@ async fn a_real_failover_ends_the_drill_which_leaves_the_address_alone() {
     assert_eq!(outcome, DrillOutcome::Aborted);
     assert!(report.broken.iter().any(|line| line.contains("a real failover began")), "{:?}", report.broken);
     assert_eq!(switchovers(&fake), Vec::<String>::new());
-    assert_eq!(fake.asked().last().map(String::as_str), Some("resume"));
+    assert_eq!(fake.requests().last().map(String::as_str), Some("resume"));
     assert_eq!(fake.world().status.paused_by, None);
 }
 
@@ -152,13 +152,13 @@ async fn a_foreign_move_or_pause_aborts_the_drill() {
     fake.after("begin", |fake| fake.world().status.paused_by = Some("operator bob".to_owned()));
     let done = drill(&fake, &scenario(waiting)).await;
     assert!(done.report.broken[0].contains("operator bob paused"), "{:?}", done.report.broken);
-    assert!(!fake.asked().contains(&"resume".to_owned()), "the pause is not the drill's");
+    assert!(!fake.requests().contains(&"resume".to_owned()), "the pause is not the drill's");
 }
 
 #[tokio::test]
 async fn an_unhealthy_cluster_aborts_the_drill_after_a_delay() {
     let waiting = "[[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
-    for (unwell, said) in [(0, "no quorum"), (1, "sbg-2 is not heard"), (2, "sbg-meet-1 is unhealthy")] {
+    for (unwell, expected) in [(0, "no quorum"), (1, "sbg-2 is not heard"), (2, "sbg-meet-1 is unhealthy")] {
         let fake = FakeLiveCluster::new();
         fake.after("begin", move |fake| {
             let mut world = fake.world();
@@ -173,9 +173,9 @@ async fn an_unhealthy_cluster_aborts_the_drill_after_a_delay() {
         // A brief problem does not abort the drill.
         let began = std::time::Instant::now();
         let done = drill(&fake, &scenario(waiting)).await;
-        assert!(done.report.broken[0].contains(said), "{said}: {:?}", done.report.broken);
+        assert!(done.report.broken[0].contains(expected), "{expected}: {:?}", done.report.broken);
         assert_eq!(done.outcome, DrillOutcome::Aborted);
-        assert!(began.elapsed() > Duration::from_secs(2), "{said}: {:?}", began.elapsed());
+        assert!(began.elapsed() > Duration::from_secs(2), "{expected}: {:?}", began.elapsed());
     }
 }
 
@@ -219,7 +219,7 @@ async fn leadership_goes_to_the_requested_target() {
                  [[step]]\ndo.lead = { to = \"witness\" }\n[[step]]\ndo.lead = { to = \"witness\" }\n";
     let done = drill(&fake, &scenario(steps)).await;
     assert_eq!(done.outcome, DrillOutcome::Passed, "{:?}", done.report.broken);
-    let led: Vec<_> = fake.asked().into_iter().filter(|asked| asked.starts_with("lead")).collect();
+    let led: Vec<_> = fake.requests().into_iter().filter(|request| request.starts_with("lead")).collect();
     assert_eq!(led, ["lead sbg-1", "lead sbg-2", "lead wit-1"]);
 }
 
@@ -237,7 +237,7 @@ async fn a_preview_lists_the_steps_without_side_effects() {
     assert_eq!(preview.predicted_outage, Duration::from_millis(80), "two moves");
     assert_eq!((preview.rooms, preview.tunnels), (Some(3), Some(12)));
     assert_eq!(preview.failing().count(), 0, "{:?}", preview.guards);
-    assert_eq!(fake.asked(), Vec::<String>::new());
+    assert_eq!(fake.requests(), Vec::<String>::new());
 
     let endless = "[[step]]\n[step.do.repeat]\ntimes = 1000\nevery = \"1m\"\nsteps = [{ do = \"resume\" }]\n";
     let error = prepare(&scenario(endless), &spec, ip, &fake).await.unwrap_err().to_string();

@@ -41,8 +41,8 @@ impl Network {
             for (host, lights) in hosts.iter_mut().zip(lights) {
                 let (there, back) = *late.next().unwrap();
                 let arrives = now + there;
-                let light = lights.iter().any(|(from, to)| (*from..*to).contains(&arrives));
-                let answered = light && !lost.next().unwrap();
+                let is_unblocked = lights.iter().any(|(from, to)| (*from..*to).contains(&arrives));
+                let answered = is_unblocked && !lost.next().unwrap();
                 let answered = answered.then(|| start + u32::try_from(arrives + back).unwrap() * US);
                 host.probe(Probe { sent: start + u32::try_from(now).unwrap() * US, answered });
             }
@@ -165,9 +165,9 @@ fn handovers() -> impl Strategy<Value = (UnblockedPeriods, u64)> {
     proptest::collection::vec((0_usize..3, 30_000_u64..80_000, 0_u64..20_000), 1..8).prop_map(|tenures| {
         let mut lights = vec![Vec::new(); 3];
         let mut now = 0;
-        for (host, light, dark) in tenures {
-            lights[host].push((now, now + light));
-            now += light + dark;
+        for (host, unblocked_for, blocked_for) in tenures {
+            lights[host].push((now, now + unblocked_for));
+            now += unblocked_for + blocked_for;
         }
         (lights, now)
     })

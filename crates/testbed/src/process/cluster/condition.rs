@@ -35,8 +35,8 @@ impl Cluster {
     pub fn instance_is_well(&mut self, instance: &UpstreamName) -> bool {
         let place = self.layout.instances.iter().find(|place| place.name == *instance);
         let host = place.and_then(|place| place.beside.as_ref()).map_or(instance.as_str(), NodeName::as_str);
-        let told = fs::read_to_string(self.files.answers(instance)).unwrap_or_default();
-        let answers_well = told.is_empty() || told.trim() == ResponseMode::Well.to_string();
+        let mode = fs::read_to_string(self.files.answers(instance)).unwrap_or_default();
+        let answers_well = mode.is_empty() || mode.trim() == ResponseMode::Well.to_string();
         let is_reached = !self.is_cut(host);
         let age = self.children.age(&ProcessName::Instance(instance.clone()));
         answers_well && is_reached && age.is_some_and(|age| age >= START_MAX)
