@@ -47,17 +47,17 @@ pub(crate) async fn handshake(
     Ok(())
 }
 
-fn check_reply(asked: &[u8], answer: &[u8]) -> Result<(), StoreDownReason> {
+fn check_reply(command_name: &[u8], answer: &[u8]) -> Result<(), StoreDownReason> {
     if let Some(error) = answer.strip_prefix(b"-") {
         return Err(match error.split(|byte| *byte == b' ').next().unwrap_or_default() {
-            _ if asked == b"AUTH" => StoreDownReason::Authentication,
+            _ if command_name == b"AUTH" => StoreDownReason::Authentication,
             b"NOAUTH" | b"WRONGPASS" => StoreDownReason::Authentication,
             b"LOADING" => StoreDownReason::Loading,
             // Servers before 2.6.9, and users without permission to set a name.
-            _ if asked == b"CLIENT" => return Ok(()),
+            _ if command_name == b"CLIENT" => return Ok(()),
             _ => StoreDownReason::Refusing,
         });
     }
-    let is_replica = asked == b"ROLE" && !answer.starts_with(b"*3\r\n$6\r\nmaster\r\n");
+    let is_replica = command_name == b"ROLE" && !answer.starts_with(b"*3\r\n$6\r\nmaster\r\n");
     if is_replica { Err(StoreDownReason::ReadOnly) } else { Ok(()) }
 }

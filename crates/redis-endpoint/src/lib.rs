@@ -37,7 +37,7 @@ const CLIENTS_MAX: u32 = 10_000;
 #[derive(Debug, Clone, Copy)]
 pub struct RedisEndpointOptions {
     /// Command timeout. A command that exceeds it gets a retryable error.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Time that a server may owe a reply before the connection is replaced.
     pub answer_within: Duration,
     /// Maximum bytes of waiting commands per database.
@@ -52,7 +52,7 @@ impl RedisEndpointOptions {
     /// Returns the default settings.
     pub fn new(clock: fn() -> BootTime) -> Self {
         Self {
-            patience: Duration::from_secs(5),
+            timeout: Duration::from_secs(5),
             answer_within: Duration::from_secs(1),
             waiting_bytes_max: 64 * 1024 * 1024,
             serve_stale: None,
@@ -97,9 +97,9 @@ impl RedisEndpoint {
         Self(Rc::new(lanes))
     }
 
-    /// Changes [`RedisEndpointOptions::patience`] and [`RedisEndpointOptions::serve_stale`]. No connection is closed.
-    pub fn configure(&self, patience: Duration, serve_stale: Option<Duration>) {
-        let options = RedisEndpointOptions { patience, serve_stale, ..self.0.options.get() };
+    /// Changes [`RedisEndpointOptions::timeout`] and [`RedisEndpointOptions::serve_stale`]. No connection is closed.
+    pub fn configure(&self, timeout: Duration, serve_stale: Option<Duration>) {
+        let options = RedisEndpointOptions { timeout, serve_stale, ..self.0.options.get() };
         self.0.options.set(options);
         for lane in self.0.by_database.borrow().values() {
             lane.configure(options);

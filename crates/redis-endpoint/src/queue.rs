@@ -164,8 +164,8 @@ impl Queue {
         if let Some((outbox, _)) = self.requests.front().and_then(|request| request.asker.as_ref()) {
             outbox.flush(); // flush the replies that were held back for later ones
         }
-        let told = std::mem::take(&mut self.sent);
-        let again: Vec<_> = self.requests.drain(..told).collect();
+        let in_flight = std::mem::take(&mut self.sent);
+        let again: Vec<_> = self.requests.drain(..in_flight).collect();
         let mut lost = Vec::new();
         for (index, request) in again.into_iter().enumerate().rev() {
             if request.asker.is_none() {

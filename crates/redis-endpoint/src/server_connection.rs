@@ -61,7 +61,7 @@ impl ServerDisconnect {
     fn text(&self) -> String {
         match self {
             Self::Why(why) => why.to_string(),
-            Self::NotNow(said) => format!("it responds with {said}"),
+            Self::NotNow(code) => format!("it responds with {code}"),
             Self::Nowhere(why) => why.clone(),
             Self::Permit => "the primary server is being chosen".to_owned(),
         }
@@ -140,7 +140,7 @@ impl ServerConnection {
 
     /// Whether the outage has lasted long enough to serve stale replies.
     fn should_serve_stale(&self) -> bool {
-        let after = STALE_AFTER.min(self.options.get().patience / 2);
+        let after = STALE_AFTER.min(self.options.get().timeout / 2);
         self.away.borrow().as_ref().is_some_and(|(since, _)| since.elapsed() >= after)
     }
 
@@ -178,7 +178,7 @@ impl ServerConnection {
             }
         }
         if let Some((since, why)) = &*self.away.borrow()
-            && since.elapsed() >= self.options.get().patience
+            && since.elapsed() >= self.options.get().timeout
         {
             // Fail fast, because earlier commands have already timed out in this outage.
             return self.no_answer(request, why);
@@ -203,7 +203,7 @@ impl ServerConnection {
                 self.begun.notified().await;
                 continue;
             };
-            let left = self.options.get().patience.saturating_sub(came.elapsed());
+            let left = self.options.get().timeout.saturating_sub(came.elapsed());
             if !left.is_zero() {
                 // The timeout may be reconfigured meanwhile.
                 sleep(left.min(LOOK_EVERY)).await;
@@ -214,7 +214,7 @@ impl ServerConnection {
                 .borrow()
                 .as_ref()
                 .map_or_else(|| StoreDownReason::ResponseTimeout.to_string(), |(_, why)| why.clone());
-            let expired = self.queue.borrow_mut().expire(self.options.get().patience, &no_answer(&why));
+            let expired = self.queue.borrow_mut().expire(self.options.get().timeout, &no_answer(&why));
             add(&self.tally.unanswered, expired);
         }
     }
@@ -322,11 +322,11 @@ impl ServerConnection {
             let since = away.as_ref().map_or_else(Instant::now, |(since, _)| *since);
             *away = Some((since, text));
         }
-        let told = self.queue.borrow().in_flight();
+        let in_flight = self.queue.borrow().in_flight();
         let unknown =
             self.queue.borrow_mut().requeue_after_disconnect(matches!(lost, ServerDisconnect::NotNow(_)));
         add(&self.tally.unknown, unknown.len());
-        add(&self.tally.repeated, told - unknown.len());
+        add(&self.tally.repeated, in_flight - unknown.len());
         for request in unknown {
             request.answer(
                 b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this was done\r\n",
@@ -342,16 +342,16 @@ impl ServerConnection {
         let now = Instant::now();
         let oldest = self.queue.borrow().oldest();
         let is_tired =
-            oldest.is_some_and(|came| now.duration_since(came) >= self.options.get().patience / 4 * 3);
+            oldest.is_some_and(|came| now.duration_since(came) >= self.options.get().timeout / 4 * 3);
         if is_tired {
             self.pass_errors.set(Some(now + FRANK_FOR));
         }
         if self.pass_errors.get().is_some_and(|until| now < until) {
             return Ok(());
         }
-        let said = answer.split(|byte| *byte == b' ').next().unwrap_or_default();
+        let code = answer.split(|byte| *byte == b' ').next().unwrap_or_default();
         Err(ServerDisconnect::NotNow(
-            String::from_utf8_lossy(said).trim_matches(['-', '\r', '\n']).to_owned(),
+            String::from_utf8_lossy(code).trim_matches(['-', '\r', '\n']).to_owned(),
         ))
     }
 

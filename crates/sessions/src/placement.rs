@@ -98,64 +98,64 @@ fn share(of: Duration, hundredths: u32) -> Duration {
 
 impl Inner {
     /// Answers the query from memory, if possible.
-    pub(crate) fn remembered(&self, wish: &PlacementQuery) -> Option<PlacementResult> {
-        let pin = self.table.find(wish.room, wish.replace.as_ref())?;
+    pub(crate) fn remembered(&self, query: &PlacementQuery) -> Option<PlacementResult> {
+        let pin = self.table.find(query.room, query.replace.as_ref())?;
         Some(placed(pin, PlacementSource::Memory))
     }
 
     /// Waits for the shared decision, and decides locally if that times out.
     pub(crate) async fn decide_in_time(
         self: &Arc<Self>,
-        wish: PlacementQuery,
+        query: PlacementQuery,
         proposal: UpstreamName,
     ) -> Result<PlacementResult, PlacementError> {
         let limit = self.options.store_timeout * WHOLE_TIMES;
-        if let Some(mut decision) = self.join(&wish, &proposal)
+        if let Some(mut decision) = self.join(&query, &proposal)
             && let Some(Ok(decision)) = self.timeout(limit, decision.wait_for(Option::is_some)).await
             && let Some(decision) = decision.clone()
         {
             return decision;
         }
-        self.decide_alone(&wish, proposal)
+        self.decide_alone(&query, proposal)
     }
 
     /// Runs the full algorithm: the local replica, then the store, the peers and finally the proposal.
     pub(crate) async fn decide(
         &self,
-        wish: &PlacementQuery,
+        query: &PlacementQuery,
         proposal: UpstreamName,
     ) -> Result<PlacementResult, PlacementError> {
         let begun = self.now();
         let deadline = begun + share(self.options.store_timeout * WHOLE_TIMES, DECISION_SHARE);
         let store_deadline = begun + self.options.store_timeout;
-        if let Some(pin) = self.store.replica(wish.room) {
-            let pin = self.table.adopt_placement(wish.room, pin, wish.replace.as_ref());
-            if wish.is_met_by(&pin) {
+        if let Some(pin) = self.store.replica(query.room) {
+            let pin = self.table.adopt_placement(query.room, pin, query.replace.as_ref());
+            if query.is_met_by(&pin) {
                 return Ok(placed(pin, PlacementSource::Store));
             }
         }
         if self.knows_no_quorum() {
-            return self.find_existing(wish, store_deadline, deadline, PlacementError::QuorumUnknown).await;
+            return self.find_existing(query, store_deadline, deadline, PlacementError::QuorumUnknown).await;
         }
-        let mut asked = None;
+        let mut peers_complete = None;
         if self.store_may_have_forgotten() {
-            match self.ask_peers(wish, deadline.min(begun + ASK_FIRST_MAX)).await {
+            match self.ask_peers(query, deadline.min(begun + ASK_FIRST_MAX)).await {
                 PeerLookup::Found(found) => return Ok(found),
-                PeerLookup::Unknown { complete } => asked = Some(complete),
+                PeerLookup::Unknown { complete } => peers_complete = Some(complete),
             }
         }
-        let Ok(admitted) = self.admit(wish) else {
-            return self.find_existing(wish, store_deadline, deadline, PlacementError::TooManyNewRooms).await;
+        let Ok(admitted) = self.admit(query) else {
+            return self.find_existing(query, store_deadline, deadline, PlacementError::TooManyNewRooms).await;
         };
         // Check the deadline, because after a process pause the peers' earlier answers are stale.
         while self.store_answers() && self.now() < store_deadline {
             let request = PlaceRequest {
-                room: wish.room,
+                room: query.room,
                 proposal: proposal.clone(),
-                replace: wish.replace.clone(),
+                replace: query.replace.clone(),
                 token: self.token(),
-                ttl: self.ttl_of(wish),
-                peers_asked: asked == Some(true),
+                ttl: self.ttl_of(query),
+                peers_asked: peers_complete == Some(true),
             };
             let Some(answer) = self.timeout_at(store_deadline, self.store.place(request)).await else {
                 self.store_breaker.note_timeout(self.now());
@@ -164,22 +164,22 @@ impl Inner {
             self.store_breaker.note_answer();
             match answer {
                 Ok(Placement::At { pin, new }) => {
-                    let pin = self.table.adopt_placement(wish.room, pin, wish.replace.as_ref());
+                    let pin = self.table.adopt_placement(query.room, pin, query.replace.as_ref());
                     if new {
                         admitted.spend();
-                        self.queue_gossip(PinUpdate { room: wish.room, pin: pin.clone() });
+                        self.queue_gossip(PinUpdate { room: query.room, pin: pin.clone() });
                     }
                     return Ok(placed(pin, PlacementSource::Store));
                 }
-                Ok(Placement::AskPeersFirst) if asked.is_none() => {
+                Ok(Placement::AskPeersFirst) if peers_complete.is_none() => {
                     let until = store_deadline.min(self.now() + ASK_FIRST_MAX);
-                    match self.ask_peers(wish, until).await {
+                    match self.ask_peers(query, until).await {
                         PeerLookup::Found(found) => return Ok(found),
-                        PeerLookup::Unknown { complete } => asked = Some(complete),
+                        PeerLookup::Unknown { complete } => peers_complete = Some(complete),
                     }
                 }
-                Ok(Placement::Stale { known: Some(pin), .. }) if wish.is_met_by(&pin) => {
-                    let pin = self.table.adopt_placement(wish.room, pin, wish.replace.as_ref());
+                Ok(Placement::Stale { known: Some(pin), .. }) if query.is_met_by(&pin) => {
+                    let pin = self.table.adopt_placement(query.room, pin, query.replace.as_ref());
                     return Ok(placed(pin, PlacementSource::Store));
                 }
                 Ok(Placement::Stale { seen, .. }) => {
@@ -194,12 +194,12 @@ impl Inner {
             }
         }
         // A peer that missed the short first query may respond in the remaining time.
-        if asked != Some(true)
-            && let PeerLookup::Found(found) = self.ask_peers(wish, deadline).await
+        if peers_complete != Some(true)
+            && let PeerLookup::Found(found) = self.ask_peers(query, deadline).await
         {
             return Ok(found);
         }
-        self.decide_admitted(wish, proposal, admitted)
+        self.decide_admitted(query, proposal, admitted)
     }
 
     fn knows_no_quorum(&self) -> bool {
@@ -208,59 +208,59 @@ impl Inner {
     }
 
     /// Applies the rate limit only to rooms that this node believes to be new.
-    fn admit(&self, wish: &PlacementQuery) -> Result<RoomPermit<'_>, PlacementError> {
-        if wish.replace.is_some() || self.table.peek(wish.room).is_some() {
+    fn admit(&self, query: &PlacementQuery) -> Result<RoomPermit<'_>, PlacementError> {
+        if query.replace.is_some() || self.table.peek(query.room).is_some() {
             return Ok(RoomPermit::uncounted());
         }
         self.new_rooms.admit(self.now()).ok_or(PlacementError::TooManyNewRooms)
     }
 
     /// Returns the full TTL for a proven or moving room, and the short TTL for a new one.
-    fn ttl_of(&self, wish: &PlacementQuery) -> Duration {
-        let known = wish.replace.is_some() || self.table.is_proven(wish.room);
+    fn ttl_of(&self, query: &PlacementQuery) -> Duration {
+        let known = query.replace.is_some() || self.table.is_proven(query.room);
         if known { self.options.room_ttl } else { self.options.unproven_ttl() }
     }
 
     /// Looks up an existing room without placing a new one.
     async fn find_existing(
         &self,
-        wish: &PlacementQuery,
+        query: &PlacementQuery,
         store_deadline: RuntimeInstant,
         deadline: RuntimeInstant,
         otherwise: PlacementError,
     ) -> Result<PlacementResult, PlacementError> {
         let mut certainly_new = false;
         if self.store_answers()
-            && let Some(Ok(known)) = self.timeout_at(store_deadline, self.store.get(wish.room)).await
+            && let Some(Ok(known)) = self.timeout_at(store_deadline, self.store.get(query.room)).await
         {
             certainly_new = known.is_none() && !self.store_may_have_forgotten();
-            if let Some(pin) = known.filter(|pin| wish.is_met_by(pin)) {
-                let pin = self.table.adopt_placement(wish.room, pin, wish.replace.as_ref());
+            if let Some(pin) = known.filter(|pin| query.is_met_by(pin)) {
+                let pin = self.table.adopt_placement(query.room, pin, query.replace.as_ref());
                 return Ok(placed(pin, PlacementSource::Store));
             }
         }
         // A flood of new room names must not become a flood of queries to every node.
         if !(certainly_new && otherwise == PlacementError::TooManyNewRooms)
-            && let PeerLookup::Found(found) = self.ask_peers(wish, deadline).await
+            && let PeerLookup::Found(found) = self.ask_peers(query, deadline).await
         {
             return Ok(found);
         }
         // An untrusted pin from memory is better than making the room unreachable.
-        let known = self.table.peek(wish.room).filter(|pin| wish.is_met_by(pin));
+        let known = self.table.peek(query.room).filter(|pin| query.is_met_by(pin));
         known.map(|pin| placed(pin, PlacementSource::Memory)).ok_or(otherwise)
     }
 
-    async fn ask_peers(&self, wish: &PlacementQuery, until: RuntimeInstant) -> PeerLookup {
-        let within = until.since(self.now()).saturating_sub(ASK_MARGIN);
-        if within.is_zero() {
+    async fn ask_peers(&self, query: &PlacementQuery, until: RuntimeInstant) -> PeerLookup {
+        let timeout = until.since(self.now()).saturating_sub(ASK_MARGIN);
+        if timeout.is_zero() {
             return PeerLookup::Unknown { complete: false };
         }
-        let asked = self.timeout_at(until, self.spread.ask_peers(wish.room, within)).await;
-        let PeersAnswer { pin, complete } = asked.unwrap_or_default();
+        let response = self.timeout_at(until, self.spread.ask_peers(query.room, timeout)).await;
+        let PeersAnswer { pin, complete } = response.unwrap_or_default();
         let Some(heard) = pin else { return PeerLookup::Unknown { complete } };
         // Adopt the pin even if it names the upstream being replaced, because the replacement must exceed its version.
-        let pin = self.table.adopt_from_peer(wish.room, heard, true);
-        if wish.is_met_by(&pin) {
+        let pin = self.table.adopt_from_peer(query.room, heard, true);
+        if query.is_met_by(&pin) {
             PeerLookup::Found(placed(pin, PlacementSource::Peer))
         } else {
             PeerLookup::Unknown { complete }
@@ -271,31 +271,31 @@ impl Inner {
     /// proposals agree.
     pub(crate) fn decide_alone(
         &self,
-        wish: &PlacementQuery,
+        query: &PlacementQuery,
         proposal: UpstreamName,
     ) -> Result<PlacementResult, PlacementError> {
-        let admitted = self.admit(wish)?;
-        self.decide_admitted(wish, proposal, admitted)
+        let admitted = self.admit(query)?;
+        self.decide_admitted(query, proposal, admitted)
     }
 
     fn decide_admitted(
         &self,
-        wish: &PlacementQuery,
+        query: &PlacementQuery,
         proposal: UpstreamName,
         admitted: RoomPermit<'_>,
     ) -> Result<PlacementResult, PlacementError> {
         if self.knows_no_quorum() {
-            let known = self.table.peek(wish.room).filter(|pin| wish.is_met_by(pin));
+            let known = self.table.peek(query.room).filter(|pin| query.is_met_by(pin));
             return known
                 .map(|pin| placed(pin, PlacementSource::Memory))
                 .ok_or(PlacementError::QuorumUnknown);
         }
-        let (pin, new) = self.table.decide(wish.room, proposal, wish.replace.as_ref(), self.token());
+        let (pin, new) = self.table.decide(query.room, proposal, query.replace.as_ref(), self.token());
         if !new {
             return Ok(placed(pin, PlacementSource::Memory));
         }
         admitted.spend();
-        self.queue_gossip(PinUpdate { room: wish.room, pin: pin.clone() });
+        self.queue_gossip(PinUpdate { room: query.room, pin: pin.clone() });
         self.keep_soon.notify_one();
         Ok(placed(pin, PlacementSource::Proposal))
     }

@@ -68,11 +68,11 @@ impl Runtime for TokioAdapter {
 /// Returns the result of `work`, or `None` on timeout.
 pub(crate) async fn timeout<T>(
     runtime: &dyn Runtime,
-    within: Duration,
+    duration: Duration,
     work: impl Future<Output = T>,
 ) -> Option<T> {
     let mut work = pin!(work);
-    let sleep = runtime.sleep(within);
+    let sleep = runtime.sleep(duration);
     tokio::select! {
         biased;
         result = &mut work => Some(result),

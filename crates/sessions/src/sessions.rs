@@ -148,8 +148,8 @@ impl Inner {
         self.runtime.now()
     }
 
-    pub(crate) async fn timeout<T>(&self, within: Duration, work: impl Future<Output = T>) -> Option<T> {
-        timeout(&*self.runtime, within, work).await
+    pub(crate) async fn timeout<T>(&self, duration: Duration, work: impl Future<Output = T>) -> Option<T> {
+        timeout(&*self.runtime, duration, work).await
     }
 
     pub(crate) async fn timeout_at<T>(
@@ -181,25 +181,25 @@ impl Inner {
     /// `None` if too many are pending.
     pub(crate) fn join(
         self: &Arc<Self>,
-        wish: &PlacementQuery,
+        query: &PlacementQuery,
         proposal: &UpstreamName,
     ) -> Option<watch::Receiver<Decision>> {
         let mut deciding = lock(&self.deciding);
-        if let Some(decision) = deciding.get(wish) {
+        if let Some(decision) = deciding.get(query) {
             return Some(decision.clone());
         }
         if deciding.len() >= self.options.placements_max {
             metrics::counter!("twinsite_sessions_placements_crowded_total").increment(1);
             return None;
         }
-        let (tell, decision) = watch::channel(None);
-        deciding.insert(wish.clone(), decision.clone());
+        let (sender, decision) = watch::channel(None);
+        deciding.insert(query.clone(), decision.clone());
         drop(deciding);
-        let (inner, wish, proposal) = (Arc::clone(self), wish.clone(), proposal.clone());
+        let (inner, query, proposal) = (Arc::clone(self), query.clone(), proposal.clone());
         self.runtime.spawn(Box::pin(async move {
-            let result = inner.decide(&wish, proposal).await;
-            lock(&inner.deciding).remove(&wish);
-            tell.send_replace(Some(result));
+            let result = inner.decide(&query, proposal).await;
+            lock(&inner.deciding).remove(&query);
+            sender.send_replace(Some(result));
         }));
         Some(decision)
     }
@@ -280,11 +280,11 @@ impl Sessions {
         proposal: UpstreamName,
         replace: Option<UpstreamName>,
     ) -> Result<PlacementResult, PlacementError> {
-        let wish = PlacementQuery { room, replace };
-        if let Some(placed) = self.inner.remembered(&wish) {
+        let query = PlacementQuery { room, replace };
+        if let Some(placed) = self.inner.remembered(&query) {
             return Ok(placed);
         }
-        self.inner.decide_in_time(wish, proposal).await
+        self.inner.decide_in_time(query, proposal).await
     }
 
     /// Reports rooms with a live tunnel and the tunnel's upstream, which proves their placement. Call it for

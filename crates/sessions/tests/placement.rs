@@ -198,13 +198,13 @@ async fn outdated_gossip_is_corrected_even_for_an_unused_room() {
     options.keep_interval = Duration::from_millis(40);
     let bench = fixture(options, Script::default());
     // A node decided this pin and lost power before writing it. The other nodes have the store's pin.
-    let tell =
+    let make_gossip =
         |pin| Gossip { from: NodeId(2), pins: vec![PinUpdate { room: room(1), pin }], connections: None };
-    bench.sessions.receive(tell(pin("two", 9)));
-    let told = bench.peers.broadcasts();
-    eventually("two turns of the keeper", || bench.peers.broadcasts() >= told + 2).await;
+    bench.sessions.receive(make_gossip(pin("two", 9)));
+    let broadcasts_before = bench.peers.broadcasts();
+    eventually("two turns of the keeper", || bench.peers.broadcasts() >= broadcasts_before + 2).await;
     assert_eq!(bench.store.kept().len(), 0, "what is heard is written by who decided it");
-    bench.sessions.receive(tell(pin("one", 8)));
+    bench.sessions.receive(make_gossip(pin("one", 8)));
     eventually("the store hears of it", || !bench.store.kept().is_empty()).await;
     let ours = PinUpdate { room: room(1), pin: pin("two", 9) };
     assert_eq!(bench.store.kept()[0].0, ours);

@@ -14,7 +14,7 @@ use twinsite_model::{BootTime, Token};
 use twinsite_redis_endpoint::{Permit, RedisEndpointListener, RedisEndpointOptions, Route};
 use twinsite_sessions::RedisServer;
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 fn now() -> BootTime {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
@@ -32,7 +32,7 @@ fn server_settings(redis: &Redis) -> Arc<RedisServer> {
 }
 
 fn options() -> RedisEndpointOptions {
-    RedisEndpointOptions { patience: PATIENCE, answer_within: PATIENCE / 8, ..RedisEndpointOptions::new(now) }
+    RedisEndpointOptions { timeout: TIMEOUT, answer_within: TIMEOUT / 8, ..RedisEndpointOptions::new(now) }
 }
 
 impl Endpoint {
@@ -151,12 +151,12 @@ fn commands_time_out_and_a_later_retry_succeeds() {
     let answer = client.ask(&["GET", "a"]);
     let waited = begun.elapsed();
     assert!(answer.starts_with("-TRYAGAIN twinsite: no answer from Redis"), "{answer}");
-    assert!((PATIENCE..PATIENCE + Duration::from_millis(100)).contains(&waited), "{waited:?}");
+    assert!((TIMEOUT..TIMEOUT + Duration::from_millis(100)).contains(&waited), "{waited:?}");
     // The outage has now lasted longer than the command timeout.
-    std::thread::sleep(PATIENCE / 2);
+    std::thread::sleep(TIMEOUT / 2);
     let begun = Instant::now();
     assert!(client.ask(&["GET", "a"]).starts_with("-TRYAGAIN"));
-    assert!(begun.elapsed() < PATIENCE / 4, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < TIMEOUT / 4, "{:?}", begun.elapsed());
     redis.thaw();
     let begun = Instant::now();
     while client.ask(&["GET", "a"]) != "1" {
@@ -169,7 +169,7 @@ fn commands_time_out_and_a_later_retry_succeeds() {
 #[test]
 fn expired_commands_do_not_delay_later_timeouts() {
     let Some(redis) = Redis::start() else { return };
-    let options = RedisEndpointOptions { answer_within: 2 * PATIENCE, ..options() };
+    let options = RedisEndpointOptions { answer_within: 2 * TIMEOUT, ..options() };
     let endpoint = Endpoint::with(options, Route::To { server: server_settings(&redis), under: None });
     let (mut one, mut other) = (endpoint.client(), endpoint.client());
     assert_eq!(one.ask(&["SET", "a", "1"]), "+OK");
@@ -177,7 +177,7 @@ fn expired_commands_do_not_delay_later_timeouts() {
     for client in [&mut one, &mut other] {
         let begun = Instant::now();
         assert!(client.ask(&["GET", "a"]).starts_with("-TRYAGAIN"));
-        assert!(begun.elapsed() < PATIENCE + Duration::from_millis(100), "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < TIMEOUT + Duration::from_millis(100), "{:?}", begun.elapsed());
     }
 }
 
@@ -193,11 +193,11 @@ fn stale_replies_keep_users_logged_in_during_an_outage() {
     let begun = Instant::now();
     other.send(&["DEL", "sess:b"]); // bob logs out
     assert_eq!(client.ask(&["GET", "sess:a"]), "ada", "a change of the primary would have been over by now");
-    assert!((PATIENCE / 4..PATIENCE).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+    assert!((TIMEOUT / 4..TIMEOUT).contains(&begun.elapsed()), "{:?}", begun.elapsed());
     let begun = Instant::now();
     assert_eq!(client.ask(&["GET", "sess:a"]), "ada");
     assert_eq!(client.ask(&["EXPIRE", "sess:a", "3600"]), ":1");
-    assert!(begun.elapsed() < PATIENCE / 4, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < TIMEOUT / 4, "{:?}", begun.elapsed());
     for (command, why) in [(&["GET", "sess:b"][..], "he has left"), (&["SET", "sess:c", "eve"], "a login")] {
         assert!(client.ask(command).starts_with("-TRYAGAIN"), "{why}");
     }
@@ -282,7 +282,7 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
     assert!(other.ask(&["SET", "b", "3"]).starts_with("-READONLY"));
     let begun = Instant::now();
     assert!(other.ask(&["SET", "b", "3"]).starts_with("-READONLY"));
-    assert!(begun.elapsed() < PATIENCE / 4);
+    assert!(begun.elapsed() < TIMEOUT / 4);
 }
 
 /// The endpoint replies as a server would, and clients do not interfere with each other.

@@ -156,9 +156,9 @@ impl RedisAdmin {
     /// Swaps roles with the replica as soon as the replica has caught up.
     pub async fn hand_over(&self, other: SocketAddr) -> Result<(), StoreDownReason> {
         self.configure_replication().await?;
-        let (host, port, within) =
+        let (host, port, timeout_ms) =
             (other.ip().to_string(), other.port().to_string(), HAND_OVER_WITHIN.to_string());
-        self.run_command(&["FAILOVER", "TO", &host, &port, "TIMEOUT", &within]).await
+        self.run_command(&["FAILOVER", "TO", &host, &port, "TIMEOUT", &timeout_ms]).await
     }
 
     /// Aborts a hand-over in progress. With an unresponsive target, the hand-over would otherwise last for

@@ -81,7 +81,7 @@ pub(super) struct ConnectionManager {
     pub status: watch::Sender<StoreStatus>,
     pub lives: watch::Sender<u64>,
     /// Requests an immediate health check, after a command failed or the token changed.
-    pub examine: Notify,
+    pub check_requested: Notify,
     /// The fatal connection error that a command encountered, if any.
     verdict: Mutex<Option<StoreDownReason>>,
     asserted: Mutex<Token>,
@@ -100,7 +100,7 @@ impl ConnectionManager {
             live: ArcSwapOption::empty(),
             status: watch::Sender::new(starting),
             lives: watch::Sender::new(0),
-            examine: Notify::new(),
+            check_requested: Notify::new(),
             verdict: Mutex::default(),
             asserted: Mutex::default(),
             clock_offset: AtomicI64::new(i64::MIN),
@@ -112,7 +112,7 @@ impl ConnectionManager {
         let mut asserted = self.asserted.lock().unwrap_or_else(PoisonError::into_inner);
         if token > *asserted {
             *asserted = token;
-            self.examine.notify_one();
+            self.check_requested.notify_one();
         }
     }
 
@@ -131,18 +131,18 @@ impl ConnectionManager {
         if offset == i64::MIN {
             return 0;
         }
-        let patience = i64::try_from(self.config.response_timeout.as_millis()).unwrap_or(i64::MAX / 4);
-        self.uptime_ms().saturating_add(offset).saturating_add(patience)
+        let timeout_ms = i64::try_from(self.config.response_timeout.as_millis()).unwrap_or(i64::MAX / 4);
+        self.uptime_ms().saturating_add(offset).saturating_add(timeout_ms)
     }
 
     /// Records a command's error. Some errors end the connection.
     pub(super) fn note(&self, error: &RedisError) -> StoreDownReason {
         let why = reason(error);
         if why == StoreDownReason::ResponseTimeout {
-            self.examine.notify_one();
+            self.check_requested.notify_one();
         } else if why != StoreDownReason::Protocol {
             *self.verdict.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
-            self.examine.notify_one();
+            self.check_requested.notify_one();
         }
         why
     }
@@ -191,7 +191,7 @@ impl ConnectionManager {
         self.lives.send_modify(|life| *life += 1);
         self.set_status(Ok(StoreRole::Primary));
         let why = loop {
-            let _ = timeout(self.config.beat_interval, self.examine.notified()).await;
+            let _ = timeout(self.config.beat_interval, self.check_requested.notified()).await;
             if let Some(why) = *self.verdict.lock().unwrap_or_else(PoisonError::into_inner) {
                 break why;
             }

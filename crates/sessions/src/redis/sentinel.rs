@@ -17,9 +17,9 @@ pub async fn primary_by_sentinels(
     name: &str,
     dial: &DialMap,
 ) -> Option<(String, u16)> {
-    let asked = sentinels.iter().map(|sentinel| ask(*sentinel, name, dial));
+    let queries = sentinels.iter().map(|sentinel| ask(*sentinel, name, dial));
     let mut votes = BTreeMap::<_, usize>::new();
-    for primary in futures_util::future::join_all(asked).await.into_iter().flatten().flatten() {
+    for primary in futures_util::future::join_all(queries).await.into_iter().flatten().flatten() {
         *votes.entry(primary).or_default() += 1;
     }
     votes.into_iter().max_by_key(|(_, votes)| *votes).map(|(primary, _)| primary)

@@ -1,7 +1,7 @@
 //! Authentication with credentials from files and from the environment, and TLS.
 
 use crate::redis_server::{RedisServer, config, free_port};
-use crate::{PATIENCE, name, place_request, status, up};
+use crate::{TIMEOUT, name, place_request, status, up};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -95,9 +95,9 @@ async fn credentials_come_from_the_environment() {
             .env(PASSWORD_VARIABLE, password)
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&output.stdout);
+        let stdout = String::from_utf8_lossy(&output.stdout);
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && said.contains("1 passed"), "{password:?}: {said}{errors}");
+        assert!(output.status.success() && stdout.contains("1 passed"), "{password:?}: {stdout}{errors}");
     }
 }
 
@@ -187,5 +187,5 @@ async fn a_server_that_speaks_no_tls_is_refused_in_time() {
             StoreStatus::Down { why: StoreDownReason::Tls | StoreDownReason::ConnectTimeout, .. }
         )
     };
-    tokio::time::timeout(PATIENCE, status(&store, wanted)).await.unwrap();
+    tokio::time::timeout(TIMEOUT, status(&store, wanted)).await.unwrap();
 }

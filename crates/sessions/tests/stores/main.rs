@@ -16,7 +16,7 @@ use twinsite_model::{RoomKey, Token, UpstreamName};
 use twinsite_sessions::{PinStore, PlaceRequest, StoreStatus};
 
 /// Timeout for every wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const ROOM_TTL: Duration = Duration::from_hours(1);
 
 fn room(number: u8) -> RoomKey {
@@ -42,7 +42,7 @@ fn place_request(number: u8, proposal: &str, token: Token) -> PlaceRequest {
 async fn status(store: &dyn PinStore, wanted: impl FnMut(&StoreStatus) -> bool) -> StoreStatus {
     let mut status = store.status();
     let last = store.status();
-    let reached = timeout(PATIENCE, status.wait_for(wanted)).await;
+    let reached = timeout(TIMEOUT, status.wait_for(wanted)).await;
     let Ok(reached) = reached else { panic!("the status stays {:?}", *last.borrow()) };
     *reached.unwrap()
 }
@@ -58,7 +58,7 @@ async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T
         if let Some(answer) = ask().await {
             return answer;
         }
-        assert!(begun.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        assert!(begun.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }

@@ -1,7 +1,7 @@
 //! A real `redis-server` per test, on a free port and in its own folder.
 
 use crate::contract::StoreUnderTest;
-use crate::{PATIENCE, up};
+use crate::{TIMEOUT, up};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -97,7 +97,7 @@ impl RedisServer {
 
     async fn answers(&mut self) -> bool {
         let begun = Instant::now();
-        while begun.elapsed() < PATIENCE {
+        while begun.elapsed() < TIMEOUT {
             if self.process.0.try_wait().unwrap().is_some() {
                 return false;
             }
@@ -142,11 +142,11 @@ impl RedisServer {
         let client = redis::Client::open(self.url()).unwrap();
         let mut command = redis::cmd(words[0]);
         command.arg(&words[1..]);
-        let asked = async {
+        let request = async {
             let mut connection = client.get_multiplexed_async_connection().await.unwrap();
             command.query_async(&mut connection).await.unwrap()
         };
-        timeout(PATIENCE, asked).await.unwrap()
+        timeout(TIMEOUT, request).await.unwrap()
     }
 }
 

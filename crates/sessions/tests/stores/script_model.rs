@@ -196,11 +196,11 @@ fn words(answer: Answer) -> Vec<String> {
     }
 }
 
-fn assert_same(told: &Data, real: &Data, seed: u64, step: u32) {
-    assert_eq!(told.token, real.token, "seed {seed}, step {step}");
-    assert_eq!(told.pins, real.pins, "seed {seed}, step {step}");
-    assert_eq!(told.presence, real.presence, "seed {seed}, step {step}");
-    assert_eq!(told.hashes, real.hashes, "seed {seed}, step {step}");
+fn assert_same(model: &Data, real: &Data, seed: u64, step: u32) {
+    assert_eq!(model.token, real.token, "seed {seed}, step {step}");
+    assert_eq!(model.pins, real.pins, "seed {seed}, step {step}");
+    assert_eq!(model.presence, real.presence, "seed {seed}, step {step}");
+    assert_eq!(model.hashes, real.hashes, "seed {seed}, step {step}");
 }
 
 #[tokio::test]
@@ -237,11 +237,11 @@ async fn the_simulations_model_matches_the_scripts() {
                 bench.data = bench.dump().await;
                 continue;
             }
-            let mut told = words(bench.data.apply(&call, before));
-            if matches!(call.what, ScriptCommand::Place { .. }) && told.len() == 2 && told[0] == "STALE" {
-                told.push(String::new());
+            let mut expected = words(bench.data.apply(&call, before));
+            if matches!(call.what, ScriptCommand::Place { .. }) && expected.len() == 2 && expected[0] == "STALE" {
+                expected.push(String::new());
             }
-            assert_eq!(told, answer, "seed {seed}, step {step}: {call:?}");
+            assert_eq!(expected, answer, "seed {seed}, step {step}: {call:?}");
             *came.entry(format!("{} {}", kind(&call.what), answer[0])).or_default() += 1;
             compared += 1;
             if step.is_multiple_of(50) {

@@ -9,8 +9,8 @@ pub(crate) enum BenchError {
     #[error("cannot start {program}: {source}; is it installed?")]
     Start { program: String, source: io::Error },
     /// A proxy did not become ready.
-    #[error("{proxy} exited or gave no valid response within {seconds} s; last log line: {said}")]
-    NotReady { proxy: String, seconds: u64, said: String },
+    #[error("{proxy} exited or gave no valid response within {seconds} s; last log line: {last_line}")]
+    NotReady { proxy: String, seconds: u64, last_line: String },
     /// A load generator failed.
     #[error("{program} failed: {why}")]
     Load { program: String, why: String },

@@ -113,12 +113,12 @@ impl ProxyProcess {
             let ended = matches!(self.child.try_wait(), Ok(Some(_)));
             if ended || Instant::now() > deadline {
                 // The last log line is the best diagnostic available.
-                let said = fs::read_to_string(&self.log).unwrap_or_default();
-                let said = said.lines().next_back().unwrap_or("nothing").to_owned();
+                let log = fs::read_to_string(&self.log).unwrap_or_default();
+                let last_line = log.lines().next_back().unwrap_or("nothing").to_owned();
                 return Err(BenchError::NotReady {
                     proxy: self.peer.to_string(),
                     seconds: READY_SECONDS,
-                    said,
+                    last_line,
                 });
             }
             sleep(Duration::from_millis(50));

@@ -12,7 +12,7 @@ const WITHIN: u8 = 1;
 const DRIFT: u8 = 1;
 const WAIT: u8 = WITHIN + DRIFT;
 const LAST_TICK: u8 = 5;
-const ERRANDS: u8 = 3;
+const CALLS: u8 = 3;
 
 /// A rule that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,8 +104,8 @@ struct ModelState {
     now: u8,
     term: u8,
     /// The call in the committed state.
-    errand: Option<ModelCall>,
-    errands: u8,
+    call: Option<ModelCall>,
+    last_call: u8,
     /// When the current leader learned of the recall.
     recalled_at: Option<u8>,
     nodes: [Node; 2],
@@ -144,9 +144,9 @@ impl ProviderCallModel {
     /// Returns the call that this node must make, according to its own copy of the state.
     fn is_mine(&self, world: &ModelState, node: usize) -> Option<ModelCall> {
         let this = &world.nodes[node];
-        let errand = this.knows?;
-        let same_life = errand.life == this.life || !self.rule(OmittedRule::Incarnation);
-        (errand.by == node && same_life && this.ended < errand.id).then_some(errand)
+        let call = this.knows?;
+        let same_life = call.life == this.life || !self.rule(OmittedRule::Incarnation);
+        (call.by == node && same_life && this.ended < call.id).then_some(call)
     }
 
     fn waited(&self, world: &ModelState) -> bool {
@@ -169,8 +169,8 @@ impl Model for ProviderCallModel {
         vec![ModelState {
             now: 0,
             term: 1,
-            errand: None,
-            errands: 0,
+            call: None,
+            last_call: 0,
             recalled_at: None,
             nodes: [node.clone(), node],
             newest_call: 0,
@@ -221,59 +221,59 @@ impl Model for ProviderCallModel {
             Action::Elect => {
                 world.term = 2;
                 // The new leader sees the committed state and counts from now, on its own clock.
-                let recalled = world.errand.is_some_and(|errand| errand.recalled);
+                let recalled = world.call.is_some_and(|call| call.recalled);
                 world.recalled_at = (recalled && self.rule(OmittedRule::NewTermWaits)).then_some(world.now);
             }
             Action::Send(by) => {
-                if world.errands == ERRANDS || (world.errand.is_some() && self.rule(OmittedRule::OneAtATime))
+                if world.last_call == CALLS || (world.call.is_some() && self.rule(OmittedRule::OneAtATime))
                 {
                     return None;
                 }
-                world.errands += 1;
+                world.last_call += 1;
                 let life = world.nodes[by].life;
-                world.errand = Some(ModelCall { id: world.errands, by, life, recalled: false });
+                world.call = Some(ModelCall { id: world.last_call, by, life, recalled: false });
                 world.recalled_at = None;
             }
             Action::Recall => {
-                let errand = world.errand.as_mut().filter(|errand| !errand.recalled)?;
-                errand.recalled = true;
+                let call = world.call.as_mut().filter(|call| !call.recalled)?;
+                call.recalled = true;
                 world.recalled_at = Some(world.now);
             }
             Action::WaitOut => {
-                if !world.errand?.recalled || !self.waited(&world) {
+                if !world.call?.recalled || !self.waited(&world) {
                     return None;
                 }
-                (world.errand, world.recalled_at, world.waited_out) = (None, None, true);
+                (world.call, world.recalled_at, world.waited_out) = (None, None, true);
             }
             Action::HearEnd(node) => {
-                let errand = world.errand?;
+                let call = world.call?;
                 let this = &world.nodes[node];
-                if errand.by != node || errand.life != this.life || this.ended != errand.id {
+                if call.by != node || call.life != this.life || this.ended != call.id {
                     return None;
                 }
-                (world.errand, world.recalled_at) = (None, None);
+                (world.call, world.recalled_at) = (None, None);
             }
             Action::Learn(node) => {
-                if world.errand.is_none() || world.nodes[node].knows == world.errand {
+                if world.call.is_none() || world.nodes[node].knows == world.call {
                     return None;
                 }
-                world.nodes[node].knows = world.errand;
+                world.nodes[node].knows = world.call;
             }
             Action::Ask(node) => {
-                let errand = self.is_mine(&world, node)?;
+                let call = self.is_mine(&world, node)?;
                 if world.nodes[node].phase != Phase::Idle {
                     return None;
                 }
                 world.nodes[node].phase = if self.rule(OmittedRule::Recheck) {
-                    Phase::Asked { id: errand.id, at: world.now }
+                    Phase::Asked { id: call.id, at: world.now }
                 } else {
-                    Phase::Confirmed { id: errand.id, at: world.now }
+                    Phase::Confirmed { id: call.id, at: world.now }
                 };
             }
             Action::QuorumAnswers(node) => {
                 let Phase::Asked { id, at } = world.nodes[node].phase else { return None };
-                let recalled = |errand: &ModelCall| errand.recalled && self.rule(OmittedRule::Recall);
-                let stands = world.errand.is_some_and(|errand| errand.id == id && !recalled(&errand));
+                let recalled = |call: &ModelCall| call.recalled && self.rule(OmittedRule::Recall);
+                let stands = world.call.is_some_and(|call| call.id == id && !recalled(&call));
                 world.nodes[node].phase = Phase::Answered { id, at, stands };
             }
             Action::AnswerArrives(node) => {
@@ -324,7 +324,7 @@ impl Model for ProviderCallModel {
                 world.waited_out && world.term == 2
             }),
             Property::sometimes("all errands end in a call", |_, world: &ModelState| {
-                world.newest_call == ERRANDS
+                world.newest_call == CALLS
             }),
         ]
     }

@@ -217,9 +217,9 @@ impl Model for Lease {
         }
         for node in 0..2 {
             let waits = |message: &Message| matches!(message, Message::Renew { node: of, .. } | Message::Grant { node: of, .. } if *of == node);
-            let asked =
+            let is_renewing =
                 world.leaders.iter().any(|leader| leader.round.is_some_and(|(renewal, _)| waits(&renewal)));
-            if !asked && !world.messages.iter().any(waits) {
+            if !is_renewing && !world.messages.iter().any(waits) {
                 actions.push(Action::Send(node));
             }
             if world.nodes[node].answers.is_some() {

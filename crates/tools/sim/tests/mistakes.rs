@@ -16,15 +16,15 @@ const WITHIN_CLUSTERS: u64 = 1_000;
 /// The lease rules have their own tests in the controller. `TWINSITE_MISTAKE` selects seeded bugs by a part of their name.
 #[test]
 fn every_seeded_bug_is_detected() {
-    let asked = std::env::var("TWINSITE_MISTAKE").unwrap_or_default();
+    let filter = std::env::var("TWINSITE_MISTAKE").unwrap_or_default();
     let shown = DisabledRule::ALL[..DisabledRule::OF_CONTROLLER]
         .iter()
         .copied()
         .map(SeededBug::Rule)
         .collect::<Vec<_>>();
     let mut mistakes = SeededBug::all();
-    mistakes.retain(|mistake| !shown.contains(mistake) && format!("{mistake:?}").contains(&asked));
-    assert_ne!(mistakes, [], "there is no {asked}");
+    mistakes.retain(|mistake| !shown.contains(mistake) && format!("{mistake:?}").contains(&filter));
+    assert_ne!(mistakes, [], "there is no {filter}");
     let remembered: BTreeMap<String, u64> = serde_json::from_str(include_str!("mistakes.json")).unwrap();
     let next = AtomicUsize::new(0);
     let missed = std::sync::Mutex::new(Vec::new());

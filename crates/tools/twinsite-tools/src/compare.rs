@@ -39,9 +39,9 @@ pub async fn run(arguments: CompareArguments, lab: Arc<LabNetwork>) -> Result<Ex
             cluster.layout(),
         )))
     };
-    let mut tell = |now: &str| anstream::eprintln!("{now}");
+    let mut on_progress = |now: &str| anstream::eprintln!("{now}");
     let comparison = tokio::select! {
-        comparison = comparison::compare(&lab, &options, &connect, &mut tell) => comparison,
+        comparison = comparison::compare(&lab, &options, &connect, &mut on_progress) => comparison,
         () = interrupted() => return Ok(Exit::Refused),
     };
     output::line(&comparison.to_json().map_err(|error| CliError::Output(error.into()))?)?;

@@ -2,7 +2,7 @@
 //! keeps its report under `target/reports`. An interrupted part resumes, as long as the revision is the same.
 
 use crate::evaluation::CODE_DISTURBED;
-use crate::exercises;
+use crate::drills;
 use crate::prerequisites::{for_clusters, lab};
 use crate::results::{self, reports};
 use crate::run::{TaskError, build, cargo, found, output, root, run, settle_disk, target};
@@ -30,13 +30,13 @@ pub struct AcceptArguments {
     again: bool,
 }
 
-/// Number of consecutive runs of each core exercise.
+/// Number of consecutive runs of each core drill.
 const CORE_RUNS: u32 = 20;
-/// Number of consecutive runs of each other exercise.
+/// Number of consecutive runs of each other drill.
 const RUNS: u32 = 5;
 /// Number of consecutive runs of each scenario with `twinsite drill run`.
 const DRILL_RUNS: u32 = 3;
-/// Number of consecutive runs of a lab exercise, which takes half a minute on a slow network.
+/// Number of consecutive runs of a lab drill, which takes half a minute on a slow network.
 const LAB_RUNS: u32 = 3;
 
 /// Scenarios with a provider whose tasks sometimes fail, stick or end late.
@@ -220,7 +220,7 @@ fn measured_by_tests(file: &Path) -> Option<serde_json::Value> {
 
 fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
     Ok(match part {
-        "exercises" => exercises()?,
+        "exercises" => demo_drills()?,
         "scenarios" => scenarios(DRILL_RUNS, |_| true)?,
         "availability" => {
             let mut jobs = scenarios(CORE_RUNS, |name| AVAILABILITY.contains(&name))?;
@@ -288,24 +288,24 @@ fn optimised(mut job: Job) -> Job {
     job
 }
 
-fn exercises() -> Result<Vec<Job>, TaskError> {
+fn demo_drills() -> Result<Vec<Job>, TaskError> {
     let redis = found("redis-server");
     let lab = lab();
     if let Err(why) = &lab {
         anstream::println!("exercises: skipping those that need a lab: {why}");
     }
-    let wanted = exercises::all()?
+    let wanted = drills::all()?
         .into_iter()
-        .filter(|exercise| (redis || exercise.store == "embedded") && (lab.is_ok() || !exercise.needs_lab));
-    let jobs = wanted.map(|exercise| {
-        let runs = match (exercise.needs_lab, exercise.is_core) {
+        .filter(|drill| (redis || drill.store == "embedded") && (lab.is_ok() || !drill.needs_lab));
+    let jobs = wanted.map(|drill| {
+        let runs = match (drill.needs_lab, drill.is_core) {
             (true, _) => LAB_RUNS,
             (false, true) => CORE_RUNS,
             (false, false) => RUNS,
         };
-        let mut command = exercise.command(runs, "lan");
+        let mut command = drill.command(runs, "lan");
         command.arg("--json");
-        Job { item: format!("{}, {}", exercise.name, exercise.store), command, json: true }
+        Job { item: format!("{}, {}", drill.name, drill.store), command, json: true }
     });
     Ok(jobs.collect())
 }
@@ -317,7 +317,7 @@ fn scenarios(runs: u32, wanted: impl Fn(&str) -> bool) -> Result<Vec<Job>, TaskE
     if let Err(why) = &lab {
         anstream::println!("scenarios: using loopback addresses, and skipping those that need a lab: {why}");
     }
-    let drills = exercises::drills()?
+    let drills = drills::operator_drills()?
         .into_iter()
         .filter(|drill| wanted(&drill.name))
         .filter(|drill| (redis || !drill.needs_redis) && (lab.is_ok() || !drill.needs_lab));
@@ -329,7 +329,7 @@ fn scenarios(runs: u32, wanted: impl Fn(&str) -> bool) -> Result<Vec<Job>, TaskE
     Ok(jobs.collect())
 }
 
-/// Trims an exercise's report. Keeps its numbers, and keeps the timelines only if it failed.
+/// Trims a drill's report. Keeps its numbers, and keeps the timelines only if it failed.
 fn numbers(mut measured: serde_json::Value) -> serde_json::Value {
     if measured["verdict"] == "pass" {
         for run in measured["runs"].as_array_mut().into_iter().flatten().filter_map(|run| run.as_object_mut())

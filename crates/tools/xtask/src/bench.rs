@@ -185,8 +185,8 @@ fn failover(arguments: &Failover) -> Result<(), TaskError> {
 
 fn keepalived_version() -> String {
     // keepalived prints its version on stderr.
-    let said = output(Command::new("sh").args(["-c", "keepalived --version 2>&1"])).unwrap_or_default();
-    said.split_whitespace().nth(1).unwrap_or("of unknown version").to_owned()
+    let banner = output(Command::new("sh").args(["-c", "keepalived --version 2>&1"])).unwrap_or_default();
+    banner.split_whitespace().nth(1).unwrap_or("of unknown version").to_owned()
 }
 
 /// A table that reads well in a terminal and in a document.

@@ -1,4 +1,4 @@
-//! Evaluates an exercise's report for `cargo xtask test`.
+//! Evaluates a drill's report for `cargo xtask test`.
 //!
 //! A whole cluster with its clients is sometimes late on a shared machine with two processors, which changes
 //! timing-dependent results. Safety does not depend on timing: two owners, a split room or a stale write fail
@@ -54,7 +54,7 @@ struct Audit {
     evidence: Vec<String>,
 }
 
-/// Runs an exercise that prints its report as JSON.
+/// Runs a drill that prints its report as JSON.
 pub fn run_judging(command: &mut Command) -> Result<PassKind, TaskError> {
     let program = describe(command);
     let start = |source| TaskError::Start { program: program.clone(), source };
@@ -63,23 +63,23 @@ pub fn run_judging(command: &mut Command) -> Result<PassKind, TaskError> {
     if ended.status.success() {
         return Ok(PassKind::Whole);
     }
-    let mut said = format!("`{program}` ended with {}", ended.status);
+    let mut message = format!("`{program}` ended with {}", ended.status);
     if let Some(report) = &report {
         let evidence = report.audit.evidence.iter().take(EVIDENCE_MAX);
         for line in report.broken.iter().chain(evidence) {
-            said.push_str("\n            ");
-            said.push_str(line);
+            message.push_str("\n            ");
+            message.push_str(line);
         }
     }
     match report {
-        _ if ended.status.code() == Some(CODE_DISTURBED) => Err(TaskError::Disturbed(said)),
+        _ if ended.status.code() == Some(CODE_DISTURBED) => Err(TaskError::Disturbed(message)),
         Some(report) if report.audit.is_safe() => match report.slowly() {
             Some(limits) => Ok(PassKind::Slowly(limits)),
-            None => Err(TaskError::Late(said)),
+            None => Err(TaskError::Late(message)),
         },
         // The drill did not begin, as when its cluster does not become healthy in time.
-        None if ended.status.code() == Some(1) => Err(TaskError::Late(said)),
-        _ => Err(TaskError::Failed(said)),
+        None if ended.status.code() == Some(1) => Err(TaskError::Late(message)),
+        _ => Err(TaskError::Failed(message)),
     }
 }
 

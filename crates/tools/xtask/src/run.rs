@@ -100,10 +100,10 @@ pub fn cargo(arguments: &[&str]) -> Command {
     // Remove the package variables that `cargo run` sets. Otherwise, build scripts that track them would
     // rerun after each manual cargo call, and all their dependents would be rebuilt.
     for name in std::env::vars_os().map(|(name, _)| name) {
-        let told = name.to_str().is_some_and(|name| {
+        let is_package_variable = name.to_str().is_some_and(|name| {
             name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "CARGO_BIN_NAME"
         });
-        if told {
+        if is_package_variable {
             command.env_remove(name);
         }
     }

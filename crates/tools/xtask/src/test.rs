@@ -3,7 +3,7 @@
 use crate::checks::Checks;
 use crate::compile::build_and_lint;
 use crate::evaluation::{PassKind, run_judging};
-use crate::exercises::{self, Exercise};
+use crate::drills::{self, Drill};
 use crate::nextest::{FailedTest, Nextest, TestPartition};
 use crate::prerequisites::{advisories, debian_root, ensure, ensure_all, for_clusters, lab};
 use crate::run::{
@@ -55,12 +55,12 @@ pub fn run_all(arguments: TestArguments) -> Result<(), TaskError> {
         return checks.finish();
     }
     let _awake = CpuIdleInhibitor::keep();
-    let all = checks.check("scenarios", exercises::all).unwrap_or_default();
+    let all = checks.check("scenarios", drills::all).unwrap_or_default();
     let (in_lab, on_loopback): (Vec<_>, Vec<_>) =
         all.into_iter().filter(|drill| drill.is_in_sample).partition(|drill| drill.needs_lab);
     let (mut slow_drills, (is_built, ())) = side_by_side(
         &mut checks,
-        |checks| drills(checks, on_loopback),
+        |checks| run_drills(checks, on_loopback),
         BACKGROUND_NICE,
         |checks| side_by_side(checks, compile, BACKGROUND_NICE, |checks| install(checks, arguments)),
     );
@@ -68,7 +68,7 @@ pub fn run_all(arguments: TestArguments) -> Result<(), TaskError> {
         return checks.finish();
     }
     settle_disk()?;
-    slow_drills.extend(drills(&mut checks, in_lab));
+    slow_drills.extend(run_drills(&mut checks, in_lab));
     let left_out = target().join("left-out.txt");
     // The list of an earlier run must not be read as that of this one.
     std::fs::remove_file(&left_out).ok();
@@ -195,8 +195,8 @@ fn simulation(checks: &mut Checks, seeds: u64) {
     checks.check(&name, || run(&mut sweep(seeds - 20, 20)));
     checks.check("simulation of whole clusters, seeds 0 to 19, the same in every process", || {
         let traces = |threads| {
-            let said = output(sweep(20, 0).args(["--json", "--threads", threads]))?;
-            serde_json::from_str::<serde_json::Value>(&said).ok()?["trace"].as_str().map(str::to_owned)
+            let report = output(sweep(20, 0).args(["--json", "--threads", threads]))?;
+            serde_json::from_str::<serde_json::Value>(&report).ok()?["trace"].as_str().map(str::to_owned)
         };
         match (traces("1"), traces("3")) {
             (Some(one), Some(other)) if one == other => Ok(()),
@@ -208,7 +208,7 @@ fn simulation(checks: &mut Checks, seeds: u64) {
 }
 
 /// Runs each drill once. Returns those that were too slow.
-fn drills(checks: &mut Checks, drills: Vec<Exercise>) -> Vec<Exercise> {
+fn run_drills(checks: &mut Checks, drills: Vec<Drill>) -> Vec<Drill> {
     let (lab, mut slow) = (lab(), Vec::new());
     for drill in drills {
         let name = drill.to_string();
@@ -223,7 +223,7 @@ fn drills(checks: &mut Checks, drills: Vec<Exercise>) -> Vec<Exercise> {
     slow
 }
 
-fn run_drill(drill: &Exercise) -> Result<PassKind, TaskError> {
+fn run_drill(drill: &Drill) -> Result<PassKind, TaskError> {
     run_judging(drill.command(1, "lan").arg("--json").env("TMPDIR", temporary_folder()))
 }
 

@@ -74,9 +74,9 @@ impl SimulationRun {
             return Some(format!("{ip} is owned by {owner:?}, but answered for by {answering:?}"));
         }
         let routing = self.provider.routing(ip)?;
-        let errand = state.floating_ips[ip].errand.as_ref();
-        let is_well = !routing.busy && routing.to == owner.map(|(node, _)| node) && errand.is_none();
-        (!is_well).then(|| format!("{ip} is owned by {owner:?}, but the provider has {routing:?} and the provider call is {errand:?}"))
+        let call = state.floating_ips[ip].call.as_ref();
+        let is_well = !routing.busy && routing.to == owner.map(|(node, _)| node) && call.is_none();
+        (!is_well).then(|| format!("{ip} is owned by {owner:?}, but the provider has {routing:?} and the provider call is {call:?}"))
     }
 
     /// Ignores the instances of a permanently lost site, because no node updates them.

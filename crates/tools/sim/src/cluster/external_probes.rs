@@ -32,8 +32,8 @@ pub(super) fn probe(
         loop {
             SimRuntime::sleep(way()).await;
             let state = raft.state();
-            let asked = state.spec.iter().flat_map(|spec| &spec.floating_ips);
-            let now: ProbeResults = asked
+            let floating_ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
+            let now: ProbeResults = floating_ips
                 .map(|ip| {
                     let answered = sight.answers(&ip.name, me, |holder| net.is_open(me, holder));
                     let silent = || OutsideView::Silent { port: None, detail: "nobody answers".to_owned() };

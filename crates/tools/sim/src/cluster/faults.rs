@@ -333,13 +333,13 @@ impl SimulationRun {
         }
     }
 
-    pub(super) fn start_within(&mut self, node: usize, within: TrueTime) {
-        self.undo_later(node, FaultRepair::Start, within);
+    pub(super) fn start_within(&mut self, node: usize, max_delay: TrueTime) {
+        self.undo_later(node, FaultRepair::Start, max_delay);
     }
 
-    pub(super) fn undo_later(&mut self, node: usize, undo: FaultRepair, within: TrueTime) {
+    pub(super) fn undo_later(&mut self, node: usize, undo: FaultRepair, max_delay: TrueTime) {
         self.numbers += 1;
-        let after = self.random.u64(MS..=within);
+        let after = self.random.u64(MS..=max_delay);
         let at = if self.plan.lasting.is_some() { TrueTime::MAX } else { Executor::now() + after };
         self.later.insert((at, self.numbers), (node, undo));
     }

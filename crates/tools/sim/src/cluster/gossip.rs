@@ -42,10 +42,10 @@ impl PeerGossip for SimGossip {
         for node in self.0.others() {
             let (end, gossip) = (self.0.clone(), Arc::clone(&gossip));
             drop(SimRuntime::spawn(async move {
-                let told = end.ask_rooms(node, SPREAD_TIMEOUT, move |sessions| {
+                let request = end.ask_rooms(node, SPREAD_TIMEOUT, move |sessions| {
                     sessions.receive(Gossip::clone(&gossip));
                 });
-                drop(told.await); // a lost pin is sent again while its room is in use
+                drop(request.await); // a lost pin is sent again while its room is in use
             }));
         }
     }
@@ -88,8 +88,8 @@ impl Proposer for LogProposer {
             if leader == self.end.node {
                 return self.raft.propose(&proposal).await.map_err(|_| PinProposalError::NoLeader);
             }
-            let asked = self.end.propose(leader, proposal, SPREAD_TIMEOUT).await;
-            asked.map_err(|_| PinProposalError::NoLeader)
+            let response = self.end.propose(leader, proposal, SPREAD_TIMEOUT).await;
+            response.map_err(|_| PinProposalError::NoLeader)
         })
     }
 

@@ -23,7 +23,7 @@ pub(super) struct DurabilityChecker {
     lives: BTreeMap<Token, RedisIncarnation>,
     /// Reported loss that is not checked yet: the time since which writes may be lost, and the number of
     /// bytes before that time.
-    said: (TrueTime, u64),
+    unchecked_loss: (TrueTime, u64),
     /// Acknowledged writes, with the time of each.
     writes: BTreeMap<u64, TrueTime>,
     /// The token of each endpoint's last acknowledged write.
@@ -43,7 +43,7 @@ impl Default for DurabilityChecker {
             over_since: 0,
             newest: None,
             last: None,
-            said: (TrueTime::MAX, 0),
+            unchecked_loss: (TrueTime::MAX, 0),
             lives: BTreeMap::new(),
             writes: BTreeMap::new(),
             answered: BTreeMap::new(),
@@ -101,15 +101,15 @@ impl DurabilityChecker {
         self.lives.insert(primary.token, primary.life);
         let former = self.last.replace(primary.life);
         let change = redis.moves.back().filter(|change| change.token == primary.token);
-        let said = self.reported_loss(change.and_then(|change| change.loss), former, servers, drift_ppm);
-        self.said = (self.said.0.min(said.0), self.said.1 + said.1);
+        let loss = self.reported_loss(change.and_then(|change| change.loss), former, servers, drift_ppm);
+        self.unchecked_loss = (self.unchecked_loss.0.min(loss.0), self.unchecked_loss.1 + loss.1);
         let there = address(state, primary.node).and_then(|at| {
             servers.with(at, |server| server.is_running(primary.life).then(|| server.lacks(&self.writes)))
         });
         // If the server has exited or restarted, it is not this primary and will not be used. The missing
         // writes are then checked for the next primary.
         let Some(Some(missing)) = there else { return };
-        let (since, bytes) = std::mem::replace(&mut self.said, (TrueTime::MAX, 0));
+        let (since, bytes) = std::mem::replace(&mut self.unchecked_loss, (TrueTime::MAX, 0));
         let unsaid = missing.values().filter(|written| **written < since).count();
         if unsaid as u64 * WRITE_BYTES > bytes {
             let detail = format!(

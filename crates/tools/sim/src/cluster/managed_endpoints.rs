@@ -112,10 +112,10 @@ impl Endpoint {
             pause(FOUND_WITHIN).await;
             let mut route_update = permits.subscribe();
             loop {
-                let said = route_update.borrow_and_update().clone();
+                let update = route_update.borrow_and_update().clone();
                 pause(LINE_MAX).await;
-                self.apply(&said);
-                if let RedisRouteUpdate::Stop { upto: Some(upto) } = said {
+                self.apply(&update);
+                if let RedisRouteUpdate::Stop { upto: Some(upto) } = update {
                     pause(LINE_MAX).await;
                     permits.confirm_stopped(upto);
                     self.confirmed.send_replace(Some(upto));

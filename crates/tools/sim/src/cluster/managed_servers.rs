@@ -218,7 +218,7 @@ impl Servers {
         at: SocketAddr,
         what: impl FnOnce(&mut Server) -> T + Send + 'static,
     ) -> Option<T> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let servers = self.clone();
         drop(spawn(ProcessId::WORLD, async move {
             let (to, life, process) =
@@ -230,9 +230,9 @@ impl Servers {
             });
             let answer = answer.await.ok().flatten()?;
             servers.travel(to, from).await?;
-            tell.send(answer).ok()
+            sender.send(answer).ok()
         }));
-        told.await.ok()
+        receiver.await.ok()
     }
 
     async fn travel(&self, from: NodeId, to: NodeId) -> Option<()> {

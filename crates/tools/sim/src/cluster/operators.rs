@@ -47,11 +47,11 @@ impl SimulationRun {
             return self.event(|life, _| life.moved_by_hand(to));
         }
         let heard = Arc::clone(&self.heard);
-        let tell = move |what| heard.lock().unwrap_or_else(PoisonError::into_inner).push(what);
+        let record = move |what| heard.lock().unwrap_or_else(PoisonError::into_inner).push(what);
         if self.random.u32(..3) == 0 {
             let floor = self.oracle.acknowledged();
             let mistake = self.mistake;
-            drop(spawn(process, async move { tell(read(&raft, id, floor, mistake).await) }));
+            drop(spawn(process, async move { record(read(&raft, id, floor, mistake).await) }));
         } else {
             self.requests += 1;
             let request = RequestId::new(format!("r{}", self.requests)).expect("the request id is short");
@@ -61,7 +61,7 @@ impl SimulationRun {
             let state = raft.state();
             let replace = state.sessions.pins.get(&room).map(|pin| pin.upstream.clone());
             let command = Command::PinRoom { room, upstream, replace, token: state.session_token() };
-            drop(spawn(process, async move { tell(propose(&raft, request, command).await) }));
+            drop(spawn(process, async move { record(propose(&raft, request, command).await) }));
         }
     }
 
@@ -105,7 +105,7 @@ impl SimulationRun {
         let Some((raft, controller_task, process)) = self.some_leader() else { return };
         let (heard, chance) = (Arc::clone(&self.heard), &mut self.drilling);
         let (what, node) = (chance.u32(..6), NodeId(chance.u64(1..=5)));
-        let within = Duration::from_millis(chance.u64(1..5_000));
+        let timeout = Duration::from_millis(chance.u64(1..5_000));
         drop(spawn(process, async move {
             let state = raft.state();
             let action = match (what, &state.drill) {
@@ -114,7 +114,7 @@ impl SimulationRun {
                     person: "ada".to_owned(),
                     runner: node,
                     incarnation: state.nodes.get(&node).map_or(Incarnation(0), |life| life.incarnation),
-                    within,
+                    timeout,
                 },
                 (3, Some(drill)) => OperatorAction::EndDrill {
                     drill: drill.id,

@@ -212,8 +212,8 @@ impl Oracle {
 
 /// Whether the new owner of this revision finds a pending provider call under an older token.
 fn overtaken(ip: &FloatingIpState) -> bool {
-    let (Some(owner), Some(errand)) = (&ip.owner, &ip.errand) else { return false };
-    errand.token < owner.token && !errand.recalled
+    let (Some(owner), Some(call)) = (&ip.owner, &ip.call) else { return false };
+    call.token < owner.token && !call.recalled
 }
 
 /// Returns a node's generation, whether it leads, its term and its state.

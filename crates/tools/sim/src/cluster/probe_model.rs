@@ -151,7 +151,7 @@ pub(super) struct SimProbes {
     pub(super) peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
     pub(super) draining: Arc<AtomicBool>,
     pub(super) changed: Arc<Notify>,
-    pub(super) errands: ProviderStatusMap,
+    pub(super) provider_statuses: ProviderStatusMap,
     pub(super) format_max: Format,
     pub(super) rooms: Rooms,
     pub(super) redis: (Option<PermitIssuer>, LocalRedisStatus),
@@ -169,19 +169,19 @@ impl ProbeSource for SimProbes {
             age: Duration::ZERO,
         });
         let (ip_driver, outside) = (self.ip_driver.lock(), self.outside.borrow());
-        let errands = self.errands.each::<SimRuntime>();
+        let provider_statuses = self.provider_statuses.each::<SimRuntime>();
         let obstacle = self.kernel.obstacle();
         let views = state.floating_ips.keys().map(|ip| {
             let own = ip_driver.get(ip);
-            let said = errands.get(ip).cloned().unwrap_or_default();
+            let call_status = provider_statuses.get(ip).cloned().unwrap_or_default();
             let held = own.and_then(|ip_driver| ip_driver.observe().attached);
             let lets_in = !obstacle.is_some_and(Obstacle::refuses_connections);
             let view = FloatingIpView {
                 held,
                 drained: own.and_then(|ip_driver| ip_driver.drained()),
-                routing: said.routing,
-                errand: said.errand,
-                provider: errands.get(ip).map(ProviderCallStatus::provider),
+                routing: call_status.routing,
+                call: call_status.call,
+                provider: provider_statuses.get(ip).map(ProviderCallStatus::provider),
                 outside: outside.get(ip).cloned(),
                 stranger: None,
                 media: None, // media datagrams are not simulated

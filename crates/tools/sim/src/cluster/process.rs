@@ -86,7 +86,7 @@ pub(super) async fn begin(
         (QuorumWatch::default(), Arc::new(Notify::new()), CancellationToken::new());
     let (draining, heard) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BTreeSet::new())));
     let ip_driver = FloatingIpHandles::default();
-    let (errands, routes) = (ProviderStatusMap::default(), Routes::default());
+    let (provider_statuses, routes) = (ProviderStatusMap::default(), Routes::default());
     let rooms = process_start.meetings.open(process_start.process, &process_start.end, &raft, quorum.view());
     let node_context = NodeContext {
         me,
@@ -125,19 +125,19 @@ pub(super) async fn begin(
         peers_heard: Arc::clone(&heard),
         draining: Arc::clone(&draining),
         changed: Arc::clone(&changed),
-        errands: errands.clone(),
+        provider_statuses: provider_statuses.clone(),
         format_max: process_start.options.format_max,
         rooms: rooms.clone(),
         redis,
     };
-    start_provider_call_runners(&process_start, &raft, &errands, &changed, &supervisor, &stop);
+    start_provider_call_runners(&process_start, &raft, &provider_statuses, &changed, &supervisor, &stop);
     let files = process_start.files.clone();
     let announcing = AnnouncementTask {
         me,
         raft: raft.clone(),
         quorum: quorum.clone(),
         ip_driver,
-        errands,
+        provider_statuses,
         routes: routes.clone(),
         instances: Writer { me, site, files, sight, soon: read_soon, random: Executor::random() },
         outside: SimExternalProbes(outside),
@@ -220,7 +220,7 @@ fn start_redis_tasks(
 fn start_provider_call_runners(
     process_start: &ProcessStart,
     raft: &Raft,
-    errands: &ProviderStatusMap,
+    provider_statuses: &ProviderStatusMap,
     changed: &Arc<Notify>,
     supervisor: &Supervisor,
     stop: &CancellationToken,
@@ -234,7 +234,7 @@ fn start_provider_call_runners(
             raft: raft.clone(),
             peers: process_start.end.clone(),
             api: process_start.provider.api(ip.name.clone(), me, process_start.kernel.clone()),
-            errands: errands.clone(),
+            provider_statuses: provider_statuses.clone(),
             changed: Arc::clone(changed),
         };
         drop(SimRuntime::spawn(supervisor.permanent("provider calls", runner.run(stop.clone()))));

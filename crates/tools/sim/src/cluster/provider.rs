@@ -114,7 +114,7 @@ struct SimProviderState {
     random: fastrand::Rng,
     violation: Option<Violation>,
     counts: Counts,
-    told: Vec<String>,
+    trace_lines: Vec<String>,
 }
 
 /// The simulated provider. Clones share its state.
@@ -132,7 +132,7 @@ impl SimProvider {
             random: Executor::random(),
             violation: None,
             counts: Counts::default(),
-            told: Vec::new(),
+            trace_lines: Vec::new(),
         })))
     }
 
@@ -207,7 +207,7 @@ impl SimProvider {
     /// Writes the pending lines to the trace, and returns the first rule violation, if any.
     pub(super) fn check(&self, now: TrueTime, trace: &mut Trace) -> Option<Violation> {
         let mut inside = self.state();
-        for line in std::mem::take(&mut inside.told) {
+        for line in std::mem::take(&mut inside.trace_lines) {
             trace.note(now, || line);
         }
         inside.violation.clone()
@@ -223,7 +223,7 @@ impl SimProvider {
     }
 
     /// Handles an arriving call. Its task runs outside all node processes.
-    fn arrives(&self, ip: &FloatingIpName, errand: &ProviderCall) -> Result<(), RoutedError> {
+    fn arrives(&self, ip: &FloatingIpName, call: &ProviderCall) -> Result<(), RoutedError> {
         let mut inside = self.state();
         let well = inside.well;
         let SimProviderState { behaviour, addresses, random, counts, .. } = &mut *inside;
@@ -246,7 +246,7 @@ impl SimProvider {
         address.tasks += 1;
         let works = random.u64(..=nanos(if hangs { ENDED_BY_PEOPLE } else { behaviour.task_max }));
         let again = random.u64(..=nanos(2 * behaviour.task_max));
-        let (provider, ip, to) = (self.clone(), ip.clone(), errand.to);
+        let (provider, ip, to) = (self.clone(), ip.clone(), call.to);
         drop(inside);
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(Duration::from_nanos(works)).await;
@@ -273,20 +273,20 @@ impl SimProvider {
             TaskEffect::RoutedTo(node) => address.route(Some(node)),
             TaskEffect::RoutedElsewhere => address.route(None),
         }
-        let told = match done {
+        let line = match done {
             TaskEffect::RoutedTo(node) => format!("the provider routes {ip} to {node}"),
             TaskEffect::RoutedElsewhere => format!("the provider routes {ip} to none of the nodes"),
             TaskEffect::Nothing => format!("a provider task for {ip} is done without effect"),
         };
-        inside.told.push(told);
+        inside.trace_lines.push(line);
     }
 
     /// Records a sent call. Checks that no newer call preceded it and that no other call is in flight.
-    fn record_sent(&self, ip: &FloatingIpName, errand: &ProviderCall, kernel: &Kernel, until: BootTime) {
+    fn record_sent(&self, ip: &FloatingIpName, call: &ProviderCall, kernel: &Kernel, until: BootTime) {
         let mut inside = self.state();
         inside.counts.calls += 1;
-        let ProviderCall { id, by, to, token, .. } = errand;
-        inside.told.push(format!("{by} calls the provider: {ip} to {to} (call {id})"));
+        let ProviderCall { id, by, to, token, .. } = call;
+        inside.trace_lines.push(format!("{by} calls the provider: {ip} to {to} (call {id})"));
         let Some(address) = inside.addresses.get_mut(ip) else { return };
         let other = address.under_way.iter().find(|(_, (kernel, until))| {
             !kernel.is_excused() && Executor::boot(kernel.machine()).is_some_and(|now| now < *until)
@@ -367,7 +367,7 @@ impl RoutedApi for Api {
 
     fn route<'a>(
         &'a self,
-        errand: &'a ProviderCall,
+        call: &'a ProviderCall,
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>> {
         Box::pin(async move {
@@ -375,22 +375,22 @@ impl RoutedApi for Api {
             if SimRuntime::boot_now() >= until {
                 return Err(RoutedError::Refused("too late to be sent".to_owned()));
             }
-            self.provider.record_sent(&self.ip, errand, &self.kernel, until);
-            let _under_way = InFlightCall(self, errand.id);
+            self.provider.record_sent(&self.ip, call, &self.kernel, until);
+            let _under_way = InFlightCall(self, call.id);
             // From here on the call proceeds even if the node crashes.
-            let (provider, ip, errand) = (self.provider.clone(), self.ip.clone(), errand.clone());
+            let (provider, ip, call) = (self.provider.clone(), self.ip.clone(), call.clone());
             let (way, back) =
                 (provider.time(|behaviour| behaviour.way_max), provider.time(|behaviour| behaviour.way_max));
-            let (tell, told) = oneshot::channel();
+            let (sender, receiver) = oneshot::channel();
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
-                let answer = provider.arrives(&ip, &errand);
+                let answer = provider.arrives(&ip, &call);
                 SimRuntime::sleep(back).await;
                 if !provider.loses_an_answer() {
-                    let _gone = tell.send(answer);
+                    let _gone = sender.send(answer);
                 }
             }));
-            match told.await {
+            match receiver.await {
                 Ok(answer) => answer,
                 Err(_) => Err(RoutedError::Unanswered("the connection broke".to_owned())),
             }

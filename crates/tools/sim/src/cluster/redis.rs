@@ -50,7 +50,7 @@ pub(super) struct RoomCreation {
     /// Age of the data set in milliseconds; `None` if it was empty.
     pub(super) age: Option<u64>,
     /// Whether the writer had asked all other nodes.
-    pub(super) asked: bool,
+    pub(super) peers_asked: bool,
     /// Whether the request named an upstream to replace.
     pub(super) replaces: bool,
 }
@@ -93,7 +93,7 @@ impl Server {
                     room: *room,
                     upstream: proposal.clone(),
                     age: before.map(|(_, born)| now.saturating_sub(born)),
-                    asked: *peers_asked,
+                    peers_asked: *peers_asked,
                     replaces: replace.is_some(),
                 };
                 (!self.data.pins.contains_key(room)).then_some(created)
@@ -154,7 +154,7 @@ pub(super) enum Reply {
 pub(super) struct PendingRequest {
     at: TrueTime,
     request: Request,
-    tell: oneshot::Sender<Result<Reply, StoreDownReason>>,
+    reply_sender: oneshot::Sender<Result<Reply, StoreDownReason>>,
 }
 
 /// The Redis. Clones share it.
@@ -279,7 +279,7 @@ impl Redis {
 
     /// Delivers requests in order, as TCP does. Lost ones are retransmitted even if the client timed out long ago.
     async fn carry(self, life: u64, node: NodeId, mut queue: mpsc::UnboundedReceiver<PendingRequest>) {
-        while let Some(PendingRequest { at, request, tell }) = queue.recv().await {
+        while let Some(PendingRequest { at, request, reply_sender }) = queue.recv().await {
             let (mut begun, mut again, mut times) = (at, SENT_AGAIN_AFTER, 0);
             let way = loop {
                 if let Some(way) = self.draw_delay(node, true) {
@@ -298,7 +298,7 @@ impl Redis {
             let Some(way) = self.draw_delay(node, false) else { continue };
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
-                let _gave_up = tell.send(reply);
+                let _gave_up = reply_sender.send(reply);
             }));
         }
     }
@@ -345,11 +345,11 @@ pub(super) async fn ask(
     line: &mpsc::UnboundedSender<PendingRequest>,
     request: Request,
 ) -> Result<Reply, StoreDownReason> {
-    let (tell, told) = oneshot::channel();
-    if line.send(PendingRequest { at: Executor::now(), request, tell }).is_err() {
+    let (reply_sender, reply_receiver) = oneshot::channel();
+    if line.send(PendingRequest { at: Executor::now(), request, reply_sender }).is_err() {
         return Err(StoreDownReason::Closed);
     }
-    match told.await {
+    match reply_receiver.await {
         Ok(reply) => reply,
         Err(_) => std::future::pending().await,
     }

@@ -29,10 +29,10 @@ struct Link {
     redis: Redis,
     settle: Duration,
     quorum: QuorumLossTracker,
-    told: RoomLog,
+    room_log: RoomLog,
     status: watch::Sender<StoreStatus>,
     lives: watch::Sender<u64>,
-    examine: Notify,
+    check_requested: Notify,
     kept: Mutex<LinkState>,
 }
 
@@ -55,17 +55,17 @@ impl SimStore {
         redis: Redis,
         settle: Duration,
         quorum: QuorumLossTracker,
-        told: RoomLog,
+        room_log: RoomLog,
     ) -> Self {
         let link = Arc::new(Link {
             node,
             redis,
             settle,
             quorum,
-            told,
+            room_log,
             status: watch::Sender::new(StoreStatus::Down { why: StoreDownReason::Starting }),
             lives: watch::Sender::new(0),
-            examine: Notify::new(),
+            check_requested: Notify::new(),
             kept: Mutex::default(),
         });
         drop(SimRuntime::spawn(Arc::clone(&link).run(Executor::random())));
@@ -117,7 +117,7 @@ impl Link {
         self.lives.send_modify(|life| *life += 1);
         self.status.send_replace(StoreStatus::Up { role: StoreRole::Primary });
         let why = loop {
-            let _ = SimRuntime::timeout(BEAT_INTERVAL, self.examine.notified()).await;
+            let _ = SimRuntime::timeout(BEAT_INTERVAL, self.check_requested.notified()).await;
             if let Some(why) = self.state().verdict {
                 break why;
             }
@@ -169,7 +169,7 @@ impl Link {
             if why != StoreDownReason::ResponseTimeout {
                 self.state().verdict = Some(why);
             }
-            self.examine.notify_one();
+            self.check_requested.notify_one();
             StoreError::Away(why)
         })
     }
@@ -205,7 +205,7 @@ impl PinStore for SimStore {
         Box::pin(async move {
             if self.0.quorum.since().is_some() {
                 self.0
-                    .told
+                    .room_log
                     .broken(format!("{} requests a room placement without a known quorum", self.0.node));
             }
             let PlaceRequest { room, proposal, replace, token, ttl, peers_asked } = request;
@@ -263,7 +263,7 @@ impl PinStore for SimStore {
         let mut kept = self.0.state();
         if token > kept.asserted {
             kept.asserted = token;
-            self.0.examine.notify_one();
+            self.0.check_requested.notify_one();
         }
     }
 

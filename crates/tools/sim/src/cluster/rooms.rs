@@ -39,7 +39,7 @@ pub(super) struct Meetings {
     pub(super) keep_interval: Duration,
     pub(super) visit_every: Duration,
     pub(super) sight: ProbeModel,
-    pub(super) told: RoomLog,
+    pub(super) room_log: RoomLog,
 }
 
 /// The occupied rooms.
@@ -82,8 +82,8 @@ impl Meetings {
         let quorum = QuorumLossTracker::watch(view.clone());
         let store: Arc<dyn PinStore> = match &self.redis {
             Some(redis) => {
-                let (quorum, told) = (quorum.clone(), self.told.clone());
-                Arc::new(SimStore::start(end.node, redis.clone(), self.settle, quorum, told))
+                let (quorum, room_log) = (quorum.clone(), self.room_log.clone());
+                Arc::new(SimStore::start(end.node, redis.clone(), self.settle, quorum, room_log))
             }
             None => Arc::new(EmbeddedStore::new(LogProposer { end: end.clone(), raft: raft.clone() })),
         };
@@ -273,12 +273,12 @@ impl Visit {
                 let Some(proposal) = place_of_room(state, room, ip) else { return };
                 let gone = self.quorum.since();
                 let placed = self.rooms.sessions.place(room, proposal, remembered).await;
-                let told = &self.meetings.told;
+                let room_log = &self.meetings.room_log;
                 let Ok(placed) = placed else {
-                    told.count("rooms that were not placed");
+                    room_log.count("rooms that were not placed");
                     return;
                 };
-                told.count(match placed.by {
+                room_log.count(match placed.by {
                     PlacementSource::Memory => "rooms found in memory",
                     PlacementSource::Store => "rooms placed by the store",
                     PlacementSource::Peer => "rooms found at peers",
@@ -286,7 +286,7 @@ impl Visit {
                 });
                 if placed.by == PlacementSource::Proposal && gone.is_some() && self.quorum.since() == gone {
                     let (me, upstream) = (self.me, &placed.upstream);
-                    told.broken(format!("{me} places {room} at {upstream} without a known quorum"));
+                    room_log.broken(format!("{me} places {room} at {upstream} without a known quorum"));
                 }
                 placed.upstream
             }

@@ -21,7 +21,7 @@ const KNOWN_FOR: TrueTime = 1_500 * MS;
 impl SimulationRun {
     /// Checks the events of the Redis and the nodes since the last call.
     pub(super) fn check_rooms(&mut self, now: TrueTime) {
-        let (broken, counts) = self.meetings.told.take();
+        let (broken, counts) = self.meetings.room_log.take();
         for (what, times) in counts {
             self.count(what, times);
         }
@@ -60,11 +60,11 @@ impl SimulationRun {
 
     /// Describes the violation, if any, in a placement by a recently emptied store.
     fn created_too_soon(&self, by: NodeId, created: &RoomCreation, at: TrueTime) -> Option<String> {
-        let RoomCreation { room, upstream, age, asked, replaces } = created;
+        let RoomCreation { room, upstream, age, peers_asked, replaces } = created;
         if age.is_some_and(|age| u128::from(age) >= self.meetings.settle.as_millis()) {
             return None;
         }
-        if !asked {
+        if !peers_asked {
             return Some(format!(
                 "{by} created {room} in a store emptied {age:?} ms ago, without querying its peers"
             ));
@@ -72,8 +72,8 @@ impl SimulationRun {
         // A peer that knew the room for longer than `KNOWN_FOR` was asked and should have reported it.
         // Machines that joined later are exempt.
         let first = |node: NodeId| self.plan.spec.node(node).is_some();
-        let asked = self.nodes.iter().find(|node| node.id == by)?.end.others();
-        let others = self.nodes.iter().filter(|node| asked.contains(&node.id) && first(node.id));
+        let peers = self.nodes.iter().find(|node| node.id == by)?.end.others();
+        let others = self.nodes.iter().filter(|node| peers.contains(&node.id) && first(node.id));
         let mut known =
             others.filter_map(|node| node.running()?.rooms.known_since(*room, at.checked_sub(KNOWN_FOR)?));
         let there = known.find(|_| !replaces)?;

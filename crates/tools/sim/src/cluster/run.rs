@@ -167,9 +167,9 @@ impl Run {
         });
         let life = || self.inside(|| SimulationRun::begin(self).run());
         catch_unwind(AssertUnwindSafe(life)).unwrap_or_else(|panic| {
-            let said = panic.downcast_ref::<&str>().map(ToString::to_string);
-            let said = said.or_else(|| panic.downcast_ref::<String>().cloned());
-            let detail = said.unwrap_or_else(|| "without a message".to_owned());
+            let message = panic.downcast_ref::<&str>().map(ToString::to_string);
+            let message = message.or_else(|| panic.downcast_ref::<String>().cloned());
+            let detail = message.unwrap_or_else(|| "without a message".to_owned());
             let violation = Some(Violation { rule: Rule::NoPanic, at_seconds: 0.0, detail });
             SeedReport { violation, hash: 0, timeline: Vec::new(), events: 0, counts: BTreeMap::new() }
         })

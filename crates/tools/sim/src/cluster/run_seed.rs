@@ -107,7 +107,7 @@ impl SimulationRun {
             keep_interval: plan.rooms.keep_interval,
             visit_every: plan.rooms.visit_every,
             sight: sight.clone(),
-            told: RoomLog::default(),
+            room_log: RoomLog::default(),
         };
         let managed = plan.managed.map(|how| {
             let mut managed = SimManagedRedis::new(

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 /// Disables faults and operator requests, in halves and then in smaller parts, while the same rule stays
 /// violated. See Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002. Returns
 /// `None` if the run violates no rule. The callback gets the number of remaining events after each attempt.
-pub fn shrink(run: &Run, mut tell: impl FnMut(usize)) -> Option<Run> {
+pub fn shrink(run: &Run, mut on_progress: impl FnMut(usize)) -> Option<Run> {
     let whole = Run { timeline: false, ..run.clone() }.execute();
     let rule = whole.violation?.rule;
     let mut left: Vec<u64> =
@@ -25,7 +25,7 @@ pub fn shrink(run: &Run, mut tell: impl FnMut(usize)) -> Option<Run> {
             } else {
                 begin = end;
             }
-            tell(left.len());
+            on_progress(left.len());
         }
         if part == 1 && !smaller {
             return Some(Run { only: Some(left.into_iter().collect()), ..run.clone() });

@@ -33,7 +33,7 @@ impl SweepReport {
 }
 
 /// Runs these seeds. The callback gets the number of finished seeds.
-pub fn sweep(seeds: Range<u64>, threads: usize, tell: &(dyn Fn(u64) + Sync)) -> SweepReport {
+pub fn sweep(seeds: Range<u64>, threads: usize, on_progress: &(dyn Fn(u64) + Sync)) -> SweepReport {
     let (next, last) = (AtomicU64::new(seeds.start), seeds.end);
     let found = Mutex::new(SweepReport::default());
     let work = || {
@@ -50,7 +50,7 @@ pub fn sweep(seeds: Range<u64>, threads: usize, tell: &(dyn Fn(u64) + Sync)) -> 
             for (what, count) in report.counts {
                 *found.counts.entry(what).or_default() += count;
             }
-            tell(found.seeds);
+            on_progress(found.seeds);
         }
     };
     std::thread::scope(|scope| {

@@ -132,18 +132,18 @@ pub enum CompareError {
     #[error("the cluster API call failed: {0}")]
     Api(#[from] ClusterApiError),
     /// Not exactly one host answers.
-    #[error("after {} exactly one host should answer for the floating address; answering: {}", humantime::format_duration(*within), names(answering))]
+    #[error("after {} exactly one host should answer for the floating address; answering: {}", humantime::format_duration(*timeout), names(answering))]
     NotSteady {
         /// The time waited.
-        within: Duration,
+        timeout: Duration,
         /// The hosts that answer.
         answering: Vec<NodeName>,
     },
     /// The clients got no responses.
-    #[error("after {} clients are still not answered", humantime::format_duration(*within))]
+    #[error("after {} clients are still not answered", humantime::format_duration(*timeout))]
     NoAnswers {
         /// The time waited.
-        within: Duration,
+        timeout: Duration,
     },
 }
 
@@ -169,7 +169,7 @@ pub async fn compare(
     lab: &Arc<LabNetwork>,
     options: &ComparisonOptions,
     connect: &ApiClientFactory<'_>,
-    tell: &mut (dyn FnMut(&str) + Send),
+    on_progress: &mut (dyn FnMut(&str) + Send),
 ) -> Comparison {
     let _awake = CpuIdleInhibitor::keep();
     let mut trials: BTreeMap<(System, Cause), Vec<Trial>> = BTreeMap::new();
@@ -178,9 +178,9 @@ pub async fn compare(
     for round in 1..=options.runs {
         for system in &systems {
             let now = format!("round {round}/{}: {}", options.runs, system.as_str());
-            if let Err(error) = run_system(lab, *system, options, connect, &now, tell, &mut trials).await {
+            if let Err(error) = run_system(lab, *system, options, connect, &now, on_progress, &mut trials).await {
                 let why = format!("{now}: {error}");
-                tell(&why);
+                on_progress(&why);
                 failed.push(why);
             }
         }
@@ -198,16 +198,16 @@ async fn run_system(
     options: &ComparisonOptions,
     connect: &ApiClientFactory<'_>,
     now: &str,
-    tell: &mut (dyn FnMut(&str) + Send),
+    on_progress: &mut (dyn FnMut(&str) + Send),
     trials: &mut BTreeMap<(System, Cause), Vec<Trial>>,
 ) -> Result<(), CompareError> {
-    tell(&format!("{now}: starting"));
+    on_progress(&format!("{now}: starting"));
     // The previous system was killed without cleanup, so remove its leftovers.
     lab.clear_hosts(layout(Profile::Wan).floating.ip())?;
     let mut system_under_test = system_under_test::start(lab, system, &options.launcher, connect).await?;
     let mut outcome = Ok(());
     for cause in &options.causes {
-        tell(&format!("{now}: {}", cause.as_str()));
+        on_progress(&format!("{now}: {}", cause.as_str()));
         match trial::perform(*cause, system_under_test.as_mut(), lab).await {
             Ok(trial) => trials.entry((system, *cause)).or_default().push(trial),
             Err(error) => {

@@ -120,7 +120,7 @@ async fn wait_for_responses(recorder: &Recorder) -> Result<(), CompareError> {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(CompareError::NoAnswers { within: READY_MAX });
+            return Err(CompareError::NoAnswers { timeout: READY_MAX });
         }
         sleep(LOOK_EVERY).await;
     }
@@ -141,7 +141,7 @@ async fn steady(prober: &Prober) -> Result<NodeName, CompareError> {
             return Ok(host.clone());
         }
         if Instant::now() >= deadline {
-            return Err(CompareError::NotSteady { within: READY_MAX, answering });
+            return Err(CompareError::NotSteady { timeout: READY_MAX, answering });
         }
         sleep(LOOK_EVERY).await;
     }

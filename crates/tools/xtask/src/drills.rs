@@ -1,11 +1,11 @@
-//! The exercises, read from the files in `scenarios/`.
+//! The drills, read from the files in `scenarios/`.
 
 use crate::run::{TaskError, root, target};
 use serde::Deserialize;
 use std::process::Command;
 use std::{fmt, fs};
 
-/// The core exercises, which cover the failures that most users have seen. They run with every store, and most often.
+/// The core drills, which cover the failures that most users have seen. They run with every store, and most often.
 const CORE: [&str; 14] = [
     "leader-lost",
     "majority-lost",
@@ -22,9 +22,9 @@ const CORE: [&str; 14] = [
     "upstream-down",
     "witness-lost",
 ];
-/// The core exercises that `cargo xtask test` runs with both stores. It runs the others with Redis only.
+/// The core drills that `cargo xtask test` runs with both stores. It runs the others with Redis only.
 const WITH_BOTH_STORES: [&str; 4] = ["owner-killed", "site-loss", "switchover", "upstream-down"];
-/// The non-core exercises that `cargo xtask test` runs: one of each kind. `cargo xtask accept` runs all.
+/// The non-core drills that `cargo xtask test` runs: one of each kind. `cargo xtask accept` runs all.
 const ALSO_IN_SAMPLE: [&str; 16] = [
     "breaker-open",
     "firewall-flushed",
@@ -44,9 +44,9 @@ const ALSO_IN_SAMPLE: [&str; 16] = [
     "upstream-truncated",
 ];
 
-/// An exercise with one session store.
-pub struct Exercise {
-    /// The name of the exercise and of its file.
+/// A scenario with one session store, as `twinsite demo` runs it.
+pub struct Drill {
+    /// The name of the scenario and of its file.
     pub name: String,
     /// The session store.
     pub store: &'static str,
@@ -54,7 +54,7 @@ pub struct Exercise {
     own_timings: bool,
     /// Whether it needs a lab.
     pub needs_lab: bool,
-    /// Whether it is a core exercise.
+    /// Whether it is a core drill.
     pub is_core: bool,
     /// Whether `cargo xtask test` runs it.
     pub is_in_sample: bool,
@@ -110,7 +110,7 @@ fn read() -> Result<Vec<Scenario>, TaskError> {
 }
 
 /// A scenario as `twinsite drill run` runs it: as root in a lab.
-pub struct Drill {
+pub struct OperatorDrill {
     /// Its name.
     pub name: String,
     /// Whether it has timings of its own.
@@ -122,8 +122,8 @@ pub struct Drill {
 }
 
 /// Every scenario.
-pub fn drills() -> Result<Vec<Drill>, TaskError> {
-    let drill = |scenario: Scenario| Drill {
+pub fn operator_drills() -> Result<Vec<OperatorDrill>, TaskError> {
+    let drill = |scenario: Scenario| OperatorDrill {
         needs_lab: scenario.needs_lab(),
         needs_redis: scenario.needs_redis(),
         own_timings: scenario.topology.profile.is_some(),
@@ -132,7 +132,7 @@ pub fn drills() -> Result<Vec<Drill>, TaskError> {
     Ok(read()?.into_iter().map(drill).collect())
 }
 
-impl Drill {
+impl OperatorDrill {
     /// Builds `twinsite drill run NAME`, with its reports in the target folder.
     pub fn command(&self, runs: u32) -> Command {
         let mut command = Command::new(target().join("release/twinsite"));
@@ -145,10 +145,10 @@ impl Drill {
     }
 }
 
-/// Returns every exercise in name order, and each core exercise with every store that it supports. Skips
+/// Returns every drill in name order, and each core drill with every store that it supports. Skips
 /// those named `rooms`, because the end-to-end tests run them and observe each room from outside.
-pub fn all() -> Result<Vec<Exercise>, TaskError> {
-    let mut exercises = Vec::new();
+pub fn all() -> Result<Vec<Drill>, TaskError> {
+    let mut drills = Vec::new();
     for scenario in read()? {
         if scenario.name.starts_with("rooms") {
             continue;
@@ -158,12 +158,12 @@ pub fn all() -> Result<Vec<Exercise>, TaskError> {
         let stores: &[&str] = match (needs_redis, is_core) {
             (true, _) => &["redis"],
             (false, true) => &["redis", "embedded"],
-            // The other exercises behave the same with either store.
+            // The other drills behave the same with either store.
             (false, false) => &["embedded"],
         };
         let name = scenario.name.as_str();
         let in_both = !is_core || WITH_BOTH_STORES.contains(&name);
-        exercises.extend(stores.iter().map(|store| Exercise {
+        drills.extend(stores.iter().map(|store| Drill {
             name: name.to_owned(),
             store,
             own_timings: scenario.topology.profile.is_some(),
@@ -172,16 +172,16 @@ pub fn all() -> Result<Vec<Exercise>, TaskError> {
             is_in_sample: (is_core || ALSO_IN_SAMPLE.contains(&name)) && (in_both || *store == "redis"),
         }));
     }
-    Ok(exercises)
+    Ok(drills)
 }
 
-impl fmt::Display for Exercise {
+impl fmt::Display for Drill {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "drill {}, {}", self.name, self.store)
     }
 }
 
-impl Exercise {
+impl Drill {
     /// `twinsite demo --scenario NAME`, with this timing profile unless the scenario has its own.
     pub fn command(&self, runs: u32, profile: &str) -> Command {
         let mut command = Command::new(target().join("release/twinsite"));
@@ -204,9 +204,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_in_a_list_is_an_exercise() {
+    fn every_name_in_a_list_is_a_drill() {
         let all = all().unwrap();
-        let named = |name: &str| all.iter().find(|exercise| exercise.name == name);
+        let named = |name: &str| all.iter().find(|drill| drill.name == name);
         for name in CORE.iter().chain(&WITH_BOTH_STORES).chain(&ALSO_IN_SAMPLE) {
             assert!(named(name).is_some(), "{name}");
         }
