@@ -240,6 +240,12 @@ fn check_apply(demo: &Demo) {
 fn check_maintenance_commands(demo: &Demo) {
     assert!(demo.text(&["pause", "--for", "5m", "--reason", "a test"]).contains("paused"));
     assert!(demo.text(&["status"]).contains("a test"));
+    demo.text(&["pause", "--for", "5m", "--reason", &format!("x\nOWNER\u{1b}[2J{}", "y".repeat(9_000))]);
+    let revision = demo.json(&["status"])["revision"].as_u64().unwrap();
+    let event = demo.first_line(&["watch", "--since", &(revision - 1).to_string()]);
+    for text in [demo.text(&["status"]), demo.text(&["explain"]), event] {
+        assert!(text.contains(r"x\nOWNER\u{1b}[2J") && !text.contains(&"y".repeat(256)), "{text}");
+    }
     assert!(demo.json(&["pause", "--for", "6m"])["revision"].is_u64());
     assert!(demo.text(&["resume"]).contains("may happen again"));
     assert!(demo.json(&["resume"])["revision"].is_u64());

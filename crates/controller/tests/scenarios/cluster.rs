@@ -94,6 +94,8 @@ pub(crate) struct Cluster {
     pub(crate) outside: bool,
     /// A host outside the cluster that answers for the address, as detected by the owner.
     pub(crate) stranger: Option<HardwareAddress>,
+    /// The announcements that every node reports.
+    pub(crate) announced: Vec<twinsite_controller::AnnouncedView>,
     /// Whether owners finish draining.
     pub(crate) drains: bool,
     /// Whether revoked owners send a release.
@@ -165,6 +167,7 @@ impl Cluster {
             unable: BTreeSet::new(),
             outside: true,
             stranger: None,
+            announced: Vec::new(),
             drains: true,
             lets_go: true,
             provider: Provider { serves: true, ..Provider::default() },
@@ -328,6 +331,7 @@ impl Cluster {
             report.applied = Revision(1);
         }
         (report.site_reachable, report.load.tunnels) = (self.site_reachable, self.tunnels);
+        report.announced.clone_from(&self.announced);
         report.draining = self.emptied.contains(&node);
         report.not_ready =
             self.unprobed.contains(&node).then(|| "no upstream has been probed yet".to_owned());

@@ -207,6 +207,33 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn files_may_start_with_a_byte_order_mark() {
+        let folder = tempfile::tempdir().unwrap();
+        let spec = written(&folder, "one", &["a.example"]);
+        for path in [&spec.chain, &spec.key] {
+            fs::write(path, format!("\u{feff}{}", fs::read_to_string(path).unwrap())).unwrap();
+        }
+        assert_eq!(loaded(&spec).unwrap().hosts, ["a.example"]);
+    }
+
+    #[test]
+    fn a_reversed_chain_and_an_encrypted_key_are_named() {
+        let folder = tempfile::tempdir().unwrap();
+        let (own, issuer) = (written(&folder, "own", &["a.example"]), written(&folder, "issuer", &["b.example"]));
+        let (read, error) = (|path| fs::read_to_string(path).unwrap(), || loaded(&own).unwrap_err().to_string());
+        fs::write(&own.chain, read(&issuer.chain) + &read(&own.chain)).unwrap();
+        assert!(error().contains("own.pem: the certificates are in the wrong order"), "{}", error());
+        let key = read(&own.key);
+        for encrypted in [
+            key.replace(" PRIVATE", " ENCRYPTED PRIVATE"),
+            key.replacen("KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\n\n", 1),
+        ] {
+            fs::write(&own.key, encrypted).unwrap();
+            assert!(error().contains("own.key: the private key has a password"), "{}", error());
+        }
+    }
+
+    #[test]
     fn errors_name_the_unusable_file() {
         let folder = tempfile::tempdir().unwrap();
         let (one, two) = (written(&folder, "one", &["a.example"]), written(&folder, "two", &["b.example"]));

@@ -511,6 +511,16 @@ fn weak_configurations_get_warnings() {
         let found = warnings(&spec);
         assert!(found.iter().any(|f| f.key == key && f.problem.contains(problem)), "{found:#?}");
     };
+    warned("upstream[2] (gra-b).address", "already used by upstream[1]", &|s| {
+        s.upstreams[1].name = "gra-b".parse().unwrap();
+        s.upstreams[0].address = "meet.example:3443".to_owned();
+        s.upstreams[1].address = "MEET.example:3443".to_owned();
+        s.routes.iter_mut().for_each(|route| route.upstreams.clear());
+    });
+    warned("route[1] (old).redirect.to", "variables of nginx", &|s| {
+        let redirect = crate::spec::RedirectSpec { to: "https://$host$request_uri".parse().unwrap(), status: 301 };
+        s.routes[0] = crate::spec::RouteSpec { redirect: Some(redirect), ..crate::spec::RouteSpec::new("old".parse().unwrap()) };
+    });
     let no_witness = |s: &mut ClusterSpec| {
         s.nodes.pop();
         s.sites.pop();
