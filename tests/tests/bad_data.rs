@@ -46,7 +46,11 @@ fn a_data_directory_of_a_newer_version() {
     set_format(&path, 99);
     let written = contents(&path);
     let output = node.run();
-    output.assert_one_line(&["data", "has format 99; this program reads up to 1", "install the newer version"]);
+    output.assert_one_line(&[
+        "data",
+        "has format 99; this program reads up to 1",
+        "install the newer version",
+    ]);
     assert_eq!(output.code, 78, "{output:?}");
     assert_eq!(contents(&path), written, "what a newer version wrote is left alone");
     set_format(&path, 1);

@@ -193,7 +193,8 @@ fn an_operator_without_a_valid_certificate() {
         node.layout.cluster
     );
     node.write("client.toml", &client);
-    let output = twinsite_tests::run(&["status", "--client", &node.path("client.toml").display().to_string()]);
+    let output =
+        twinsite_tests::run(&["status", "--client", &node.path("client.toml").display().to_string()]);
     LoneNode::end(&mut process);
     LoneNode::end(&mut guardian);
     output.assert_one_line(&["no node answers"]);

@@ -133,7 +133,8 @@ fn every_command_has_help_with_examples() {
         let command = format!("simulate-provider{command}");
         let arguments: Vec<_> = command.split(' ').chain(["--help"]).collect();
         let output = run(&arguments);
-        let examples = output.out.split_once("Examples:").unwrap_or_else(|| panic!("{command}: {output:?}")).1;
+        let examples =
+            output.out.split_once("Examples:").unwrap_or_else(|| panic!("{command}: {output:?}")).1;
         assert!(examples.contains(&format!("twinsite {command}")), "{command}: {examples}");
     }
 }

@@ -34,7 +34,7 @@ const SAY_AGAIN: Duration = Duration::from_secs(5);
 /// Retry delay after a peer failed to respond.
 const TRY_AGAIN: Duration = Duration::from_millis(500);
 /// Timeout for one message to one peer.
-const TELL_WITHIN: Duration = Duration::from_millis(500);
+const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Retention of a log that is no longer updated. Clients of a failed owner time out long before that
 /// (Socket.IO: within 45 s).
 const KEPT: Duration = Duration::from_secs(120);
@@ -334,7 +334,7 @@ async fn send_updates<M: NodeRuntime, W: ConnectionSync>(
     ips: &[FloatingIpName],
 ) {
     while let Some(call) = connections.next(node, ips, M::boot_now()) {
-        let has = way.send_updates(node, call.clone(), TELL_WITHIN).await;
+        let has = way.send_updates(node, call.clone(), NOTIFY_TIMEOUT).await;
         if let Err(error) = &has {
             tracing::debug!(%node, %error, "connection replication to a node failed");
         }

@@ -12,7 +12,7 @@ use twinsite_controller::{NodeReport, Release, ReleaseSource, Renewal, RenewalAn
 use twinsite_model::{NodeId, Profile, Timing};
 
 /// Timeout for forwarding a release to the leader. The guardian retries it.
-const PASS_ON_WITHIN: Duration = Duration::from_millis(500);
+const PASS_ON_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The server side of [`PeerRpc`].
 pub struct PeerRequestHandler<M: NodeRuntime, P: PeerRpc> {
@@ -77,7 +77,7 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
             && release.node == self.me
         {
             let peers = self.peers.clone();
-            drop(M::spawn(async move { drop(peers.release(leader, &release, PASS_ON_WITHIN).await) }));
+            drop(M::spawn(async move { drop(peers.release(leader, &release, PASS_ON_TIMEOUT).await) }));
         }
     }
 

@@ -190,7 +190,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
     async fn poll_routing(&self, state: &State, timeout: Duration) {
         let (last_call, under_way, owner) = self.call_state(state);
         // Routing observed during a call does not show the result of that call.
-        let after = if under_way.is_some() { ProviderCallId(last_call.0.saturating_sub(1)) } else { last_call };
+        let after =
+            if under_way.is_some() { ProviderCallId(last_call.0.saturating_sub(1)) } else { last_call };
         // Time for this query, the pause, a call and the next query.
         let expires = M::boot_now() + (3 * timeout + self.api.poll_interval(false).max(timeout / LOOK_SHARE));
         let seen = match M::timeout(timeout, self.api.routing()).await {
@@ -216,12 +217,12 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
     /// Makes one provider call, if it is still wanted.
     async fn make_call(&self, call: &ProviderCall) -> ProviderCallOutcome {
         let until = M::boot_now() + call.timeout;
-        if !DisabledRules::for_thread().has(DisabledRule::ErrandWithoutRecheck)
+        if !DisabledRules::for_thread().has(DisabledRule::ProviderCallWithoutRecheck)
             && !self.is_still_wanted(call, until).await
         {
             return ProviderCallOutcome::NotMade;
         }
-        let until = if DisabledRules::for_thread().has(DisabledRule::ErrandWithoutEnd) {
+        let until = if DisabledRules::for_thread().has(DisabledRule::ProviderCallWithoutEnd) {
             until + 20 * call.timeout
         } else {
             until

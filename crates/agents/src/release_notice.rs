@@ -43,7 +43,7 @@ async fn send_until_superseded<M: NodeRuntime, P: PeerRpc>(peers: &P, node: Node
 mod tests {
     use super::*;
     use crate::peers::{ReleaseAck, ReportAck};
-    use crate::single_node::{NoPeersError, WITHIN};
+    use crate::single_node::{NoPeersError, TIMEOUT};
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU32, Ordering};
     use twinsite_consensus::{LogIndex, TokioRuntime};
@@ -117,7 +117,7 @@ mod tests {
             by: ReleaseSource::Guardian,
         };
         let broadcast = broadcast_release::<TokioRuntime, _>(peers.clone(), release);
-        tokio::time::timeout(WITHIN, broadcast).await.unwrap();
+        tokio::time::timeout(TIMEOUT, broadcast).await.unwrap();
         assert_eq!(peers.next_leader_attempts.load(Ordering::Relaxed), 5, "until it knows a later token");
     }
 }

@@ -14,7 +14,7 @@ use twinsite_model::{
 };
 
 /// Timeout for every wait in these tests.
-pub(crate) const WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) type Raft = Consensus<TokioRuntime>;
 
@@ -79,7 +79,7 @@ impl SingleNode {
         raft.initialize(&[(me, "127.0.0.1:1".to_owned())].into()).await.unwrap();
         let mut status = raft.status();
         let leading = status.wait_for(|status| status.is_leader);
-        tokio::time::timeout(WITHIN, leading).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, leading).await.unwrap().unwrap();
         Self { raft, spec, incarnation }
     }
 
@@ -122,7 +122,7 @@ impl SingleNode {
         let by = "test".to_owned();
         let proposal =
             Proposal { at: WallTime::default(), by, request: None, expected_revision: None, command };
-        let deadline = Instant::now() + WITHIN;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.raft.propose(&proposal).await {
                 Ok(applied) => return applied.result,
@@ -138,7 +138,7 @@ impl SingleNode {
 }
 
 pub(crate) async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + WITHIN;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "{what} did not come true");
         sleep(Duration::from_millis(2)).await;

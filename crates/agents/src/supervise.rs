@@ -86,7 +86,8 @@ impl Supervisor {
 }
 
 fn panicked(panic: &(dyn Any + Send)) -> String {
-    let message = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(|s| &**s));
+    let message =
+        panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(|s| &**s));
     format!("panicked ({})", message.unwrap_or("no message"))
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 use twinsite_model::UpstreamName;
 
 /// An instance that is down for longer counts as broken rather than restarting, and is not waited for.
-const COMES_BACK_WITHIN: Duration = Duration::from_mins(2);
+const COMES_BACK_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// An instance of a site.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub fn next_to_restart(instances: &[Instance]) -> Option<&UpstreamName> {
     let wrong = instances.iter().filter(|instance| instance.is_wrong);
     let next = wrong.min_by_key(|instance| (instance.people, &instance.upstream))?;
     let mut others = instances.iter().filter(|other| other.upstream != next.upstream);
-    let is_awaited = others.any(|other| other.down_for.is_some_and(|down| down < COMES_BACK_WITHIN));
+    let is_awaited = others.any(|other| other.down_for.is_some_and(|down| down < COMES_BACK_TIMEOUT));
     (!is_awaited).then_some(&next.upstream)
 }
 

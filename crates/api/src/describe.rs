@@ -91,15 +91,15 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
             format!("room {} is on {upstream}", &room.to_string()[..8])
         }
         Event::RoomsExpired { count } => format!("{count} unused rooms were forgotten"),
-        Event::ErrandSent { ip, call } => format!(
+        Event::ProviderCallSent { ip, call } => format!(
             "{ip}: {} calls the provider to route it to {} (call {}, token {})",
             names.name(call.by),
             names.name(call.to),
             call.id,
             call.token
         ),
-        Event::ErrandRecalled { ip, call } => format!("{ip}: provider call {call} was cancelled"),
-        Event::ErrandEnded { ip, call, end } => {
+        Event::ProviderCallRecalled { ip, call } => format!("{ip}: provider call {call} was cancelled"),
+        Event::ProviderCallEnded { ip, call, end } => {
             format!("{ip}: provider call {call} ended: {}", end.as_str())
         }
         Event::DrillBegan { drill, name, by, runner, until } => {

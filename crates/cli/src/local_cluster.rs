@@ -17,7 +17,7 @@ use twinsite_testbed::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
 use twinsite_testbed::process::{self, Cluster, ClusterOptions, Launcher};
 
 /// Time allowed for a healthy cluster's API to respond.
-const API_PATIENCE: Duration = Duration::from_secs(10);
+const API_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that a serving cluster may take to agree that all its parts are healthy.
 const HEALTHY_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -151,7 +151,7 @@ pub async fn watch(api: &DrillApi) -> Result<mpsc::Receiver<DrillEvent>, CliErro
             }
         }
     };
-    let watching = tokio::time::timeout(API_PATIENCE, ready).await;
+    let watching = tokio::time::timeout(API_TIMEOUT, ready).await;
     watching.map_err(|_| CliError::Unreachable("the cluster's API did not respond".to_owned()))
 }
 

@@ -102,7 +102,8 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
     let to_error = |problem: String| TlsSetupError::Authorities { path: path.to_owned(), problem };
     let pem = std::fs::read(path).map_err(|error| to_error(error.to_string()))?;
     for certificate in CertificateDer::pem_slice_iter(twinsite_text::without_byte_order_mark(&pem)) {
-        let certificate = certificate.map_err(|error| to_error(format!("not PEM: {}", pem_problem(&error))))?;
+        let certificate =
+            certificate.map_err(|error| to_error(format!("not PEM: {}", pem_problem(&error))))?;
         roots.add(certificate).map_err(|error| to_error(error.to_string()))?;
     }
     if roots.is_empty() { Err(to_error("there is no certificate in it".to_owned())) } else { Ok(roots) }

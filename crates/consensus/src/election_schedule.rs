@@ -98,7 +98,9 @@ impl<RT: AsyncRuntime> ElectionSchedule<RT> {
     /// Records a pre-vote request from another node.
     pub(crate) fn record_pre_vote_request(&self) {
         self.0.send_if_modified(|turn| {
-            let is_first = turn.pre_vote_at.is_none_or(|pre_vote_at| turn.heard.is_some_and(|(_, heard)| pre_vote_at <= heard));
+            let is_first = turn
+                .pre_vote_at
+                .is_none_or(|pre_vote_at| turn.heard.is_some_and(|(_, heard)| pre_vote_at <= heard));
             if is_first {
                 tracing::debug!("another node requested a pre-vote");
                 turn.pre_vote_at = Some(openraft::Instant::now());
@@ -192,8 +194,13 @@ mod tests {
         let heard = Instant::now();
         let ms = Duration::from_millis;
         let (leader, order) = (NodeId(3), [3, 2, 1].map(NodeId).into());
-        let turn =
-            ElectionTimer { me: NodeId(1), order, heard: Some((leader, heard)), helped: None, pre_vote_at: None };
+        let turn = ElectionTimer {
+            me: NodeId(1),
+            order,
+            heard: Some((leader, heard)),
+            helped: None,
+            pre_vote_at: None,
+        };
         let comes = |turn: &ElectionTimer<Instant>, stood: Option<Duration>| {
             turn.next_election_at(&timing, stood.map(|stood| heard + stood)).unwrap() - heard
         };

@@ -24,7 +24,7 @@ fn pause(view: &View<'_>) -> Duration {
 
 /// Returns the next action for the routing of an address.
 pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &DisabledRules) -> NextAction {
-    if view.state.format < Format::ERRANDS || view.spec.policy.observe_only {
+    if view.state.format < Format::PROVIDER_CALLS || view.spec.policy.observe_only {
         return NextAction::default();
     }
     let Some(entry) = view.state.floating_ips.get(&ip.name) else { return NextAction::default() };
@@ -47,7 +47,7 @@ fn track_call(
     call: &ProviderCall,
     faults: &DisabledRules,
 ) -> NextAction {
-    let end = |end| NextAction::propose([Command::EndErrand { ip: ip.clone(), call: call.id, end }]);
+    let end = |end| NextAction::propose([Command::EndProviderCall { ip: ip.clone(), call: call.id, end }]);
     if let Some(outcome) = reported_outcome(view, ip, call) {
         return end(outcome);
     }
@@ -55,7 +55,7 @@ fn track_call(
     let over = since + view.timing.outlast(call.timeout);
     if call.recalled {
         // No call starts after the cancellation, and any earlier call has timed out on every clock.
-        if view.now >= over || faults.has(DisabledRule::ErrandNotWaitedFor) {
+        if view.now >= over || faults.has(DisabledRule::ProviderCallNotAwaited) {
             return end(ProviderCallOutcome::WaitedOut);
         }
         return NextAction::wait(
@@ -67,7 +67,7 @@ fn track_call(
     let lives = view.state.nodes.get(&call.by).is_some_and(|life| life.incarnation == call.incarnation);
     let silent = view.settled() && view.fresh_report(call.by).is_none();
     if !owned || !lives || silent || view.now >= over {
-        return NextAction::propose([Command::RecallErrand { ip: ip.clone(), call: call.id }]);
+        return NextAction::propose([Command::RecallProviderCall { ip: ip.clone(), call: call.id }]);
     }
     NextAction::wait(Some(over), format!("{} to call the provider", view.name(call.by)))
 }
@@ -209,7 +209,7 @@ fn compare(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, last: ProviderCa
         return NextAction::default();
     };
     let Some(life) = view.state.nodes.get(&by) else { return NextAction::default() };
-    NextAction::propose([Command::SendErrand {
+    NextAction::propose([Command::SendProviderCall {
         ip: ip.clone(),
         by,
         incarnation: life.incarnation,

@@ -173,7 +173,10 @@ mod tests {
 
     fn start(address: SocketAddr) -> (ActiveListener, mpsc::UnboundedReceiver<TcpStream>) {
         let (sender, receiver) = mpsc::unbounded_channel();
-        (ActiveListener::start(address, Arc::new(ChannelAcceptor(sender)), &Handle::current()).unwrap(), receiver)
+        (
+            ActiveListener::start(address, Arc::new(ChannelAcceptor(sender)), &Handle::current()).unwrap(),
+            receiver,
+        )
     }
 
     #[tokio::test]

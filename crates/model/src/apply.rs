@@ -163,9 +163,9 @@ impl State {
             }
             Command::TouchRooms { rooms, token } => self.touch_rooms(rooms, *token),
             Command::ExpireRooms { before } => Ok(self.expire_rooms(*before)),
-            Command::SendErrand { .. } | Command::RecallErrand { .. } | Command::EndErrand { .. } => {
-                self.drive_provider_call(&proposal.command)
-            }
+            Command::SendProviderCall { .. }
+            | Command::RecallProviderCall { .. }
+            | Command::EndProviderCall { .. } => self.drive_provider_call(&proposal.command),
             Command::BeginDrill { .. } => self.begin_drill(revision, &proposal.command),
             Command::StopDrill { drill, reason } => self.stop_drill(*drill, by, reason),
             Command::EndDrill { drill, outcome, summary } => self.end_drill(*drill, *outcome, summary),

@@ -368,19 +368,16 @@ fn provider_call_command() -> BoxedStrategy<Command> {
     prop_oneof![
         (ip(), provider_call()).prop_map(|(ip, call)| {
             let ProviderCall { by, incarnation, token, to, timeout, .. } = call;
-            Command::SendErrand { ip, by, incarnation, token, to, timeout }
+            Command::SendProviderCall { ip, by, incarnation, token, to, timeout }
         }),
-        (ip(), provider_call_id()).prop_map(|(ip, call)| Command::RecallErrand { ip, call }),
-        (ip(), provider_call_id(), select(ERRAND_ENDS)).prop_map(|(ip, call, end)| Command::EndErrand {
-            ip,
-            call,
-            end
-        }),
+        (ip(), provider_call_id()).prop_map(|(ip, call)| Command::RecallProviderCall { ip, call }),
+        (ip(), provider_call_id(), select(PROVIDER_CALL_OUTCOMES))
+            .prop_map(|(ip, call, end)| Command::EndProviderCall { ip, call, end }),
     ]
     .boxed()
 }
 
-const ERRAND_ENDS: &[ProviderCallOutcome] = &[
+const PROVIDER_CALL_OUTCOMES: &[ProviderCallOutcome] = &[
     ProviderCallOutcome::Accepted,
     ProviderCallOutcome::Refused,
     ProviderCallOutcome::Unanswered,
@@ -554,7 +551,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
 
 /// Removes the data that the state's format does not support.
 fn in_its_format(mut state: State) -> State {
-    if state.format < Format::ERRANDS {
+    if state.format < Format::PROVIDER_CALLS {
         for ip in state.floating_ips.values_mut() {
             (ip.last_call, ip.call) = (ProviderCallId(0), None);
         }

@@ -253,7 +253,7 @@ pub enum Command {
         before: WallTime,
     },
     /// Orders a node to call the provider. Rejected while another provider call for the address is in progress.
-    SendErrand {
+    SendProviderCall {
         /// The address.
         ip: FloatingIpName,
         /// The node that makes the call.
@@ -268,14 +268,14 @@ pub enum Command {
         timeout: Duration,
     },
     /// Recalls a provider call: if it has not started yet, it must not start.
-    RecallErrand {
+    RecallProviderCall {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
         call: ProviderCallId,
     },
     /// Records the end of a provider call.
-    EndErrand {
+    EndProviderCall {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
@@ -343,7 +343,9 @@ impl Command {
     /// The format that every member must read before this command may be proposed.
     pub fn required_format(&self) -> Format {
         match self {
-            Self::SendErrand { .. } | Self::RecallErrand { .. } | Self::EndErrand { .. } => Format::ERRANDS,
+            Self::SendProviderCall { .. }
+            | Self::RecallProviderCall { .. }
+            | Self::EndProviderCall { .. } => Format::PROVIDER_CALLS,
             Self::BeginDrill { .. } | Self::StopDrill { .. } | Self::EndDrill { .. } => Format::DRILLS,
             Self::RotateTicketKey { .. } => Format::EDGE,
             Self::Redis(_) => Format::REDIS,

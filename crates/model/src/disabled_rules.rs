@@ -43,11 +43,11 @@ pub enum DisabledRule {
     /// Reporter: does not resend its health votes to a new leader.
     OpinionsToldOnce,
     /// Controller: treats a recalled provider call as finished immediately.
-    ErrandNotWaitedFor,
+    ProviderCallNotAwaited,
     /// Provider calls: a node makes a call without confirming that the order is still valid.
-    ErrandWithoutRecheck,
+    ProviderCallWithoutRecheck,
     /// Provider calls: a call has no timeout.
-    ErrandWithoutEnd,
+    ProviderCallWithoutEnd,
     /// Apply: the encoding is raised before every member reads the newer one.
     FormatRaisedTooEarly,
     /// Announcing: follows the agreed owner before any node was observed to hold the address.
@@ -103,9 +103,9 @@ impl DisabledRule {
         Self::HoldBeforeGuardian,
         Self::HalfDoneChangeStays,
         Self::OpinionsToldOnce,
-        Self::ErrandNotWaitedFor,
-        Self::ErrandWithoutRecheck,
-        Self::ErrandWithoutEnd,
+        Self::ProviderCallNotAwaited,
+        Self::ProviderCallWithoutRecheck,
+        Self::ProviderCallWithoutEnd,
         Self::FormatRaisedTooEarly,
         Self::AnnounceFromIntention,
         Self::OldAnswerCounts,

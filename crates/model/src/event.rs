@@ -180,21 +180,21 @@ pub enum Event {
         count: u32,
     },
     /// A node was ordered to call a provider.
-    ErrandSent {
+    ProviderCallSent {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
         call: ProviderCall,
     },
     /// A provider call was recalled, and may no longer start.
-    ErrandRecalled {
+    ProviderCallRecalled {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
         call: ProviderCallId,
     },
     /// A provider call ended.
-    ErrandEnded {
+    ProviderCallEnded {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.

@@ -9,7 +9,7 @@ impl Format {
     /// The initial format of a new cluster.
     pub const FIRST: Self = Self(1);
     /// Adds journaled calls to providers that route addresses.
-    pub const ERRANDS: Self = Self(2);
+    pub const PROVIDER_CALLS: Self = Self(2);
     /// Adds drills on the live cluster, and `[drills]` in the specification.
     pub const DRILLS: Self = Self(3);
     /// Adds the revision at which each room was placed.

@@ -434,7 +434,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         ("expire-rooms", Command::ExpireRooms { before: WallTime(1_799_999_999_999) }),
         (
             "send-errand",
-            Command::SendErrand {
+            Command::SendProviderCall {
                 ip: "public".parse().unwrap(),
                 by: NodeId(2),
                 incarnation: Incarnation(22),
@@ -443,10 +443,13 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 timeout: Duration::from_secs(10),
             },
         ),
-        ("recall-errand", Command::RecallErrand { ip: "public".parse().unwrap(), call: ProviderCallId(3) }),
+        (
+            "recall-errand",
+            Command::RecallProviderCall { ip: "public".parse().unwrap(), call: ProviderCallId(3) },
+        ),
         (
             "end-errand",
-            Command::EndErrand {
+            Command::EndProviderCall {
                 ip: "public".parse().unwrap(),
                 call: ProviderCallId(3),
                 end: ProviderCallOutcome::WaitedOut,

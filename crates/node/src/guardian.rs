@@ -21,7 +21,7 @@ use twinsite_machine::raise_thread_priority;
 use twinsite_model::NodeId;
 
 /// Timeout for a ping to one node.
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval of the pings that keep connections open, so that a release needs no handshake.
 const WARM_EVERY: Duration = Duration::from_secs(1);
 
@@ -81,7 +81,7 @@ impl ReleaseObserver for ReleaseBroadcaster {
 async fn keep_warm(peers: PeerClient, stop: CancellationToken) {
     loop {
         let nodes = peers.all_nodes().into_iter();
-        let pinged: FuturesUnordered<_> = nodes.map(|node| peers.ping(node, ANSWER_WITHIN)).collect();
+        let pinged: FuturesUnordered<_> = nodes.map(|node| peers.ping(node, ANSWER_TIMEOUT)).collect();
         drop(pinged.collect::<Vec<_>>().await);
         tokio::select! {
             () = stop.cancelled() => return,

@@ -11,7 +11,7 @@ use twinsite_model::{BootTime, Token};
 use twinsite_redis_endpoint::RedisEndpointStats;
 
 /// Interval at which the endpoint reports its counters.
-pub(crate) const TOLD_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum line length in bytes.
 pub(crate) const LINE_BYTES_MAX: u64 = 4_096;
 

@@ -10,7 +10,7 @@ use lettre::{SmtpTransport, Transport};
 use std::time::Duration;
 
 /// Timeout for each response of the server.
-const WITHIN: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends a message to the server.
 pub(crate) fn send(
@@ -54,5 +54,5 @@ pub(crate) fn prepare(
         (None, None) => server,
         _ => return Err(wrong("user", "write both `user` and `password_file`, or neither".to_owned())),
     };
-    Ok((server.timeout(Some(WITHIN)).build(), mail))
+    Ok((server.timeout(Some(TIMEOUT)).build(), mail))
 }

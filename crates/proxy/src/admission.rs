@@ -85,7 +85,9 @@ impl Admission {
         let taken = enough.then(|| self.take(PermitKind::Connection, max)).flatten();
         let taken = taken.or_else(|| {
             self.refused(allowed, enough && max == allowed);
-            allows_overload_response.then(|| self.take(PermitKind::Goodbye, self.descriptors.overload_responses_max())).flatten()
+            allows_overload_response
+                .then(|| self.take(PermitKind::Goodbye, self.descriptors.overload_responses_max()))
+                .flatten()
         })?;
         core.fetch_add(1, Ordering::AcqRel);
         Some(ConnectionPermit { core: Arc::clone(core), taken })

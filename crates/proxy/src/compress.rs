@@ -60,7 +60,8 @@ const fn name(encoding: Compression) -> &'static str {
 /// client prefers `identity`.
 fn accepted(headers: &HeaderMap, offered: &[Compression]) -> Option<Compression> {
     let lines = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok());
-    let preferences: Vec<(&str, f64)> = lines.flat_map(|line| line.split(',')).filter_map(parse_preference).collect();
+    let preferences: Vec<(&str, f64)> =
+        lines.flat_map(|line| line.split(',')).filter_map(parse_preference).collect();
     let of = |name: &str| {
         preferences.iter().find(|(coding, _)| coding.eq_ignore_ascii_case(name)).map(|(_, q)| *q)
     };

@@ -102,7 +102,7 @@ async fn serve_http(
             .max_pending_accept_reset_streams(http2::RESETS_MAX)
             .max_header_list_size(limits.head_bytes_max)
             .keep_alive_interval(http2::PING_EVERY)
-            .keep_alive_timeout(http2::PONG_WITHIN)
+            .keep_alive_timeout(http2::PONG_TIMEOUT)
             .serve_connection(TokioIo::new(FloodGuard::new(edge)), service);
         drive(
             connection,

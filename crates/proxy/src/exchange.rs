@@ -249,7 +249,8 @@ impl Exchange {
         let mut fresh = self.request.client.is_some();
         loop {
             let connection = if fresh {
-                let purpose = if self.request.client.is_some() { Purpose::Upgrade } else { Purpose::Requests };
+                let purpose =
+                    if self.request.client.is_some() { Purpose::Upgrade } else { Purpose::Requests };
                 Box::pin(pool.fresh(&upstream.target, purpose, route.connect_timeout)).await
             } else {
                 pool.connection(&upstream.target, route.connect_timeout, asked_at).await

@@ -19,7 +19,7 @@ pub(crate) const RESETS_MAX: usize = 32;
 /// Interval of keep-alive pings to a silent client.
 pub(crate) const PING_EVERY: Duration = Duration::from_secs(30);
 /// Timeout for the response to a ping; see [`PING_EVERY`].
-pub(crate) const PONG_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const PONG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Spawns HTTP/2's background tasks on the current core.
 #[derive(Clone)]

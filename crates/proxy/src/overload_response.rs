@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// Time limit for the whole exchange, regardless of the client's behaviour.
-const WITHIN: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Has no body, so that it is also valid for `HEAD`.
 const FULL: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
@@ -18,11 +18,11 @@ const FULL: &[u8] =
 /// Sends the overload response and closes the connection.
 pub(crate) async fn send_overload_response(stream: TcpStream, group: Arc<Group>) {
     let mut phases = group.phases();
-    let mut io = ClientIo::new(stream, group, WITHIN, WITHIN, WITHIN);
+    let mut io = ClientIo::new(stream, group, TIMEOUT, TIMEOUT, TIMEOUT);
     tokio::select! {
         biased;
         () = is_closed(&mut phases) => {}
-        _ = timeout(WITHIN, answer(&mut io)) => {} // give up on a client that does not read
+        _ = timeout(TIMEOUT, answer(&mut io)) => {} // give up on a client that does not read
     }
 }
 

@@ -23,9 +23,9 @@ const IDLE_MAX: Duration = Duration::from_secs(4);
 const STREAMS_MAX: u32 = 100;
 /// How long an HTTP/2 connection without requests is kept.
 const LINE_IDLE_MAX: Duration = Duration::from_secs(60);
-/// Interval of keep-alive pings to a silent HTTP/2 upstream with open requests. `PONG_WITHIN` is their timeout.
+/// Interval of keep-alive pings to a silent HTTP/2 upstream with open requests. `PONG_TIMEOUT` is their timeout.
 const PING_EVERY: Duration = Duration::from_secs(5);
-const PONG_WITHIN: Duration = Duration::from_secs(5);
+const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pool of one core.
 pub(crate) struct Pool {
@@ -166,7 +166,7 @@ impl Pool {
                 builder
                     .timer(TokioTimer::new())
                     .keep_alive_interval(PING_EVERY)
-                    .keep_alive_timeout(PONG_WITHIN);
+                    .keep_alive_timeout(PONG_TIMEOUT);
                 let shaken = builder.handshake(TokioIo::new(stream)).await;
                 let (sender, connection) = shaken.inspect_err(|_| self.connector.invalidate(target))?;
                 tokio::task::spawn_local(async move { drop(connection.await) });

@@ -31,7 +31,7 @@ use twinsite_model::RoomKey;
 /// tokio's task budget, so that a busy stream cannot starve timers or close signals.
 const STEPS_MAX: usize = 8;
 /// How long to wait for the end of a frame before a tunnel is closed in the middle of it.
-const FRAME_PATIENCE: Duration = Duration::from_millis(100);
+const FRAME_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a client may take to answer a close.
 const GOODBYE: Duration = Duration::from_millis(50);
 
@@ -300,7 +300,7 @@ impl Relay {
                 Poll::Pending => Poll::Pending,
             }
         });
-        if !matches!(timeout(FRAME_PATIENCE, between).await, Ok(true)) {
+        if !matches!(timeout(FRAME_TIMEOUT, between).await, Ok(true)) {
             return;
         }
         let goodbye = async {

@@ -244,7 +244,10 @@ mod tests {
     fn a_trusted_proxy_sets_scheme_host_and_port() {
         let forwarded_headers = [("x-forwarded-host", "a.example"), ("x-forwarded-port", "443")];
         let host = ("host", "meet.example.org");
-        let map = passed(&[host, forwarded_headers[0], forwarded_headers[1]], forwarded_info(true, Version::HTTP_11));
+        let map = passed(
+            &[host, forwarded_headers[0], forwarded_headers[1]],
+            forwarded_info(true, Version::HTTP_11),
+        );
         assert_eq!(all(&map, "x-forwarded-for"), ["192.0.2.7"], "who it is was found out before");
         assert_eq!(all(&map, "x-forwarded-proto"), ["https"]);
         for (name, value) in forwarded_headers {
@@ -274,8 +277,10 @@ mod tests {
     #[test]
     fn a_websocket_request_gets_upgrade_headers() {
         let forwarded = ForwardedInfo { websocket: true, ..forwarded_info(false, Version::HTTP_11) };
-        let map =
-            passed(&[("host", "x"), ("connection", "keep-alive, Upgrade"), ("upgrade", "WebSocket")], forwarded);
+        let map = passed(
+            &[("host", "x"), ("connection", "keep-alive, Upgrade"), ("upgrade", "WebSocket")],
+            forwarded,
+        );
         assert_eq!((all(&map, "connection"), all(&map, "upgrade")), (vec!["upgrade"], vec!["websocket"]));
     }
 }

@@ -39,7 +39,7 @@ pub struct RedisEndpointOptions {
     /// Command timeout. A command that exceeds it gets a retryable error.
     pub timeout: Duration,
     /// Time that a server may owe a reply before the connection is replaced.
-    pub answer_within: Duration,
+    pub response_timeout: Duration,
     /// Maximum bytes of waiting commands per database.
     pub waiting_bytes_max: usize,
     /// Maximum age of the cached `GET` replies that are served while no server is available. `None` disables the cache.
@@ -53,7 +53,7 @@ impl RedisEndpointOptions {
     pub fn new(clock: fn() -> BootTime) -> Self {
         Self {
             timeout: Duration::from_secs(5),
-            answer_within: Duration::from_secs(1),
+            response_timeout: Duration::from_secs(1),
             waiting_bytes_max: 64 * 1024 * 1024,
             serve_stale: None,
             clock,

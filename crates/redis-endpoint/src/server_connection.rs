@@ -266,7 +266,7 @@ impl ServerConnection {
         };
         let mut stream = server.connect().await.map_err(ServerDisconnect::Why)?;
         let greeting = handshake(&mut stream, server, self.database, under.is_some());
-        match timeout(self.options.get().answer_within, greeting).await {
+        match timeout(self.options.get().response_timeout, greeting).await {
             Ok(Ok(())) => Ok(stream),
             Ok(Err(why)) => Err(ServerDisconnect::Why(why)),
             Err(_) => Err(ServerDisconnect::Why(StoreDownReason::ResponseTimeout)),
@@ -306,7 +306,7 @@ impl ServerConnection {
             sleep(LOOK_EVERY).await;
             if !self.queue.borrow().is_awaiting() {
                 heard.set(Instant::now());
-            } else if heard.get().elapsed() > self.options.get().answer_within {
+            } else if heard.get().elapsed() > self.options.get().response_timeout {
                 return;
             }
         }

@@ -145,7 +145,9 @@ impl Inner {
             }
         }
         let Ok(admitted) = self.admit(query) else {
-            return self.find_existing(query, store_deadline, deadline, PlacementError::TooManyNewRooms).await;
+            return self
+                .find_existing(query, store_deadline, deadline, PlacementError::TooManyNewRooms)
+                .await;
         };
         // Check the deadline, because after a process pause the peers' earlier answers are stale.
         while self.store_answers() && self.now() < store_deadline {

@@ -151,12 +151,13 @@ fn changes_during_a_snapshot_are_replicated() {
 fn a_replica_keeps_its_contents_during_a_snapshot() {
     let mut connection_log = log_with_limits(1, 1);
     let (mut cursor, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
-    let sync_once = |connection_log: &ConnectionLog, cursor: &mut PeerCursor, copy: &mut ConnectionReplica| {
-        let piece = cursor.next(connection_log);
-        let has = copy.apply(piece.clone()).unwrap();
-        cursor.record_ack(&piece, has);
-        piece
-    };
+    let sync_once =
+        |connection_log: &ConnectionLog, cursor: &mut PeerCursor, copy: &mut ConnectionReplica| {
+            let piece = cursor.next(connection_log);
+            let has = copy.apply(piece.clone()).unwrap();
+            cursor.record_ack(&piece, has);
+            piece
+        };
     for number in 0..3 {
         connection_log.record(connection(number), true);
         sync_once(&connection_log, &mut cursor, &mut copy);

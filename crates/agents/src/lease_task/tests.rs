@@ -1,7 +1,7 @@
 //! Tests of one lease task with a real log, a real controller and a driver that only records its calls.
 
 use super::*;
-use crate::single_node::{NoPeers, SingleNode, WITHIN, wait_until};
+use crate::single_node::{NoPeers, SingleNode, TIMEOUT, wait_until};
 use crate::supervise::Supervisor;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl LeaseFixture {
     /// Assigns the address to this incarnation under a new token.
     async fn assign(&self) -> Token {
         let ip = self.lead.ip();
-        let deadline = Instant::now() + WITHIN;
+        let deadline = Instant::now() + TIMEOUT;
         let before = self.lead.raft.state().owner(&ip).map(|owner| owner.token);
         let operation = loop {
             let owner = self.lead.raft.state().owner(&ip).cloned();
@@ -135,7 +135,7 @@ async fn a_new_driver_starts_after_the_old_one_has_released() {
     old.gone.send_replace(true);
 
     // A token assigned during the driver change is given up; a later one is held.
-    let deadline = Instant::now() + WITHIN;
+    let deadline = Instant::now() + TIMEOUT;
     let mut second = alone.assign().await;
     while !new.holds(second) {
         assert!(Instant::now() < deadline, "the new hands never hold");

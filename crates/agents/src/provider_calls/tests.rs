@@ -118,7 +118,8 @@ impl RunnerFixture {
     async fn send(&self, timeout: Duration) -> ProviderCallId {
         let (ip, me) = (self.lead.ip(), self.lead.spec.nodes[0].id);
         let token = self.token();
-        let command = Command::SendErrand { ip, by: me, incarnation: INCARNATION, token, to: me, timeout };
+        let command =
+            Command::SendProviderCall { ip, by: me, incarnation: INCARNATION, token, to: me, timeout };
         self.lead.commit(command).await;
         self.lead.raft.state().floating_ips[&self.lead.ip()].last_call
     }
@@ -132,7 +133,7 @@ impl RunnerFixture {
     }
 
     async fn end(&self, call: ProviderCallId, end: ProviderCallOutcome) {
-        self.lead.commit(Command::EndErrand { ip: self.lead.ip(), call, end }).await;
+        self.lead.commit(Command::EndProviderCall { ip: self.lead.ip(), call, end }).await;
     }
 }
 
@@ -204,7 +205,7 @@ async fn cancelled_or_revoked_calls_are_not_made() {
     // has an outcome.
     away.end(first, ProviderCallOutcome::Unanswered).await;
     let second = away.send(LONG).await;
-    away.lead.commit(Command::RecallErrand { ip: away.lead.ip(), call: second }).await;
+    away.lead.commit(Command::RecallProviderCall { ip: away.lead.ip(), call: second }).await;
     away.provider.hangs.send_replace(false);
     away.ends(second, ProviderCallOutcome::NotMade).await;
     away.end(second, ProviderCallOutcome::NotMade).await;

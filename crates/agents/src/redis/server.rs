@@ -14,7 +14,7 @@ use twinsite_controller::{RedisRole, RedisServerView};
 use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, RedisMode, State};
 
 /// Timeout for a response from the server. A hung server counts as absent.
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bounds of the time between two inspections.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_millis(250);
@@ -121,7 +121,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
         let seen = self.inspect(at).await;
         let Some(order) = seen.and_then(|seen| wanted(state, self.me, &seen)) else { return };
         tracing::info!(?order, "this node is changing the role of its local Redis");
-        if M::timeout(2 * ANSWER_WITHIN, self.control.change_role(at, order)).await.is_err() {
+        if M::timeout(2 * ANSWER_TIMEOUT, self.control.change_role(at, order)).await.is_err() {
             return; // The next inspection follows soon.
         }
         self.inspect(at).await;
@@ -129,7 +129,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
 
     async fn inspect(&self, at: SocketAddr) -> Option<RedisObservation> {
         let looked = M::boot_now();
-        let seen = M::timeout(ANSWER_WITHIN, self.control.inspect(at)).await.ok().flatten();
+        let seen = M::timeout(ANSWER_TIMEOUT, self.control.inspect(at)).await.ok().flatten();
         if self.beside.record(looked, seen.map(|seen| seen.server)) {
             tracing::info!(?seen, "local Redis changed state");
             self.changed.notify_one();
@@ -187,7 +187,7 @@ mod tests {
             token: Token::new(1, 1),
             since: WallTime(0),
             mode,
-            permit: ANSWER_WITHIN,
+            permit: ANSWER_TIMEOUT,
         });
         state
     }

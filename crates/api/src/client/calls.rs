@@ -82,7 +82,8 @@ impl Client {
                 ));
             }
             MoveKind::Switchover => {
-                let request = v1::SwitchoverRequest { mutation: Some(mutation), r#move: Some(requested_move) };
+                let request =
+                    v1::SwitchoverRequest { mutation: Some(mutation), r#move: Some(requested_move) };
                 let answer = call!(self, OperationServiceClient, switchover, request).await?;
                 (answer.revision, answer.operation, answer.plan)
             }

@@ -103,7 +103,7 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
             token: Some(token_to_pb(*token)),
         }),
         Event::RoomsExpired { count } => Wire::RoomsExpired(v1::RoomsExpired { count: *count }),
-        Event::ErrandSent { ip, call } => Wire::ErrandSent(v1::ErrandSent {
+        Event::ProviderCallSent { ip, call } => Wire::ErrandSent(v1::ErrandSent {
             floating_ip: ip.to_string(),
             errand: call.id.0,
             by: call.by.0,
@@ -114,10 +114,10 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
             since_ms: call.since.0,
             recalled: call.recalled,
         }),
-        Event::ErrandRecalled { ip, call } => {
+        Event::ProviderCallRecalled { ip, call } => {
             Wire::ErrandRecalled(v1::ErrandRecalled { floating_ip: ip.to_string(), errand: call.0 })
         }
-        Event::ErrandEnded { ip, call, end } => Wire::ErrandEnded(v1::ErrandEnded {
+        Event::ProviderCallEnded { ip, call, end } => Wire::ErrandEnded(v1::ErrandEnded {
             floating_ip: ip.to_string(),
             errand: call.0,
             end: provider_call_outcome_to_pb(*end).into(),
@@ -266,7 +266,7 @@ pub fn event(wire: v1::Event) -> Result<Event, UnknownWireValue> {
             token: needed(e.token)?,
         },
         Wire::RoomsExpired(e) => Event::RoomsExpired { count: e.count },
-        Wire::ErrandSent(e) => Event::ErrandSent {
+        Wire::ErrandSent(e) => Event::ProviderCallSent {
             ip: parsed(&e.floating_ip)?,
             call: ProviderCall {
                 id: ProviderCallId(e.errand),
@@ -280,9 +280,9 @@ pub fn event(wire: v1::Event) -> Result<Event, UnknownWireValue> {
             },
         },
         Wire::ErrandRecalled(e) => {
-            Event::ErrandRecalled { ip: parsed(&e.floating_ip)?, call: ProviderCallId(e.errand) }
+            Event::ProviderCallRecalled { ip: parsed(&e.floating_ip)?, call: ProviderCallId(e.errand) }
         }
-        Wire::ErrandEnded(e) => Event::ErrandEnded {
+        Wire::ErrandEnded(e) => Event::ProviderCallEnded {
             end: provider_call_outcome(e.end())?,
             ip: parsed(&e.floating_ip)?,
             call: ProviderCallId(e.errand),
@@ -393,9 +393,9 @@ mod tests {
             Event::Fenced { ip: ip.clone(), operation, token: None, fence: Fence::NoOwner },
             Event::OwnerChanged { ip: ip.clone(), owner },
             Event::OperationEnded { ip: ip.clone(), operation, outcome: Outcome::Unverified },
-            Event::ErrandSent { ip: ip.clone(), call },
-            Event::ErrandRecalled { ip: ip.clone(), call: ProviderCallId(4) },
-            Event::ErrandEnded { ip, call: ProviderCallId(4), end: ProviderCallOutcome::Unanswered },
+            Event::ProviderCallSent { ip: ip.clone(), call },
+            Event::ProviderCallRecalled { ip: ip.clone(), call: ProviderCallId(4) },
+            Event::ProviderCallEnded { ip, call: ProviderCallId(4), end: ProviderCallOutcome::Unanswered },
             Event::Paused { until: WallTime(9), by: text(), reason: text() },
             Event::Resumed { expired: true, by: text() },
             Event::BreakerReset { by: text() },

@@ -215,6 +215,10 @@ mod tests {
         assert_eq!(normalize("10.1.2.3"), Some("10.1.2.3/32".to_owned()));
         assert_eq!(normalize("::1"), Some("::1/128".to_owned()));
         assert_eq!(normalize("0.0.0.0/0"), Some("0.0.0.0/0".to_owned()));
-        assert!(normalize("10.0.0.0/33").is_none() && normalize("x").is_none() && normalize("10.0.0.0/").is_none());
+        assert!(
+            normalize("10.0.0.0/33").is_none()
+                && normalize("x").is_none()
+                && normalize("10.0.0.0/").is_none()
+        );
     }
 }

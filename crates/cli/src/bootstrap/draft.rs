@@ -327,13 +327,17 @@ mod tests {
             change(&mut draft);
             draft.to_toml().unwrap_err().to_string()
         };
-        assert!(error_after(&|draft| draft.instances[0].site = "rbx".parse().unwrap()).contains("no --site rbx"));
+        assert!(
+            error_after(&|draft| draft.instances[0].site = "rbx".parse().unwrap()).contains("no --site rbx")
+        );
         assert!(error_after(&|draft| draft.announced.truncate(1)).contains("--announce sbg="));
         let floating = |draft: &mut SpecDraft, change: &dyn Fn(&mut FloatingIpDraft)| {
             change(draft.floating.as_mut().unwrap());
         };
         let provider = ProviderKind::Ovh;
-        assert!(error_after(&|draft| floating(draft, &|ip| ip.provider = provider)).contains("--server gra="));
+        assert!(
+            error_after(&|draft| floating(draft, &|ip| ip.provider = provider)).contains("--server gra=")
+        );
         assert!(error_after(&|draft| floating(draft, &|ip| ip.interface = None)).contains("--interface"));
         assert!(error_after(&|draft| draft.redis = Some("redis://a\"b".to_owned())).contains("--redis"));
         for wrong in ["gra", "gra=", "gra=10.1.0", "Gra=10.1.0.1", "gra=10.1.0.1,"] {

@@ -193,7 +193,9 @@ impl Invitation {
             let mut wrong = 0;
             while wrong < WRONG_MAX {
                 let Ok((stream, from)) = self.listener.accept().await else { continue };
-                match tokio::time::timeout(EXCHANGE_TIMEOUT, self.serve(stream, authority, node, &files)).await {
+                match tokio::time::timeout(EXCHANGE_TIMEOUT, self.serve(stream, authority, node, &files))
+                    .await
+                {
                     Ok(Ok(Some(certificate))) => return Ok((from, certificate)),
                     Ok(Ok(None)) => wrong += 1,
                     Ok(Err(error)) => tracing::debug!(%from, %error, "invitation connection failed"),

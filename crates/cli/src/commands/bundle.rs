@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use twinsite_host::config;
 
 /// Timeout for each part. A timeout is recorded in the bundle, because it is evidence too.
-const PART_WITHIN: Duration = Duration::from_secs(20);
+const PART_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum size of each part, in bytes. A longer part loses its beginning.
 const PART_BYTES_MAX: usize = 16 << 20;
 /// Number of the newest failover and drill reports to include.
@@ -173,8 +173,8 @@ async fn command_output(words: &[&str]) -> String {
     let Some((program, arguments)) = words.split_first() else { return String::new() };
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
-    match timeout(PART_WITHIN, command.output()).await {
-        Err(_) => format!("`{}` did not end within {PART_WITHIN:?}\n", words.join(" ")),
+    match timeout(PART_TIMEOUT, command.output()).await {
+        Err(_) => format!("`{}` did not end within {PART_TIMEOUT:?}\n", words.join(" ")),
         Ok(Err(error)) => format!("`{}`: {error}\n", words.join(" ")),
         Ok(Ok(output)) => {
             let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -189,8 +189,8 @@ async fn command_output(words: &[&str]) -> String {
 
 /// Fetches the local node's metrics page.
 fn fetch_metrics(metrics: SocketAddr) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&metrics, PART_WITHIN)?;
-    stream.set_read_timeout(Some(PART_WITHIN))?;
+    let mut stream = TcpStream::connect_timeout(&metrics, PART_TIMEOUT)?;
+    stream.set_read_timeout(Some(PART_TIMEOUT))?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
     let mut page = String::new();
     stream.take(PART_BYTES_MAX as u64).read_to_string(&mut page)?;

@@ -22,7 +22,7 @@ use twinsite_node::tasks::{ProviderClients, TlsProbe, destination, may_hold};
 use twinsite_proxy::{CertificateFinding, Descriptors, check_certificates};
 
 /// Timeout for each provider call.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Problems and warnings, one line each.
 #[derive(Debug, Default)]
@@ -178,9 +178,9 @@ fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
     }
     crate::runtime::runtime()?.block_on(async {
         for (ip, way) in ways {
-            match timeout(ANSWERS_WITHIN, way.routing()).await {
+            match timeout(RESPONSE_TIMEOUT, way.routing()).await {
                 Ok(Ok(_)) => {
-                    let findings = timeout(ANSWERS_WITHIN, way.preflight_check()).await.unwrap_or_default();
+                    let findings = timeout(RESPONSE_TIMEOUT, way.preflight_check()).await.unwrap_or_default();
                     found.warnings.extend(findings.iter().map(|what| format!("floating IP `{ip}`: {what}")));
                 }
                 Ok(Err(error)) => found.problems.push(format!("floating IP `{ip}`: {error}")),

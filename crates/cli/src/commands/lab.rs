@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 use twinsite_drill::persistent_lab::{
-    ANSWER_PATIENCE, ControlError, LabName, LabRegistry, LabRegistryError, LabRequest, LabResponse,
+    ANSWER_TIMEOUT, ControlError, LabName, LabRegistry, LabRegistryError, LabRequest, LabResponse,
     LinkChange, ProcessAction, Record, RegisteredLab, ask,
 };
 use twinsite_testbed::lab::process_identity::ProcessIdentity;
@@ -97,7 +97,7 @@ pub(super) fn ask_supervisor(found: &RegisteredLab, request: LabRequest) -> Resu
         let problem = format!("the lab `{name}` is starting or stopping (process {pid}); try again");
         return Err(CliError::Unreachable(problem));
     }
-    match ask(&found.control(), request, ANSWER_PATIENCE) {
+    match ask(&found.control(), request, ANSWER_TIMEOUT) {
         Ok(answer) => Ok(answer),
         // A supervisor that was just killed refuses connections before its process is gone.
         Err(ControlError::Silent { .. }) if record.keeper.wait(DYING_MAX) => {

@@ -19,7 +19,7 @@ use twinsite_node::NodeError;
 use twinsite_node::peer::PeerClient;
 
 /// Timeout of the ping that checks whether a node named as lost is still up.
-const PING_WITHIN: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Rewrites the survivor's membership and begins the next generation.
 pub(super) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> {
@@ -81,7 +81,7 @@ async fn refuse_if_a_quorum_answers(
     let peers = PeerClient::new(loaded.me.id, &loaded.spec, tls, loaded.node.dial.clone());
     let voters: Vec<_> = loaded.spec.nodes.iter().filter(|node| node.kind.votes()).collect();
     let others = voters.iter().filter(|node| node.id != loaded.me.id);
-    let pings = others.map(async |node| (&node.name, peers.ping(node.id, PING_WITHIN).await.is_ok()));
+    let pings = others.map(async |node| (&node.name, peers.ping(node.id, PING_TIMEOUT).await.is_ok()));
     let answers = join_all(pings).await;
     let alive: Vec<_> =
         answers.iter().filter(|(_, answers)| *answers).map(|(name, _)| name.as_str()).collect();

@@ -15,7 +15,7 @@ use twinsite_api::{ApiError, Client, v1};
 /// Polling interval for the list of rooms.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Time allowed for participants to rejoin a moved room. Socket.IO retries every few seconds.
-const BACK_WITHIN: Duration = Duration::from_secs(20);
+const BACK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The key of a room.
 type RoomKeyBytes = Vec<u8>;
@@ -71,7 +71,7 @@ fn print_summary(outcome: &EvacuationSummary, arguments: &SessionsMoveArguments)
         if *lost > 0 {
             text += &format!(
                 "; in {lost} of the rooms, no participant reconnected within {} s",
-                BACK_WITHIN.as_secs()
+                BACK_TIMEOUT.as_secs()
             );
         }
         if *left > 0 {
@@ -177,7 +177,7 @@ impl Evacuation {
         moved: BTreeSet<RoomKeyBytes>,
         outcome: &mut EvacuationSummary,
     ) -> Result<(), CliError> {
-        let deadline = Instant::now() + BACK_WITHIN;
+        let deadline = Instant::now() + BACK_TIMEOUT;
         let all = moved.len();
         let mut away = moved;
         while !away.is_empty() && Instant::now() < deadline {

@@ -43,8 +43,7 @@ enum ProbeCriterion {
 impl HostProbes {
     /// Starts probing the targets in the specification.
     pub(super) fn start(spec: &ClusterSpec) -> Self {
-        let timeout =
-            (spec.timing().lease / 4).clamp(Duration::from_millis(150), Duration::from_millis(750));
+        let timeout = (spec.timing().lease / 4).clamp(Duration::from_millis(150), Duration::from_millis(750));
         let mut tasks = JoinSet::new();
         let mut door = |address, answer| {
             let (known, door) = watch::channel(None);

@@ -174,11 +174,13 @@ impl ShadowReporter {
             ShadowEvent::Notice(notice @ Notice::Decided(decision)) => {
                 let evidence = decision.evidence.join("; ");
                 let notification = self.notification_history.notice(now, notice, &name);
-                notification.map(|notification| (notification.about, format!("{} ({evidence})", notification.title)))
+                notification
+                    .map(|notification| (notification.about, format!("{} ({evidence})", notification.title)))
             }
-            ShadowEvent::Notice(notice) => {
-                self.notification_history.notice(now, notice, &name).map(|notification| (notification.about, notification.title))
-            }
+            ShadowEvent::Notice(notice) => self
+                .notification_history
+                .notice(now, notice, &name)
+                .map(|notification| (notification.about, notification.title)),
             ShadowEvent::Ended { ip, operation, outcome } => {
                 let ended = state.history.iter().rev().find(|known| known.id == *operation);
                 ended.and_then(|ended| match ended.kind {

@@ -142,7 +142,8 @@ impl ShadowCluster {
                 self.leadership = Leadership::Vacant { since: now };
             }
             Leadership::Vacant { since } => {
-                let election_timeout = self.cluster.state.spec.as_ref().map(|spec| spec.timing().election_max);
+                let election_timeout =
+                    self.cluster.state.spec.as_ref().map(|spec| spec.timing().election_max);
                 let elected =
                     election_order(&self.cluster.state).into_iter().find(|node| self.hosts.contains(node));
                 if let Some(node) = elected

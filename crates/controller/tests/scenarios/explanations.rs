@@ -106,7 +106,8 @@ fn a_node_with_an_older_format_is_explained_as_unfit() {
 fn an_instance_that_several_nodes_report_counts_once() {
     use twinsite_controller::{Alarm, AnnouncedView, Drift, Notice};
     let mut cluster = Cluster::new(|_| {});
-    let (upstream, token) = (crate::cluster::spec().upstreams[0].name.clone(), cluster.owner().unwrap().token);
+    let (upstream, token) =
+        (crate::cluster::spec().upstreams[0].name.clone(), cluster.owner().unwrap().token);
     cluster.announced = vec![AnnouncedView { upstream, address: [192, 0, 2, 99].into(), token }];
     let alarm = Alarm::Drift { ip: crate::cluster::ip(), what: Drift::AnnouncedDiffers { instances: 1 } };
     cluster.run_until("the alarm", |cluster| cluster.notices.contains(&Notice::AlarmRaised(alarm.clone())));

@@ -29,7 +29,7 @@ fn pending_call(cluster: &Cluster) -> Option<&ProviderCall> {
 fn sent(cluster: &Cluster) -> Vec<(NodeId, NodeId)> {
     let proposed = cluster.proposed.iter();
     let sent = proposed.filter_map(|command| match command {
-        Command::SendErrand { by, to, .. } => Some((*by, *to)),
+        Command::SendProviderCall { by, to, .. } => Some((*by, *to)),
         _ => None,
     });
     sent.collect()
@@ -38,7 +38,7 @@ fn sent(cluster: &Cluster) -> Vec<(NodeId, NodeId)> {
 fn ended(cluster: &Cluster) -> Vec<(ProviderCallId, ProviderCallOutcome)> {
     let proposed = cluster.proposed.iter();
     let ended = proposed.filter_map(|command| match command {
-        Command::EndErrand { call, end, .. } => Some((*call, *end)),
+        Command::EndProviderCall { call, end, .. } => Some((*call, *end)),
         _ => None,
     });
     ended.collect()

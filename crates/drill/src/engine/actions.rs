@@ -17,10 +17,10 @@ use twinsite_testbed::provider::LabProvider;
 use twinsite_testbed::wan::LinkShape;
 
 /// How long each node of a rolling restart may take to be healthy again.
-const RESTART_PATIENCE: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a retryable request is retried, and the interval between attempts.
-const ASK_PATIENCE: Duration = Duration::from_secs(5);
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 /// A step failed. The drill continues with its return phase.
@@ -48,7 +48,7 @@ impl<'a> Run<'a> {
     where
         'a: 'b,
     {
-        let deadline = Instant::now() + ASK_PATIENCE;
+        let deadline = Instant::now() + ASK_TIMEOUT;
         loop {
             match self.await_supervised(what(self.api)).await {
                 Err(error) if error.retryable && !error.forbidden && Instant::now() < deadline => {
@@ -275,10 +275,10 @@ impl<'a> Run<'a> {
         };
         self.record_action(format!("leadership to {next}"));
         self.call_with_retry(|api| api.lead(&next)).await?;
-        let deadline = Instant::now() + ASK_PATIENCE;
+        let deadline = Instant::now() + ASK_TIMEOUT;
         while self.status().await.and_then(|status| status.leader).as_ref() != Some(&next) {
             if Instant::now() >= deadline {
-                return Err(StepError(format!("{next} does not lead after {ASK_PATIENCE:?}")));
+                return Err(StepError(format!("{next} does not lead after {ASK_TIMEOUT:?}")));
             }
             sleep(ASK_AGAIN).await;
         }
@@ -370,9 +370,9 @@ impl<'a> Run<'a> {
             for process in processes.iter().rev() {
                 self.backend.start(process)?;
             }
-            if !self.wait(Condition::Healthy, RESTART_PATIENCE).await {
+            if !self.wait(Condition::Healthy, RESTART_TIMEOUT).await {
                 return Err(StepError(format!(
-                    "not healthy within {RESTART_PATIENCE:?} after the restart of {node}"
+                    "not healthy within {RESTART_TIMEOUT:?} after the restart of {node}"
                 )));
             }
         }

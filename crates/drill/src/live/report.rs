@@ -118,9 +118,9 @@ pub(super) fn is_about(event: &Event, ip: &FloatingIpName) -> bool {
         | Event::Fenced { ip: of, .. }
         | Event::OwnerChanged { ip: of, .. }
         | Event::OperationEnded { ip: of, .. }
-        | Event::ErrandSent { ip: of, .. }
-        | Event::ErrandRecalled { ip: of, .. }
-        | Event::ErrandEnded { ip: of, .. } => of == ip,
+        | Event::ProviderCallSent { ip: of, .. }
+        | Event::ProviderCallRecalled { ip: of, .. }
+        | Event::ProviderCallEnded { ip: of, .. } => of == ip,
         _ => true,
     }
 }

@@ -25,7 +25,7 @@ const LOOK_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of cluster events kept for the report.
 const JOURNAL_MAX: usize = 20_000;
 /// Interval between progress updates.
-const TELL_EVERY: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The context in which a drill was started.
 #[derive(Debug, Clone)]
@@ -263,7 +263,7 @@ impl<'a> Run<'a> {
     }
 
     fn report_progress(&mut self) {
-        if self.reported_at.is_some_and(|reported_at| reported_at.elapsed() < TELL_EVERY) {
+        if self.reported_at.is_some_and(|reported_at| reported_at.elapsed() < PROGRESS_INTERVAL) {
             return;
         }
         self.reported_at = Some(Instant::now());

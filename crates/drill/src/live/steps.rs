@@ -132,7 +132,11 @@ impl Run<'_> {
         let until = wait.until;
         self.set_activity(&format!("until {}", until.as_str()));
         let so = self.wait(wait_timeout, |run| run.holds(until)).await?;
-        Ok(if so { Ok(()) } else { Err(format!("condition not met within {wait_timeout:?}: {}", until.as_str())) })
+        Ok(if so {
+            Ok(())
+        } else {
+            Err(format!("condition not met within {wait_timeout:?}: {}", until.as_str()))
+        })
     }
 
     fn holds(&self, condition: Condition) -> bool {

@@ -184,7 +184,7 @@ pub enum ControlError {
 }
 
 /// How long a client waits for a response.
-pub const ANSWER_PATIENCE: Duration = Duration::from_secs(20);
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request to a lab's supervisor and returns the response.
 pub fn ask(control: &Path, request: LabRequest, timeout: Duration) -> Result<LabResponse, ControlError> {

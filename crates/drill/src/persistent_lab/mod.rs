@@ -17,7 +17,7 @@ mod supervisor;
 mod tests;
 
 pub use control::{
-    ANSWER_PATIENCE, ControlError, ControlSocket, LabRequest, LabResponse, LinkChange, ProcessAction, ask,
+    ANSWER_TIMEOUT, ControlError, ControlSocket, LabRequest, LabResponse, LinkChange, ProcessAction, ask,
 };
 pub use registry::{LabClaim, LabCleanupResult, LabRegistry, LabRegistryError, Record, RegisteredLab};
 pub use status::{HostStatus, LabStatus, LinkStatus, ProcessStatus};

@@ -16,7 +16,7 @@ use twinsite_testbed::process::{Cluster, ProcessName};
 use twinsite_testbed::wan::LinkShape;
 
 /// Timeout for a signal to take effect, and the polling interval.
-const OBEYS_WITHIN: Duration = Duration::from_secs(2);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 const OBEYED_EVERY: Duration = Duration::from_millis(5);
 
 /// A lab with its cluster.
@@ -137,10 +137,10 @@ impl LabSupervisor {
         Ok(format!("{process}: {}", now.as_str()))
     }
 
-    /// Waits up to [`OBEYS_WITHIN`] for a process to reach `wanted`, and returns its state. A signal takes
+    /// Waits up to [`COMMAND_TIMEOUT`] for a process to reach `wanted`, and returns its state. A signal takes
     /// effect only when each thread is next scheduled.
     async fn wait_for_state(&mut self, process: &ProcessName, wanted: ProcessState) -> ProcessState {
-        let deadline = Instant::now() + OBEYS_WITHIN;
+        let deadline = Instant::now() + COMMAND_TIMEOUT;
         loop {
             let now = self.process(process).state;
             if now == wanted || Instant::now() > deadline {

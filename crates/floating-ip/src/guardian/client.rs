@@ -13,7 +13,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
 /// Timeout for the guardian to acknowledge a new connection.
-const WATCHED_WITHIN: Duration = Duration::from_millis(500);
+const WATCHED_TIMEOUT: Duration = Duration::from_millis(500);
 /// Heartbeat interval while no address is held.
 const IDLE_BEAT: Duration = Duration::from_millis(100);
 /// Shortest heartbeat interval: one tick of the runtime's timer plus a margin for the scheduler.
@@ -80,7 +80,7 @@ impl GuardianClient {
             stream.write_all(&encode(&Frame::Hello { incarnation })).await?;
             stream.read_u8().await
         };
-        match tokio::time::timeout(WATCHED_WITHIN, introduced).await {
+        match tokio::time::timeout(WATCHED_TIMEOUT, introduced).await {
             Ok(Ok(WATCHED)) => Ok(GuardianConnection(stream)),
             _ => Err(GuardianError::Lost),
         }

@@ -28,17 +28,17 @@ use twinsite_model::{FloatingIpName, Incarnation, InterfaceName};
 /// Interval between checks that the addresses of an exited process are free.
 const FREE_EVERY: Duration = Duration::from_millis(1);
 /// Time after which an address that is still not free is logged as an error.
-const FREE_WITHIN: Duration = Duration::from_secs(1);
+const FREE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between attempts to remove an address.
 const CLEAR_EVERY: Duration = Duration::from_millis(100);
 /// Time for a process watched by an earlier guardian to connect to this one. The node retries every few tens
 /// of milliseconds.
-const FOUND_AGAIN_WITHIN: Duration = Duration::from_millis(250);
+const FOUND_AGAIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// A recorded process that has not reported by then counts as hung. It may hold an address that the earlier
 /// guardian never recorded.
-const HEARD_WITHIN: Duration = Duration::from_secs(1);
+const HEARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the `Hello` frame.
-const HELLO_WITHIN: Duration = Duration::from_secs(2);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Configuration of a guardian.
 #[derive(Debug, Clone)]
@@ -203,7 +203,7 @@ async fn guard(stream: UnixStream, keeper: GuardianContext) -> io::Result<()> {
     let process = Process::peer_of(&stream)?;
     let mut line = FrameReader { stream, buffer: Vec::new() };
     let hello =
-        tokio::time::timeout(HELLO_WITHIN, line.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
+        tokio::time::timeout(HELLO_TIMEOUT, line.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
     let Some(Frame::Hello { incarnation }) = hello else { return Err(io::ErrorKind::InvalidData.into()) };
     let mut speaker = keeper.lives.register(incarnation);
     let mut watched = speaker.inherit().await;
@@ -228,7 +228,7 @@ async fn resume(life: ProcessRecord, speaker: Registration, keeper: GuardianCont
         return Ok(());
     };
     tracing::info!(%incarnation, held = held.len(), "a node is guarded again");
-    let watched = WatchedProcess::recorded(held, boot_now(), FOUND_AGAIN_WITHIN, HEARD_WITHIN);
+    let watched = WatchedProcess::recorded(held, boot_now(), FOUND_AGAIN_TIMEOUT, HEARD_TIMEOUT);
     Watch { incarnation, speaker, process, line: None, watched, keeper }.run().await;
     Ok(())
 }
@@ -355,14 +355,14 @@ fn not_free(address: SocketAddr) -> Option<String> {
 
 /// Waits until all socket addresses are free.
 async fn all_free(addresses: &[SocketAddr]) {
-    let warn_at = Instant::now() + FREE_WITHIN;
+    let warn_at = Instant::now() + FREE_TIMEOUT;
     let mut warned = false;
     while let Some((taken, why)) = addresses.iter().find_map(|address| Some((address, not_free(*address)?))) {
         if !warned && Instant::now() >= warn_at {
             tracing::error!(address = %taken, %why, "the node's process is gone, but its address is still in use: not released");
             warned = true;
         }
-        sleep(if warned { FREE_WITHIN } else { FREE_EVERY }).await;
+        sleep(if warned { FREE_TIMEOUT } else { FREE_EVERY }).await;
     }
 }
 

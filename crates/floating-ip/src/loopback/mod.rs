@@ -26,7 +26,7 @@ use tokio::runtime::Handle;
 use twinsite_model::{BootTime, Token};
 
 /// Timeout for the kernel to remove a socket after its last descriptor was closed.
-const GONE_WITHIN: Duration = Duration::from_millis(200);
+const GONE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// One floating IP on loopback, with its ports.
 pub struct Loopback {
@@ -130,7 +130,7 @@ impl Loopback {
 
     /// Waits until the kernel shows none of the dropped listeners.
     async fn wait_until_closed(&self) -> Result<(), AddressProviderError> {
-        let deadline = tokio::time::Instant::now() + GONE_WITHIN;
+        let deadline = tokio::time::Instant::now() + GONE_TIMEOUT;
         let opened = self.state().opened.clone();
         loop {
             let mut left = None;

@@ -36,7 +36,7 @@ const QUESTIONS_TO_BELIEVE: u32 = 2;
 /// Delay before the next probe after a first reply.
 const AGAIN: Duration = Duration::from_millis(500);
 /// Timeout for a reply: twice the delay between sites.
-const ANSWERS_WITHIN: Duration = Duration::from_millis(150);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
 /// Number of unanswered probes after which a conflict is cleared.
 const QUESTIONS_TO_FORGET: u32 = 2;
 
@@ -154,7 +154,7 @@ pub(super) fn find_responder(
     let mut listening = ConflictDetector::open(address, interface, index, hardware)?;
     for _ in 0..QUESTIONS_TO_BELIEVE {
         listening.send_probe()?;
-        thread::sleep(ANSWERS_WITHIN);
+        thread::sleep(RESPONSE_TIMEOUT);
         listening.receive()?;
     }
     Ok(listening.conflicting_host())

@@ -5,7 +5,7 @@
 //! The rules are then verified, and the address is unblocked only if they are complete.
 
 use super::nftables::{self, Change, message};
-use super::rules::{Chain, DEADLINE, HookPoint, LIT, Rule, Table, before, tables};
+use super::rules::{Chain, DEADLINE, HookPoint, Rule, Table, UNBLOCKED_SET, before, tables};
 use super::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::nftables::{
@@ -265,14 +265,14 @@ impl Firewall {
     }
 
     fn set_named(&self) -> Vec<SetElementList> {
-        vec![SetElementList::Table(self.name.clone()), SetElementList::Set(LIT.to_owned())]
+        vec![SetElementList::Table(self.name.clone()), SetElementList::Set(UNBLOCKED_SET.to_owned())]
     }
 
     fn set(&self, table: &Table) -> NfTablesMessage {
         let length = u32::try_from(table.key.len()).unwrap_or_default();
         let attributes = vec![
             SetAttribute::Table(self.name.clone()),
-            SetAttribute::Name(LIT.to_owned()),
+            SetAttribute::Name(UNBLOCKED_SET.to_owned()),
             SetAttribute::Flags(SetFlags::Timeout),
             SetAttribute::KeyType(table.key_type),
             SetAttribute::KeyLen(length),

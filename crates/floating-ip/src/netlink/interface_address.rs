@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Timeout for the kernel to add the local route of a new address.
-const DELIVERED_WITHIN: Duration = Duration::from_millis(500);
+const DELIVERED_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between checks for that route.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
@@ -89,7 +89,7 @@ impl InterfaceAddress {
     /// answer. Custom routing rules may hide the route, so a timeout only warns. The external probe then
     /// shows whether the address works.
     pub(super) fn wait_delivered(&mut self) -> io::Result<()> {
-        let until = Instant::now() + DELIVERED_WITHIN;
+        let until = Instant::now() + DELIVERED_TIMEOUT;
         while !self.address.is_delivered_here()? {
             if Instant::now() >= until {
                 tracing::warn!(ip = %self.address.ip(), "the kernel does not route the address to this host");

@@ -14,7 +14,7 @@ use netlink_packet_netfilter::nftables::{
 use std::net::IpAddr;
 
 /// The set that contains the address while it is unblocked.
-pub(super) const LIT: &str = "lit";
+pub(super) const UNBLOCKED_SET: &str = "lit";
 /// The chain that accepts packets until a deadline.
 pub(super) const DEADLINE: &str = "deadline";
 
@@ -212,7 +212,8 @@ fn ipv6(key: Vec<u8>) -> Table {
 
 /// Passes a packet if its address is in the set and the deadline has not passed.
 fn gate(chain: &'static str, place: PacketField) -> [Rule; 2] {
-    let lookup = Expressions::Lookup(vec![Lookup::Set(LIT.to_owned()), Lookup::SourceRegister(REGISTER)]);
+    let lookup =
+        Expressions::Lookup(vec![Lookup::Set(UNBLOCKED_SET.to_owned()), Lookup::SourceRegister(REGISTER)]);
     [
         Rule { chain, name: "light", expressions: vec![load(place), lookup, jump(DEADLINE)] },
         Rule { chain, name: "dark", expressions: vec![verdict(Verdict::Other(NF_DROP), None)] },

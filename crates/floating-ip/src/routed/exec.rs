@@ -126,8 +126,8 @@ impl Route {
     ) -> Result<ExecResponse, RoutedError> {
         let program = self.config.program.display();
         let with_program = |why: &str| format!("{program}: {why}");
-        let mut line =
-            serde_json::to_vec(question).map_err(|error| RoutedError::Refused(with_program(&error.to_string())))?;
+        let mut line = serde_json::to_vec(question)
+            .map_err(|error| RoutedError::Refused(with_program(&error.to_string())))?;
         line.push(b'\n');
         let timeout = Duration::from_millis(question.within_ms);
         let output = match run(&self.config.program, &self.config.arguments, line, timeout, until).await {

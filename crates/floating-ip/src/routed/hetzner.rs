@@ -27,9 +27,9 @@ use twinsite_connector::TlsSetupError;
 use twinsite_model::{BootTime, ProviderCall};
 
 /// Time allowed for a move; the documentation states 40 to 60 seconds.
-const ROUTED_WITHIN: Duration = Duration::from_secs(90);
+const ROUTED_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout of one read.
-const READ_WITHIN: Duration = Duration::from_secs(8);
+const READ_TIMEOUT: Duration = Duration::from_secs(8);
 /// Polling interval while no change is expected.
 const SELDOM: Duration = Duration::from_mins(5);
 /// Polling interval while a change is expected, within the hourly budget.
@@ -139,7 +139,8 @@ impl From<CallError> for RoutedError {
                     _ => "",
                 };
                 let (status, code) = (status.as_u16(), if error.code.is_empty() { "" } else { ", " });
-                let message = format!("Hetzner answers {status}{code}{}, {}{remedy}", error.code, error.message);
+                let message =
+                    format!("Hetzner answers {status}{code}{}, {}{remedy}", error.code, error.message);
                 if (400..500).contains(&status) { Self::Refused(message) } else { Self::Unanswered(message) }
             }
         }
@@ -185,7 +186,7 @@ impl Route {
 
     async fn read_routing(&self) -> Result<Routing, RoutedError> {
         self.record_read();
-        let seen = self.call(Method::GET, String::new(), READ_WITHIN, None).await?;
+        let seen = self.call(Method::GET, String::new(), READ_TIMEOUT, None).await?;
         let to = seen.active_server_ip.and_then(|server| self.to.node_on(&server));
         let busy = self.settling.call().is_some_and(|call| to != Some(call.to));
         if !busy {
@@ -207,7 +208,7 @@ impl Route {
             .append_pair("active_server_ip", target.as_str())
             .finish();
         // Record the call before sending, because the caller gives up long before the response arrives.
-        self.settling.begin(call.to, (), ROUTED_WITHIN);
+        self.settling.begin(call.to, (), ROUTED_TIMEOUT);
         tracing::info!(ip = %self.to.ip, errand = %call.id, server = %target, "calling Hetzner to move a floating IP");
         let called = self.call(Method::POST, form, until.since(boot_now()), Some(until)).await;
         match called {

@@ -27,7 +27,8 @@ impl SecretFile {
         let with_path = |problem: &dyn fmt::Display| format!("{}: {problem}", self.0.display());
         let file = tokio::fs::File::open(&self.0).await.map_err(|error| with_path(&error))?;
         let mut text = String::new();
-        let read = file.take(BYTES_MAX + 1).read_to_string(&mut text).await.map_err(|error| with_path(&error))?;
+        let read =
+            file.take(BYTES_MAX + 1).read_to_string(&mut text).await.map_err(|error| with_path(&error))?;
         if read as u64 > BYTES_MAX {
             return Err(with_path(&"too long for a secret"));
         }

@@ -179,7 +179,10 @@ fn a_missing_prerequisite_is_reported_in_one_line() {
     let error = hosts.inside("a", || {
         take_over(&name(), V4, &InterfaceName::new("eth7").unwrap()).unwrap_err().to_string()
     });
-    assert_eq!(error, "10.77.0.100 on `eth7`: this host has no interface `eth7`; `ip link` lists what it has");
+    assert_eq!(
+        error,
+        "10.77.0.100 on `eth7`: this host has no interface `eth7`; `ip link` lists what it has"
+    );
 
     hosts.at("a", &format!("ip address add {V4}/24 dev lo"));
     let error = hosts.inside("a", || take_over(&name(), V4, &eth0()).unwrap_err().to_string());

@@ -13,23 +13,23 @@ impl State {
     /// Applies a command about a provider call.
     pub(super) fn drive_provider_call(&mut self, command: &Command) -> HandlerResult {
         match command {
-            Command::SendErrand { ip, .. } => self.order_provider_call(ip, command),
-            Command::RecallErrand { ip, call } => {
+            Command::SendProviderCall { ip, .. } => self.order_provider_call(ip, command),
+            Command::RecallProviderCall { ip, call } => {
                 let under_way = call_in_progress(self.provider_call_entry(ip)?, *call)?;
                 if under_way.recalled {
                     return Ok((Effect::Unchanged, Vec::new()));
                 }
                 under_way.recalled = true;
-                Ok((Effect::Done, vec![Event::ErrandRecalled { ip: ip.clone(), call: *call }]))
+                Ok((Effect::Done, vec![Event::ProviderCallRecalled { ip: ip.clone(), call: *call }]))
             }
-            Command::EndErrand { ip, call, end } => {
+            Command::EndProviderCall { ip, call, end } => {
                 let entry = self.provider_call_entry(ip)?;
                 let known = call_in_progress(entry, *call)?;
                 if *end == ProviderCallOutcome::WaitedOut && !known.recalled {
-                    return Err(Refusal::ErrandStands(*call));
+                    return Err(Refusal::ProviderCallNotRecalled(*call));
                 }
                 entry.call = None;
-                Ok((Effect::Done, vec![Event::ErrandEnded { ip: ip.clone(), call: *call, end: *end }]))
+                Ok((Effect::Done, vec![Event::ProviderCallEnded { ip: ip.clone(), call: *call, end: *end }]))
             }
             _ => unreachable!("carry_out sends only the commands listed above"),
         }
@@ -40,8 +40,8 @@ impl State {
     }
 
     fn order_provider_call(&mut self, ip: &FloatingIpName, command: &Command) -> HandlerResult {
-        let Command::SendErrand { by, incarnation, token, to, timeout, .. } = command else {
-            unreachable!("called for SendErrand only");
+        let Command::SendProviderCall { by, incarnation, token, to, timeout, .. } = command else {
+            unreachable!("called for SendProviderCall only");
         };
         let now = self.wall;
         let named = self.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
@@ -53,7 +53,7 @@ impl State {
         }
         let entry = self.provider_call_entry(ip)?;
         if let Some(call) = &entry.call {
-            return Err(Refusal::ErrandUnderWay(call.id));
+            return Err(Refusal::ProviderCallInProgress(call.id));
         }
         let owner = entry.owner.as_ref().map(|owner| (owner.token, owner.node));
         if owner != Some((*token, *to)) {
@@ -72,12 +72,12 @@ impl State {
             recalled: false,
         };
         entry.call = Some(call.clone());
-        Ok((Effect::Done, vec![Event::ErrandSent { ip: ip.clone(), call }]))
+        Ok((Effect::Done, vec![Event::ProviderCallSent { ip: ip.clone(), call }]))
     }
 }
 
 fn call_in_progress(entry: &mut FloatingIpState, id: ProviderCallId) -> Result<&mut ProviderCall, Refusal> {
-    entry.call.as_mut().filter(|call| call.id == id).ok_or(Refusal::NoSuchErrand(id))
+    entry.call.as_mut().filter(|call| call.id == id).ok_or(Refusal::NoSuchProviderCall(id))
 }
 
 #[cfg(test)]
@@ -119,7 +119,7 @@ mod tests {
             let by = *self.state.nodes.keys().next().unwrap();
             let incarnation = self.state.nodes[&by].incarnation;
             let (ip, timeout) = (self.ip.clone(), Duration::from_secs(10));
-            self.apply(Command::SendErrand { ip, by, incarnation, token, to, timeout })
+            self.apply(Command::SendProviderCall { ip, by, incarnation, token, to, timeout })
         }
 
         fn owner(&self) -> (Token, NodeId) {
@@ -128,7 +128,7 @@ mod tests {
         }
 
         fn end(&mut self, call: u64, end: ProviderCallOutcome) -> Result<Effect, Refusal> {
-            self.apply(Command::EndErrand { ip: self.ip.clone(), call: ProviderCallId(call), end })
+            self.apply(Command::EndProviderCall { ip: self.ip.clone(), call: ProviderCallId(call), end })
         }
     }
 
@@ -140,15 +140,15 @@ mod tests {
         assert!(matches!(cluster.send(older, owner), Err(Refusal::OwnerChanged { .. })));
         assert!(matches!(cluster.send(token, NodeId(99)), Err(Refusal::OwnerChanged { .. })));
         assert_eq!(cluster.send(token, owner), Ok(Effect::Done));
-        assert_eq!(cluster.send(token, owner), Err(Refusal::ErrandUnderWay(ProviderCallId(1))));
+        assert_eq!(cluster.send(token, owner), Err(Refusal::ProviderCallInProgress(ProviderCallId(1))));
         assert_eq!(
             cluster.end(2, ProviderCallOutcome::Accepted),
-            Err(Refusal::NoSuchErrand(ProviderCallId(2)))
+            Err(Refusal::NoSuchProviderCall(ProviderCallId(2)))
         );
         assert_eq!(cluster.end(1, ProviderCallOutcome::Accepted), Ok(Effect::Done));
         assert_eq!(
             cluster.end(1, ProviderCallOutcome::Accepted),
-            Err(Refusal::NoSuchErrand(ProviderCallId(1)))
+            Err(Refusal::NoSuchProviderCall(ProviderCallId(1)))
         );
         assert_eq!(cluster.send(token, owner), Ok(Effect::Done));
         assert_eq!(
@@ -165,9 +165,9 @@ mod tests {
         cluster.send(token, owner).unwrap();
         assert_eq!(
             cluster.end(1, ProviderCallOutcome::WaitedOut),
-            Err(Refusal::ErrandStands(ProviderCallId(1)))
+            Err(Refusal::ProviderCallNotRecalled(ProviderCallId(1)))
         );
-        let recall = Command::RecallErrand { ip: cluster.ip.clone(), call: ProviderCallId(1) };
+        let recall = Command::RecallProviderCall { ip: cluster.ip.clone(), call: ProviderCallId(1) };
         assert_eq!(cluster.apply(recall.clone()), Ok(Effect::Done));
         assert_eq!(cluster.apply(recall), Ok(Effect::Unchanged));
         assert_eq!(cluster.end(1, ProviderCallOutcome::WaitedOut), Ok(Effect::Done));

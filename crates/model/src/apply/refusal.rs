@@ -86,13 +86,13 @@ pub enum Refusal {
     },
     /// A provider call for the address is in progress.
     #[error("provider call {0} is already in progress")]
-    ErrandUnderWay(ProviderCallId),
+    ProviderCallInProgress(ProviderCallId),
     /// No such provider call is in progress.
     #[error("provider call {0} is not in progress")]
-    NoSuchErrand(ProviderCallId),
+    NoSuchProviderCall(ProviderCallId),
     /// The provider call was not recalled, so it may start at any time.
     #[error("provider call {0} may still start: it was not recalled")]
-    ErrandStands(ProviderCallId),
+    ProviderCallNotRecalled(ProviderCallId),
     /// The writer missed a change of owner.
     #[error("token {given} is older than {seen}")]
     StaleToken {

@@ -123,7 +123,7 @@ pub(super) fn write(command: &Command) -> Wire {
             token: Some(write_token(*token)),
         }),
         Command::ExpireRooms { before } => Wire::ExpireRooms(wire::ExpireRooms { before_ms: before.0 }),
-        Command::SendErrand { ip, by, incarnation, token, to, timeout } => {
+        Command::SendProviderCall { ip, by, incarnation, token, to, timeout } => {
             Wire::SendErrand(wire::SendErrand {
                 ip: write_name(ip),
                 by: by.0,
@@ -133,10 +133,10 @@ pub(super) fn write(command: &Command) -> Wire {
                 within_ns: write_nanos(*timeout),
             })
         }
-        Command::RecallErrand { ip, call } => {
+        Command::RecallProviderCall { ip, call } => {
             Wire::RecallErrand(wire::RecallErrand { ip: write_name(ip), errand: call.0 })
         }
-        Command::EndErrand { ip, call, end } => {
+        Command::EndProviderCall { ip, call, end } => {
             Wire::EndErrand(wire::EndErrand { ip: write_name(ip), errand: call.0, end: end.write() })
         }
         Command::BeginDrill { name, by, runner, incarnation, until } => Wire::BeginDrill(wire::BeginDrill {
@@ -251,7 +251,7 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             token: required_token(c.token)?,
         },
         Wire::ExpireRooms(c) => Command::ExpireRooms { before: WallTime(c.before_ms) },
-        Wire::SendErrand(c) => Command::SendErrand {
+        Wire::SendErrand(c) => Command::SendProviderCall {
             ip: read_name(c.ip, "ip")?,
             by: NodeId(c.by),
             incarnation: Incarnation(c.incarnation),
@@ -260,9 +260,9 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             timeout: read_nanos(c.within_ns),
         },
         Wire::RecallErrand(c) => {
-            Command::RecallErrand { ip: read_name(c.ip, "ip")?, call: ProviderCallId(c.errand) }
+            Command::RecallProviderCall { ip: read_name(c.ip, "ip")?, call: ProviderCallId(c.errand) }
         }
-        Wire::EndErrand(c) => Command::EndErrand {
+        Wire::EndErrand(c) => Command::EndProviderCall {
             ip: read_name(c.ip, "ip")?,
             call: ProviderCallId(c.errand),
             end: ProviderCallOutcome::read_required(c.end, "end")?,

@@ -63,7 +63,9 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
     if format > newest {
         return Err(DecodeError::newer(format!("format {}", format.0)));
     }
-    if format < Format::ERRANDS && state.floating_ips.iter().any(|ip| ip.errands > 0 || ip.errand.is_some()) {
+    if format < Format::PROVIDER_CALLS
+        && state.floating_ips.iter().any(|ip| ip.errands > 0 || ip.errand.is_some())
+    {
         return Err(DecodeError::invalid("errands", "this format has none"));
     }
     if format < Format::DRILLS && (state.drill.is_some() || !state.drills.is_empty()) {

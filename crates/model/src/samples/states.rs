@@ -276,7 +276,7 @@ pub(crate) fn state_with_drill() -> State {
 
 /// A state with a provider call in progress, in the first format that has them.
 pub(crate) fn state_with_provider_call() -> State {
-    let mut state = State { format: Format::ERRANDS, ..rich_state() };
+    let mut state = State { format: Format::PROVIDER_CALLS, ..rich_state() };
     let mut spec = spec();
     spec.floating_ips[0].provider = ProviderKind::Ovh;
     state.spec = Some(Arc::new(spec));

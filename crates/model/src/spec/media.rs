@@ -249,7 +249,8 @@ mod tests {
         let mut spec = sound_spec();
         spec.upstreams[2].media_ports = Some(range("41500-41599"));
         let plan = MediaPlan::of(&spec).unwrap();
-        let allocations: Vec<_> = plan.iter().map(|(name, ports)| format!("{name} {}", ports.all())).collect();
+        let allocations: Vec<_> =
+            plan.iter().map(|(name, ports)| format!("{name} {}", ports.all())).collect();
         assert_eq!(
             allocations,
             [

@@ -23,7 +23,7 @@ const AFTER: Duration = Duration::from_secs(2);
 /// Minimum interval between near-failover reports for one address. The timeline still records every occurrence.
 const NEARLY_EVERY: Duration = Duration::from_mins(1);
 /// Maximum age of a move's end when this node learns of it. A node that was cut off learns of old moves in one batch.
-const NEWS_WITHIN: Duration = Duration::from_mins(1);
+const UPDATE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum number of pending reports. Beyond that, the oldest is created immediately.
 const DUE_MAX: usize = 16;
 
@@ -207,7 +207,7 @@ impl IncidentRecorder {
     fn is_recent(&self, at: WallTime, operation: &Operation) -> bool {
         let ended = operation.ended.map_or(self.state.wall, |(ended, _)| ended);
         let age = |ahead: i128| i128::from(at.0) - ahead - i128::from(ended.0);
-        self.ahead_ms.is_some_and(|ahead| age(ahead) <= NEWS_WITHIN.as_millis().cast_signed())
+        self.ahead_ms.is_some_and(|ahead| age(ahead) <= UPDATE_TIMEOUT.as_millis().cast_signed())
     }
 
     fn answers(&mut self, at: WallTime, answers: &ExternalProbeResults) {

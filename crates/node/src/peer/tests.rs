@@ -29,7 +29,7 @@ use twinsite_sessions::{
     Sessions, SessionsOptions,
 };
 
-const WITHIN: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A certificate authority for tests.
 pub(crate) struct TestCa(CertifiedIssuer<'static, KeyPair>);
@@ -111,7 +111,7 @@ impl PeerServerFixture {
         raft.initialize(&[(me, address.to_string())].into()).await.unwrap();
         let mut status = raft.status();
         let leading = status.wait_for(|status| status.is_leader);
-        tokio::time::timeout(WITHIN, leading).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, leading).await.unwrap().unwrap();
 
         let stop = CancellationToken::new();
         let controller_task =
@@ -160,7 +160,7 @@ impl PeerServerFixture {
         let by = "test".to_owned();
         let proposal =
             Proposal { at: WallTime::default(), by, request: None, expected_revision: None, command };
-        let deadline = tokio::time::Instant::now() + WITHIN;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         while let Err(error) = self.raft.propose(&proposal).await {
             assert!(tokio::time::Instant::now() < deadline, "{error}");
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -176,16 +176,16 @@ fn is_refused(result: &Result<impl Sized, PeerError>, why: &str) -> bool {
 async fn only_members_may_call_and_only_as_themselves() {
     let served = PeerServerFixture::start().await;
     let (first, second, third) = (served.id(0), served.id(1), served.id(2));
-    served.peers_of(second).ping(first, WITHIN).await.unwrap();
-    let echo = served.peers_of(second).echo(first, 16 << 10, WITHIN).await.unwrap();
+    served.peers_of(second).ping(first, TIMEOUT).await.unwrap();
+    let echo = served.peers_of(second).echo(first, 16 << 10, TIMEOUT).await.unwrap();
     assert!(echo.clock.is_some_and(|clock| clock.0 > 1_700_000_000_000), "{echo:?}");
 
-    let stranger = served.peers_of(NodeId(99)).ping(first, WITHIN).await;
+    let stranger = served.peers_of(NodeId(99)).ping(first, TIMEOUT).await;
     assert!(is_refused(&stranger, "not in the specification"), "{stranger:?}");
-    let foreign = served.peers(served.authority.tls("twinsite://other/node/2")).ping(first, WITHIN).await;
+    let foreign = served.peers(served.authority.tls("twinsite://other/node/2")).ping(first, TIMEOUT).await;
     assert!(is_refused(&foreign, "no node of this cluster"), "{foreign:?}");
     let operator = format!("twinsite://{}/operator/eva", served.spec.cluster);
-    let operator = served.peers(served.authority.tls(&operator)).ping(first, WITHIN).await;
+    let operator = served.peers(served.authority.tls(&operator)).ping(first, TIMEOUT).await;
     assert!(is_refused(&operator, "no node of this cluster"), "{operator:?}");
     let ip = served.spec.floating_ips[0].name.clone();
     let renewal = Renewal {
@@ -196,19 +196,19 @@ async fn only_members_may_call_and_only_as_themselves() {
         seq: 1,
         holding: true,
     };
-    let borrowed = served.peers_of(second).renew(first, renewal, WITHIN).await;
+    let borrowed = served.peers_of(second).renew(first, renewal, TIMEOUT).await;
     assert!(is_refused(&borrowed, "belongs to another node"), "{:?}", borrowed.err());
 
-    served.peers_of(third).ping(first, WITHIN).await.unwrap();
+    served.peers_of(third).ping(first, TIMEOUT).await.unwrap();
     served.commit(Command::ApplySpec { spec: Arc::new(served.spec.clone()) }).await;
     served.commit(Command::RetireNode { node: third }).await;
-    let retired = served.peers_of(third).ping(first, WITHIN).await;
+    let retired = served.peers_of(third).ping(first, TIMEOUT).await;
     assert!(is_refused(&retired, "removed permanently"), "{retired:?}");
     // Its releases are still accepted, because other nodes may be waiting for them.
     let (incarnation, token) = (Incarnation(1), Token::new(1, 1));
     let release = Release { ip, node: third, incarnation, token, by: ReleaseSource::Holder };
-    assert!(served.peers_of(third).release(first, &release, WITHIN).await.unwrap().leads);
-    let borrowed = served.peers_of(second).release(first, &release, WITHIN).await;
+    assert!(served.peers_of(third).release(first, &release, TIMEOUT).await.unwrap().leads);
+    let borrowed = served.peers_of(second).release(first, &release, TIMEOUT).await;
     assert!(is_refused(&borrowed, "belongs to another node"), "{borrowed:?}");
 }
 
@@ -220,7 +220,7 @@ async fn connection_logs_replicate_only_for_known_addresses() {
     let connection = |client: &str, port| ConnectionTuple::new(client.parse().unwrap(), port);
     let (v4, v6) = (connection("192.0.2.9:50000", 443), connection("[2001:db8::9]:65535", 80));
     let call = |ip: &FloatingIpName, piece| SyncMessage { ip: ip.clone(), token: Token::new(1, 4), piece };
-    let send = async |by: NodeId, call| served.peers_of(by).send_updates(first, call, WITHIN).await;
+    let send = async |by: NodeId, call| served.peers_of(by).send_updates(first, call, TIMEOUT).await;
 
     let all = |connections| SyncChunk::Part { at: 7, number: 0, connections, until: 7, last: true };
     let unknown = send(served.id(1), call(&ip, all(vec![v4]))).await;
@@ -242,13 +242,13 @@ async fn connection_logs_replicate_only_for_known_addresses() {
 async fn only_the_expected_node_may_respond() {
     let served = PeerServerFixture::start().await;
     let peers = served.peers_of(served.id(1));
-    peers.ping(served.id(0), WITHIN).await.unwrap();
+    peers.ping(served.id(0), TIMEOUT).await.unwrap();
     // The same server, reached under another node's address.
-    let other = peers.ping(served.id(2), WITHIN).await;
+    let other = peers.ping(served.id(2), TIMEOUT).await;
     assert_eq!(other, Err(PeerError::Unreachable(served.id(2))));
     let foreign =
         ClusterSpec { cluster: twinsite_model::ClusterName::new("other").unwrap(), ..served.spec.clone() };
     let certificate = served.authority.node(&served.spec, served.id(1));
     let peers = PeerClient::new(served.id(1), &foreign, certificate, DialMap::default());
-    assert_eq!(peers.ping(served.id(0), WITHIN).await, Err(PeerError::Unreachable(served.id(0))));
+    assert_eq!(peers.ping(served.id(0), TIMEOUT).await, Err(PeerError::Unreachable(served.id(0))));
 }

@@ -1,7 +1,7 @@
 //! The endpoint's connection to the node of its host: receives permits, confirms stops, and reports counters.
 
 use super::router::Router;
-use crate::redis_protocol::{LINE_BYTES_MAX, RedisEndpointMessage, RedisRouteMessage, TOLD_EVERY};
+use crate::redis_protocol::{LINE_BYTES_MAX, REPORT_INTERVAL, RedisEndpointMessage, RedisRouteMessage};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -59,7 +59,7 @@ async fn send(
     endpoint: &RedisEndpoint,
     mut stopped: watch::Receiver<Option<Token>>,
 ) -> io::Result<()> {
-    let mut ticks = tokio::time::interval(TOLD_EVERY);
+    let mut ticks = tokio::time::interval(REPORT_INTERVAL);
     loop {
         let message = tokio::select! {
             biased;

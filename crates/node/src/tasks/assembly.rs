@@ -34,13 +34,13 @@ use twinsite_host::config::HostConfig;
 use twinsite_host::service_manager;
 
 /// Time that a node waits for its guardian, at start-up and after losing it.
-pub(super) const GUARDIAN_PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const GUARDIAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of changes that the public API keeps, so that a watch can resume.
 const CHANGES_KEPT: usize = 4_096;
 /// Timeout for a graceful shutdown.
-const END_WITHIN: Duration = Duration::from_secs(20);
+const END_TIMEOUT: Duration = Duration::from_secs(20);
 /// Shutdown timeout after a vital task has failed. The guardian then reports the held addresses more reliably.
-const BROKEN_END_WITHIN: Duration = Duration::from_secs(2);
+const BROKEN_END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs all tasks until a signal arrives, the guardian is lost, or the consensus stops.
 pub(super) async fn run_until_stopped(
@@ -190,7 +190,7 @@ pub(super) async fn run_until_stopped(
     if let Some(guard) = shared.guard.clone() {
         // Without a guardian the node holds no address and extends no lease. It gives up its leases before
         // they expire, and can then wait longer.
-        let timeouts = GuardianTimeouts { fit: timing.lease / 2, alive: GUARDIAN_PATIENCE };
+        let timeouts = GuardianTimeouts { fit: timing.lease / 2, alive: GUARDIAN_TIMEOUT };
         let (unfit, soon, ending) = (Arc::clone(&draining), Arc::clone(&shared.report_soon), ending.clone());
         let missing = move |missing| {
             if !ending.is_cancelled() {
@@ -229,7 +229,7 @@ pub(super) async fn run_until_stopped(
     readiness.set(false);
     service_manager::stopping();
     let end = shut_down(&shared, follow_stop, following);
-    let timeout = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_WITHIN } else { END_WITHIN };
+    let timeout = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_TIMEOUT } else { END_TIMEOUT };
     if tokio::time::timeout(timeout, end).await.is_err() {
         tracing::warn!("node shutdown took too long; the guardian reports the held addresses");
     }

@@ -20,7 +20,7 @@ use twinsite_proxy::Proxy;
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
 /// Period over which rooms are reconnected, one at a time, while the former address still forwards media.
 /// `REJOIN_SOON` applies otherwise.
-const REJOIN_WITHIN: Duration = Duration::from_secs(10);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const REJOIN_SOON: Duration = Duration::from_secs(2);
 
 /// Handle for this node's media forwarding and probes.
@@ -223,7 +223,7 @@ impl RoomReconnector {
             return;
         }
         let still_works = state.spec.as_ref().is_some_and(|spec| spec.media.forward);
-        let rejoin_period = if still_works { REJOIN_WITHIN } else { REJOIN_SOON };
+        let rejoin_period = if still_works { REJOIN_TIMEOUT } else { REJOIN_SOON };
         tracing::info!(%upstream, rooms = rooms.len(), "announced address changed; reconnecting rooms");
         let pause = rejoin_period / u32::try_from(rooms.len()).unwrap_or(u32::MAX);
         fastrand::shuffle(&mut rooms);

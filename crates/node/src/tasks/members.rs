@@ -9,9 +9,9 @@ use twinsite_controller::OperatorAction;
 use twinsite_model::{NodeId, Revision};
 
 /// Maximum time for one response. A client waits 1.5 s for a node, then it tries the next one.
-const ANSWER_WITHIN: Duration = Duration::from_millis(1_200);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Maximum share of that time for deciding whether the removal is safe. A new leader does not have all reports yet.
-const JUDGE_WITHIN: Duration = Duration::from_millis(700);
+const JUDGE_TIMEOUT: Duration = Duration::from_millis(700);
 /// Polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
@@ -67,7 +67,7 @@ impl NodeBackend {
         let revision = if state.retired_nodes.contains(&node) {
             state.revision
         } else {
-            self.may_remove(node, began + JUDGE_WITHIN).await?;
+            self.may_remove(node, began + JUDGE_TIMEOUT).await?;
             if node == self.shared.me {
                 // The next leader removes this node, so that no election is needed.
                 twinsite_agents::transfer_leadership(self.shared.me, &self.shared.raft).await;
@@ -75,7 +75,7 @@ impl NodeBackend {
             }
             self.change(caller, mutation, OperatorAction::RetireNode(node)).await?
         };
-        Ok((revision, self.is_gone(node, began + ANSWER_WITHIN).await))
+        Ok((revision, self.is_gone(node, began + ANSWER_TIMEOUT).await))
     }
 
     async fn may_remove(&self, node: NodeId, until: Instant) -> Result<(), ApiError> {

@@ -22,7 +22,7 @@ use twinsite_model::dial::DialMap;
 use twinsite_model::spec::NodeSpec;
 
 /// Timeout for each probe step.
-const WITHIN: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of nodes probed in one round. This many are representative of all.
 const ASKED_MAX: usize = 8;
 
@@ -81,11 +81,11 @@ struct PeerProber<'a> {
 impl PeerProber<'_> {
     async fn probe(&self, shared: &NodeShared, node: &NodeSpec) -> PeerProbeResult {
         if let Some(handshake) = &self.handshake
-            && let Err(mismatch) = handshake.probe(self.dial.resolve(node.peer), WITHIN).await
+            && let Err(mismatch) = handshake.probe(self.dial.resolve(node.peer), TIMEOUT).await
         {
             return PeerProbeResult::NoConnection(mismatch);
         }
-        if let Err(PeerError::Refused { why, .. }) = shared.peers.ping(node.id, WITHIN).await {
+        if let Err(PeerError::Refused { why, .. }) = shared.peers.ping(node.id, TIMEOUT).await {
             return PeerProbeResult::Refused(why);
         }
         let greeting = ExchangeRequest {
@@ -93,7 +93,7 @@ impl PeerProber<'_> {
             body: Some(Body::Greeting(Blank {})),
         };
         let to = RaftDestination { node: node.id, address: node.peer.to_string() };
-        match self.transport.exchange(&to, RaftTrafficClass::Urgent, greeting, WITHIN).await {
+        match self.transport.exchange(&to, RaftTrafficClass::Urgent, greeting, TIMEOUT).await {
             Err(TransportError::Refused(why)) => PeerProbeResult::Refused(why),
             // A timeout is inconclusive, so the node is probed again later.
             Err(error @ (TransportError::Unreachable(_) | TransportError::TimedOut)) => {
@@ -199,7 +199,10 @@ mod tests {
         assert_eq!(found(&[unreachable(), PeerProbeResult::Accepted], Some("ended")), None);
         let disk = MessageRejection::OtherDisk(NodeId(1)).to_string();
         let diagnosis = found(&[PeerProbeResult::Accepted, PeerProbeResult::Refused(disk)], None).unwrap();
-        assert!(diagnosis.contains("another disk") && diagnosis.contains("members replace gra-1"), "{diagnosis}");
+        assert!(
+            diagnosis.contains("another disk") && diagnosis.contains("members replace gra-1"),
+            "{diagnosis}"
+        );
     }
 
     #[test]
@@ -208,10 +211,14 @@ mod tests {
             [MessageRejection::Retired(NodeId(1)).to_string(), "node 1 was removed permanently".to_owned()];
         for why in removed {
             let diagnosis = found(&[PeerProbeResult::Refused(why)], None).unwrap();
-            assert!(diagnosis.contains("this node was removed") && diagnosis.contains("new node id"), "{diagnosis}");
+            assert!(
+                diagnosis.contains("this node was removed") && diagnosis.contains("new node id"),
+                "{diagnosis}"
+            );
         }
-        let diagnosis = found(&[PeerProbeResult::Refused("node 9 is not in the specification".to_owned())], None)
-            .unwrap();
+        let diagnosis =
+            found(&[PeerProbeResult::Refused("node 9 is not in the specification".to_owned())], None)
+                .unwrap();
         assert!(diagnosis.contains("`twinsite members add`"), "{diagnosis}");
         let diagnosis = found(&[PeerProbeResult::Refused("something new".to_owned())], None).unwrap();
         assert!(diagnosis.contains("something new"), "{diagnosis}");
@@ -220,7 +227,10 @@ mod tests {
     #[test]
     fn a_specific_reason_beats_unreachability() {
         let diagnosis = found(&[unreachable(), unreachable()], None).unwrap();
-        assert!(diagnosis.contains("no other node is reached") && diagnosis.contains("connection refused"), "{diagnosis}");
+        assert!(
+            diagnosis.contains("no other node is reached") && diagnosis.contains("connection refused"),
+            "{diagnosis}"
+        );
         let clock = PeerProbeResult::NoConnection(TlsProbeError::TheirsBeginsLater);
         let diagnosis = found(&[unreachable(), clock.clone()], None).unwrap();
         assert!(diagnosis.contains("1970-01-02") && diagnosis.contains("set the clock"), "{diagnosis}");

@@ -194,7 +194,10 @@ mod tests {
         let nginx = |_: &HostListener| Some(Program { id: 7, name: "nginx".to_owned() });
         for provider in [ProviderKind::Netlink, ProviderKind::Loopback] {
             let problems = taken_ports(&address(provider, at), &listeners, nginx);
-            assert!(problems.len() == 1 && problems[0].contains("`nginx` listens at 0.0.0.0:"), "{problems:?}");
+            assert!(
+                problems.len() == 1 && problems[0].contains("`nginx` listens at 0.0.0.0:"),
+                "{problems:?}"
+            );
         }
         let hidden = taken_ports(&address(ProviderKind::Netlink, at), &listeners, |_| None);
         assert!(hidden[0].contains("`ss -ltnp"), "{hidden:?}");

@@ -20,7 +20,7 @@ use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, ProviderCall};
 /// unnoticed until a failover.
 const EXAMINE_EVERY: Duration = Duration::from_mins(1);
 /// Timeout for one such check.
-const EXAMINE_WITHIN: Duration = Duration::from_secs(30);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns an address with the servers that it may be routed to.
 pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> RouteTargets {
@@ -91,14 +91,14 @@ fn spawn_tasks(
         changed: Arc::clone(&shared.report_soon),
     };
     tokio::spawn(shared.supervisor.permanent("the provider call runner", runner.run(stop.clone())).boxed());
-    let (way, provider_statuses, soon) = (Arc::clone(way), shared.provider_statuses.clone(), Arc::clone(&shared.report_soon));
+    let (way, provider_statuses, soon) =
+        (Arc::clone(way), shared.provider_statuses.clone(), Arc::clone(&shared.report_soon));
     let stop = stop.clone();
     let examining = async move {
         loop {
             if let Some(api) = way.api() {
                 let late = || vec!["the provider does not respond to queries".to_owned()];
-                let findings =
-                    timeout(EXAMINE_WITHIN, api.preflight_check()).await.unwrap_or_else(|_| late());
+                let findings = timeout(CHECK_TIMEOUT, api.preflight_check()).await.unwrap_or_else(|_| late());
                 for finding in &findings {
                     tracing::warn!(%ip, "provider preflight failed: {finding}");
                 }

@@ -1,7 +1,9 @@
 //! This host's part of the managed Redis: the local server, and the connection to the endpoint.
 
 use super::Raft;
-use crate::redis_protocol::{LINE_BYTES_MAX, RedisEndpointMessage, RedisRouteMessage, TOLD_EVERY, socket};
+use crate::redis_protocol::{
+    LINE_BYTES_MAX, REPORT_INTERVAL, RedisEndpointMessage, RedisRouteMessage, socket,
+};
 use futures_util::FutureExt;
 use std::io;
 use std::net::SocketAddr;
@@ -61,7 +63,7 @@ impl HostRedisStatus {
     /// Returns the endpoint's counters; `None` if there is no endpoint or its counters are stale.
     pub(super) fn endpoint(&self) -> Option<RedisEndpointStats> {
         let known = *self.endpoint.lock().unwrap_or_else(PoisonError::into_inner);
-        known.filter(|(at, _)| at.elapsed() < 5 * TOLD_EVERY).map(|(_, counts)| counts)
+        known.filter(|(at, _)| at.elapsed() < 5 * REPORT_INTERVAL).map(|(_, counts)| counts)
     }
 }
 

@@ -27,7 +27,7 @@ const SETTLED: Duration = Duration::from_secs(10);
 /// Time after which an instance that no node has restarted is skipped in favour of the next one.
 const TURN_MAX: Duration = Duration::from_mins(3);
 /// Timeout for the restart command, and for the instance to respond afterwards.
-const RESTART_WITHIN: Duration = Duration::from_mins(1);
+const RESTART_TIMEOUT: Duration = Duration::from_mins(1);
 /// Pause after a failed restart.
 const AFTER_FAILURE: Duration = Duration::from_mins(1);
 
@@ -184,7 +184,7 @@ impl InstanceRestarter {
         command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let failed = |source| InstanceRestartError::Start { program: program.clone(), source };
         let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
-        let ended = timeout(RESTART_WITHIN, child.wait()).await;
+        let ended = timeout(RESTART_TIMEOUT, child.wait()).await;
         let status =
             ended.map_err(|_| InstanceRestartError::Late { program: program.clone() })?.map_err(failed)?;
         if !status.success() {
@@ -192,10 +192,11 @@ impl InstanceRestarter {
             let mut stderr = vec![0; 200];
             let read = async { child.stderr.as_mut()?.read(&mut stderr).await.ok() };
             let length = timeout(LOOK_EVERY, read).await.ok().flatten().unwrap_or_default();
-            let stderr = String::from_utf8_lossy(&stderr[..length]).lines().next().unwrap_or_default().to_owned();
+            let stderr =
+                String::from_utf8_lossy(&stderr[..length]).lines().next().unwrap_or_default().to_owned();
             return Err(InstanceRestartError::Failed { program: program.clone(), status, stderr });
         }
-        timeout(RESTART_WITHIN, self.wait_until_listening(&instance.upstream))
+        timeout(RESTART_TIMEOUT, self.wait_until_listening(&instance.upstream))
             .await
             .map_err(|_| InstanceRestartError::Silent)?;
         record_start_address(&instance.started, address)

@@ -145,7 +145,8 @@ impl PeerGossip for GrpcPeerGossip {
 
     fn ask_peers(&self, room: RoomKey, timeout: Duration) -> BoxFuture<'_, PeersAnswer> {
         Box::pin(async move {
-            let queries = self.peers.others().into_iter().map(|node| self.peers.query_pin(node, room, timeout));
+            let queries =
+                self.peers.others().into_iter().map(|node| self.peers.query_pin(node, room, timeout));
             gather_answers(queries.collect()).await
         })
     }

@@ -1,6 +1,6 @@
 //! Starts a node: data directory, guardian, consensus and proxy.
 
-use super::assembly::{GUARDIAN_PATIENCE, run_until_stopped};
+use super::assembly::{GUARDIAN_TIMEOUT, run_until_stopped};
 use super::provider_clients::ProviderClients;
 use super::redis::HostRedisStatus;
 use super::rooms::{self, GrpcPeerGossip, ProxyRooms};
@@ -88,7 +88,7 @@ async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(),
     // Prepare all that a leader needs before the first vote. An elected but unresponsive leader would prevent
     // the election of another.
     let guard = tokio::select! {
-        guard = urgent::find_guardian(&loaded, incarnation, GUARDIAN_PATIENCE) => guard?,
+        guard = urgent::find_guardian(&loaded, incarnation, GUARDIAN_TIMEOUT) => guard?,
         () = ended.cancelled() => return Ok(()),
     };
     floating_ip_deps::prepare_host(&loaded)?;

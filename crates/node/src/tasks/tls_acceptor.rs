@@ -18,7 +18,7 @@ use twinsite_consensus::grpc::TlsError;
 use twinsite_host::live_credentials::LiveCredentials;
 
 /// Handshake timeout, because a client that connects and sends no data holds a descriptor.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pending handshakes, and the certificate for the next ones.
 struct Handshakes<S, C> {
@@ -67,7 +67,7 @@ impl<S, C: AsyncRead + AsyncWrite + Unpin + Send + 'static> Handshakes<S, C> {
         }
         let accepting = TlsAcceptor::from(Arc::clone(&self.config)).accept(stream);
         self.under_way.spawn(async move {
-            match timeout(HANDSHAKE_WITHIN, accepting).await {
+            match timeout(HANDSHAKE_TIMEOUT, accepting).await {
                 Ok(Ok(stream)) => Some(stream),
                 Ok(Err(error)) => {
                     tracing::debug!(%error, "TLS handshake failed");

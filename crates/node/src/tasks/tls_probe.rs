@@ -173,7 +173,7 @@ mod tests {
     use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 
     type Authority = CertifiedIssuer<'static, KeyPair>;
-    const WITHIN: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     fn authority() -> Authority {
         let mut params = CertificateParams::default();
@@ -209,7 +209,7 @@ mod tests {
             server.serve_with_incoming_shutdown(TcpIncoming::from(listener), stopped).await
         });
         let handshake = TlsProbe::new(ours, &ClusterName::new("demo").unwrap()).unwrap();
-        let result = handshake.probe(address, WITHIN).await;
+        let result = handshake.probe(address, TIMEOUT).await;
         stop.cancel();
         result
     }
@@ -244,7 +244,7 @@ mod tests {
         drop(listener);
         let handshake =
             TlsProbe::new(&credentials(&one, [2020, 2999]), &ClusterName::new("demo").unwrap()).unwrap();
-        let result = handshake.probe(address, WITHIN).await;
+        let result = handshake.probe(address, TIMEOUT).await;
         assert!(matches!(result, Err(TlsProbeError::Unreachable(_))), "{result:?}");
     }
 }

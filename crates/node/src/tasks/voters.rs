@@ -84,6 +84,9 @@ mod tests {
     #[test]
     fn missing_voters_are_named() {
         let description = voters(&[1, 2, 3], &[1]).describe("gra-1", &|node| format!("node-{node}"));
-        assert!(description.contains("gra-1 does not hear node-2, node-3, and 2 of 3 voters"), "{description}");
+        assert!(
+            description.contains("gra-1 does not hear node-2, node-3, and 2 of 3 voters"),
+            "{description}"
+        );
     }
 }

@@ -337,7 +337,8 @@ async fn a_consumer_key_is_requested_and_approved() {
     for wrong in [r"{}", r#"{"accessRules":[]}"#, r#"{"accessRules":[{"method":"SING","path":"/"}]}"#] {
         refused(&ask(wrong).await, 400, "Client::BadRequest", None);
     }
-    let credential = ask(r#"{"accessRules":[{"method":"GET","path":"/ip/*"}],"redirection":null}"#).await.json();
+    let credential =
+        ask(r#"{"accessRules":[{"method":"GET","path":"/ip/*"}],"redirection":null}"#).await.json();
     assert_eq!(credential["state"], "pendingValidation");
     let keys = [KEYS[0], KEYS[1], credential["consumerKey"].as_str().unwrap()];
     let read = || client.signed_by(keys, Method::GET, "/ip/198.51.100.7", "");

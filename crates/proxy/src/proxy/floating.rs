@@ -11,7 +11,7 @@ use twinsite_model::FloatingIpName;
 use twinsite_model::spec::Scheme;
 
 /// Maximum time for connections to close gracefully.
-pub(super) const CLOSE_WITHIN: Duration = Duration::from_millis(500);
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Proxy {
     /// Serves a connection to a floating IP for as long as the lease is held.
@@ -88,7 +88,7 @@ impl Proxy {
     pub async fn close_floating(&self, ip: &FloatingIpName, closing: CloseMode, timeout: Duration) {
         let Some(group) = self.group(ip) else { return };
         group.set_phase(Phase::Closed(closing));
-        if tokio::time::timeout(timeout.min(CLOSE_WITHIN), group.empty()).await.is_err() {
+        if tokio::time::timeout(timeout.min(CLOSE_TIMEOUT), group.empty()).await.is_err() {
             tracing::warn!(%ip, left = group.load().connections, "connections did not close in time; aborting them");
             group.set_phase(Phase::Closed(CloseMode::Involuntary));
             group.empty().await;

@@ -1,7 +1,7 @@
 //! Graceful shutdown.
 
 use super::Proxy;
-use super::floating::CLOSE_WITHIN;
+use super::floating::CLOSE_TIMEOUT;
 use crate::group::{CloseMode, Phase};
 use socket2::SockRef;
 use std::num::NonZeroU32;
@@ -46,7 +46,7 @@ impl Proxy {
         self.inner.no_more.cancel();
         self.inner.open.close();
         // Wait for the listeners first, so that their last accepted connections are drained too.
-        let _slow = timeout(CLOSE_WITHIN, self.inner.open.wait()).await;
+        let _slow = timeout(CLOSE_TIMEOUT, self.inner.open.wait()).await;
         let own = &self.inner.own;
         own.set_phase(Phase::Draining(grace.min(Duration::from_secs(1))));
         let quiet = async {
@@ -56,7 +56,7 @@ impl Proxy {
         };
         let _late = timeout(grace, quiet).await;
         own.set_phase(Phase::Closed(CloseMode::Planned));
-        let _slow = timeout(CLOSE_WITHIN, own.empty()).await;
+        let _slow = timeout(CLOSE_TIMEOUT, own.empty()).await;
         self.inner.stop.cancel();
     }
 }

@@ -219,8 +219,10 @@ pub(super) mod tests {
     #[test]
     fn a_reversed_chain_and_an_encrypted_key_are_named() {
         let folder = tempfile::tempdir().unwrap();
-        let (own, issuer) = (written(&folder, "own", &["a.example"]), written(&folder, "issuer", &["b.example"]));
-        let (read, error) = (|path| fs::read_to_string(path).unwrap(), || loaded(&own).unwrap_err().to_string());
+        let (own, issuer) =
+            (written(&folder, "own", &["a.example"]), written(&folder, "issuer", &["b.example"]));
+        let (read, error) =
+            (|path| fs::read_to_string(path).unwrap(), || loaded(&own).unwrap_err().to_string());
         fs::write(&own.chain, read(&issuer.chain) + &read(&own.chain)).unwrap();
         assert!(error().contains("own.pem: the certificates are in the wrong order"), "{}", error());
         let key = read(&own.key);

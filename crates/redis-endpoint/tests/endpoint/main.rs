@@ -32,7 +32,7 @@ fn server_settings(redis: &Redis) -> Arc<RedisServer> {
 }
 
 fn options() -> RedisEndpointOptions {
-    RedisEndpointOptions { timeout: TIMEOUT, answer_within: TIMEOUT / 8, ..RedisEndpointOptions::new(now) }
+    RedisEndpointOptions { timeout: TIMEOUT, response_timeout: TIMEOUT / 8, ..RedisEndpointOptions::new(now) }
 }
 
 impl Endpoint {
@@ -169,7 +169,7 @@ fn commands_time_out_and_a_later_retry_succeeds() {
 #[test]
 fn expired_commands_do_not_delay_later_timeouts() {
     let Some(redis) = Redis::start() else { return };
-    let options = RedisEndpointOptions { answer_within: 2 * TIMEOUT, ..options() };
+    let options = RedisEndpointOptions { response_timeout: 2 * TIMEOUT, ..options() };
     let endpoint = Endpoint::with(options, Route::To { server: server_settings(&redis), under: None });
     let (mut one, mut other) = (endpoint.client(), endpoint.client());
     assert_eq!(one.ask(&["SET", "a", "1"]), "+OK");

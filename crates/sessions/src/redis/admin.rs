@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 /// Response timeout.
-const ANSWER_WITHIN: Duration = Duration::from_millis(400);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 /// Maximum lag of a replica that counts, in seconds. Replicas acknowledge once a second.
 const LAG_MAX: u64 = 3;
 /// Time that a primary waits for its replica to catch up in a hand-over, in milliseconds.
-const HAND_OVER_WITHIN: u64 = 2_000;
+const HAND_OVER_TIMEOUT: u64 = 2_000;
 
 /// A server's status, as reported by `INFO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -108,7 +108,7 @@ impl RedisAdmin {
         if let Some(live) = live.as_ref().filter(|live| live.is_open()) {
             return Ok(live.connection.clone());
         }
-        let opened = Arc::new(StoreConnection::open(&self.server, ANSWER_WITHIN).await?);
+        let opened = Arc::new(StoreConnection::open(&self.server, ANSWER_TIMEOUT).await?);
         Ok(live.insert(opened).connection.clone())
     }
 
@@ -157,7 +157,7 @@ impl RedisAdmin {
     pub async fn hand_over(&self, other: SocketAddr) -> Result<(), StoreDownReason> {
         self.configure_replication().await?;
         let (host, port, timeout_ms) =
-            (other.ip().to_string(), other.port().to_string(), HAND_OVER_WITHIN.to_string());
+            (other.ip().to_string(), other.port().to_string(), HAND_OVER_TIMEOUT.to_string());
         self.run_command(&["FAILOVER", "TO", &host, &port, "TIMEOUT", &timeout_ms]).await
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use twinsite_model::dial::DialMap;
 
 /// Response timeout of one Sentinel.
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the primary's address that most responding Sentinels report, or `None` if none knows it.
 pub async fn primary_by_sentinels(
@@ -33,7 +33,7 @@ async fn ask(
     let mut way =
         RedisServer::new(&format!("redis://{sentinel}"), None).map_err(|_| StoreDownReason::Protocol)?;
     way.dial = dial.clone();
-    let mut live = StoreConnection::open(&way, ANSWER_WITHIN).await?;
+    let mut live = StoreConnection::open(&way, ANSWER_TIMEOUT).await?;
     let mut question = redis::cmd("SENTINEL");
     question.arg("get-master-addr-by-name").arg(name);
     let answer = question.query_async(&mut live.connection).await;

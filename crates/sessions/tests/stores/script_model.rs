@@ -238,7 +238,10 @@ async fn the_simulations_model_matches_the_scripts() {
                 continue;
             }
             let mut expected = words(bench.data.apply(&call, before));
-            if matches!(call.what, ScriptCommand::Place { .. }) && expected.len() == 2 && expected[0] == "STALE" {
+            if matches!(call.what, ScriptCommand::Place { .. })
+                && expected.len() == 2
+                && expected[0] == "STALE"
+            {
                 expected.push(String::new());
             }
             assert_eq!(expected, answer, "seed {seed}, step {step}: {call:?}");

@@ -178,7 +178,10 @@ impl Firewall {
         // The kernel handles a request synchronously, so the response is either ready or never comes.
         socket.set_non_blocking(true)?;
         let elements = SetElementMessage {
-            attributes: vec![SetElementList::Table(table.to_owned()), SetElementList::Set(UNBLOCKED_SET.to_owned())],
+            attributes: vec![
+                SetElementList::Table(table.to_owned()),
+                SetElementList::Set(UNBLOCKED_SET.to_owned()),
+            ],
         };
         let header = NetfilterHeader::new(NetfilterProtoFamily::Inet, 0, 0);
         let question = NetfilterMessage::new(header, NfTablesMessage::GetSetElement(elements));

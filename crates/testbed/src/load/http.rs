@@ -15,7 +15,7 @@ use tokio::net::{TcpSocket, TcpStream};
 
 /// Timeout of one connection attempt, which is the minimum that RFC 8305 recommends. The kernel would
 /// retransmit only after a second, and that wait would not reflect the cluster.
-pub const CONNECT_PATIENCE: Duration = Duration::from_millis(100);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 /// The longest body that a client reads, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
@@ -55,11 +55,11 @@ pub enum Failure {
     ServerError,
 }
 
-/// Makes one connection attempt from `from` to `to`. It times out after `timeout` or [`CONNECT_PATIENCE`],
+/// Makes one connection attempt from `from` to `to`. It times out after `timeout` or [`CONNECT_TIMEOUT`],
 /// whichever is shorter.
 pub async fn connect(from: IpAddr, to: SocketAddr, timeout: Duration) -> Result<TcpStream, Failure> {
     let attempt = async { bound_socket(from)?.connect(to).await };
-    match tokio::time::timeout(timeout.min(CONNECT_PATIENCE), attempt).await {
+    match tokio::time::timeout(timeout.min(CONNECT_TIMEOUT), attempt).await {
         Err(_) => Err(Failure::Unanswered),
         Ok(Err(error)) => Err(match error.kind() {
             io::ErrorKind::ConnectionRefused => Failure::Refused,

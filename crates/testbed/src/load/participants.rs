@@ -230,7 +230,8 @@ impl RoomConnection {
             self.unanswered.pop_front();
         }
         // A frozen proxy fills the socket, which must not block the participant's timer.
-        let sent = timeout(SPEAK_ON_EVERY, self.socket.send(Message::text(self.last_sequence.to_string()))).await;
+        let sent =
+            timeout(SPEAK_ON_EVERY, self.socket.send(Message::text(self.last_sequence.to_string()))).await;
         sent.unwrap_or(Ok(()))
     }
 
@@ -241,7 +242,8 @@ impl RoomConnection {
         let number = heard.data.as_deref().and_then(|data| data.parse::<u64>().ok()).filter(|_| own);
         let mut sent = None;
         if let Some(number) = number {
-            while let Some((sequence, at)) = self.unanswered.pop_front_if(|(sequence, _)| *sequence <= number) {
+            while let Some((sequence, at)) = self.unanswered.pop_front_if(|(sequence, _)| *sequence <= number)
+            {
                 if sequence == number {
                     sent = Some(at);
                 }

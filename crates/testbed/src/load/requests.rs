@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 /// Timeout for a new connection with its one request.
-const PROBE_PATIENCE: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The page on which a node identifies itself.
 pub const IDENTITY_PATH: &str = "/.well-known/twinsite";
 /// Delay before a browser retries a failed connection attempt.
@@ -41,7 +41,7 @@ async fn connect_loop(client: Client, sources: Vec<IpAddr>, every: Duration) {
         let probe = client.clone();
         client.spawn(async move {
             let sent = Instant::now();
-            let outcome = http::get_once(source, probe.floating, IDENTITY_PATH, PROBE_PATIENCE).await;
+            let outcome = http::get_once(source, probe.floating, IDENTITY_PATH, PROBE_TIMEOUT).await;
             if let Ok(answer) = &outcome {
                 note(&probe, Kind::NewConnection, sent, answer);
             }

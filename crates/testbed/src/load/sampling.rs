@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 const ANNOUNCED_EVERY: Duration = Duration::from_millis(50);
-const ANNOUNCED_PATIENCE: Duration = Duration::from_millis(500);
+const ANNOUNCED_TIMEOUT: Duration = Duration::from_millis(500);
 const LAG_EVERY: Duration = Duration::from_millis(5);
 
 pub(super) fn start(client: &Client, layout: &Layout) {
@@ -22,7 +22,7 @@ pub(super) fn start(client: &Client, layout: &Layout) {
             loop {
                 ticks.tick().await;
                 let at = Instant::now();
-                let answer = http::get_once(source, instance.address, "/announced", ANNOUNCED_PATIENCE).await;
+                let answer = http::get_once(source, instance.address, "/announced", ANNOUNCED_TIMEOUT).await;
                 // An instance that is down correctly announces no address.
                 if let Ok(answer) = answer {
                     let address = announced(&answer.body);

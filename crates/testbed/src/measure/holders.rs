@@ -93,7 +93,8 @@ mod tests {
         assert_eq!(moved, BTreeMap::from([("sbg-1".parse().unwrap(), unblocked)]));
         let twice = seen(vec![host("gra-1", &[unblocked, unblocked]), host("sbg-1", &[unblocked])]);
         assert_eq!(twice.len(), 2);
-        let frozen = seen(vec![host("gra-1", &[blocked]), host("gra-2", &[absent]), host("sbg-1", &[unblocked])]);
+        let frozen =
+            seen(vec![host("gra-1", &[blocked]), host("gra-2", &[absent]), host("sbg-1", &[unblocked])]);
         assert_eq!(frozen.len(), 2, "what is dark is recorded too");
     }
 

@@ -331,7 +331,8 @@ fn overlap(one: &Span, other: &Span) -> Option<(Instant, Instant)> {
     let both = one.proven().zip(other.proven());
     let both = both.map(|(a, b)| (a.0.max(b.0), a.1.min(b.1))).filter(|(from, to)| from < to);
     let moment = |single: &Span, row: &Span| {
-        let ((sent, answered), (from, to)) = single.replies.map(|replies| replies.tightest).zip(row.proven())?;
+        let ((sent, answered), (from, to)) =
+            single.replies.map(|replies| replies.tightest).zip(row.proven())?;
         (from <= sent && answered <= to).then_some((sent, sent))
     };
     both.or_else(|| moment(one, other)).or_else(|| moment(other, one))
@@ -401,8 +402,7 @@ fn frames_while_blocked(log: &HostProbeLog, late: Duration) -> (u64, Option<Evid
         times += 1;
         evidence.get_or_insert_with(|| {
             let dark = at.duration_since(span.sent.0);
-            let line =
-                format!("{} sent {frame} with the address after being blocked for {dark:?}", log.host);
+            let line = format!("{} sent {frame} with the address after being blocked for {dark:?}", log.host);
             Evidence { at, line }
         });
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Idle timeout of a session, in seconds.
 const LASTS: u64 = 3_600;
 /// Timeout of a Redis response. It is longer than the time for which this host's endpoint holds a command.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connection to the session store.
 #[derive(Clone)]
@@ -25,7 +25,7 @@ impl Logins {
     /// Creates a client that connects on first use and reconnects after a loss.
     pub(super) fn new(redis: SocketAddr) -> redis::RedisResult<Self> {
         let client = redis::Client::open(format!("redis://{redis}"))?;
-        let config = ConnectionManagerConfig::new().set_response_timeout(Some(ANSWER_WITHIN));
+        let config = ConnectionManagerConfig::new().set_response_timeout(Some(ANSWER_TIMEOUT));
         Ok(Self(ConnectionManager::new_lazy_with_config(client, config)?))
     }
 

@@ -26,7 +26,7 @@ use tokio::process::Command;
 use twinsite_model::{NodeName, Profile, SiteName, UpstreamName};
 
 /// How long a new cluster may take until it is healthy.
-const READY_PATIENCE: Duration = Duration::from_mins(1);
+const READY_TIMEOUT: Duration = Duration::from_mins(1);
 /// `RestartSec` of a node's unit.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// `RestartPreventExitStatus` of a node's unit: damaged or foreign data.
@@ -35,7 +35,7 @@ const NOT_AGAIN: i32 = 78;
 /// processors with hundreds of clients, which must not delay its lease renewals.
 const OWN_HOST_NICE_STEP: i32 = -10;
 /// Timeout for a process to exit after SIGTERM.
-const END_PATIENCE: Duration = Duration::from_secs(15);
+const END_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Number of bytes kept from the end of each log when a drill fails.
 const LOG_KEPT: u64 = 256 * 1024;
@@ -178,7 +178,7 @@ impl Cluster {
         let logs = self.files.root().to_owned();
         // An exit during startup is an error, whose cause is in the process's log.
         let mut none_has_ended = || self.children.ended().map_or(Ok(()), Err);
-        readiness::wait(&self.layout, &logs, READY_PATIENCE, &mut none_has_ended, progress).await
+        readiness::wait(&self.layout, &logs, READY_TIMEOUT, &mut none_has_ended, progress).await
     }
 
     /// Returns all processes of the cluster in start order, dependencies first.
@@ -470,7 +470,7 @@ impl Cluster {
 
     /// Sends SIGTERM to a process and waits for it to exit.
     pub async fn terminate(&mut self, process: &ProcessName) -> Result<(), ProcessError> {
-        let status = self.children.end(process, Signal::TERM, END_PATIENCE).await?;
+        let status = self.children.end(process, Signal::TERM, END_TIMEOUT).await?;
         if let ProcessName::Node(name) = process
             && status.is_some_and(|status| status.success())
         {

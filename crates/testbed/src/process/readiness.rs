@@ -77,7 +77,11 @@ pub(super) async fn wait(
             if start.elapsed() > startup_timeout {
                 let addresses: Vec<_> = missing.iter().map(ReadinessCheck::to_string).collect();
                 let waiting_for = format!("{stage}: {}", addresses.join(", "));
-                return Err(ProcessError::NotReady { after: startup_timeout, waiting_for, logs: logs.to_owned() });
+                return Err(ProcessError::NotReady {
+                    after: startup_timeout,
+                    waiting_for,
+                    logs: logs.to_owned(),
+                });
             }
             let mut still_missing = Vec::new();
             for sign in missing {

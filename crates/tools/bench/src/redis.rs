@@ -35,7 +35,7 @@ const SOCKET: &str = "redis.sock";
 /// The program that reserves a CPU share. It is part of `util-linux`, which every Debian has.
 const CHRT: &str = "chrt";
 /// Timeout for a process to start listening.
-const READY_WITHIN: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `twinsite-bench redis`.
 #[derive(clap::Args)]
@@ -168,7 +168,7 @@ fn start(mut command: Command, at: SocketAddr) -> Result<Process, BenchError> {
                 format!("it exited ({status}); only root can reserve a CPU share for a process")
             }
             Ok(Some(status)) => format!("it exited ({status})"),
-            _ if begun.elapsed() > READY_WITHIN => format!("it does not listen at {at}"),
+            _ if begun.elapsed() > READY_TIMEOUT => format!("it does not listen at {at}"),
             _ => {
                 sleep(Duration::from_millis(10));
                 continue;

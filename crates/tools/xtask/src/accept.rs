@@ -1,8 +1,8 @@
 //! `cargo xtask accept`: runs the long checks with their full counts, which takes an hour or more. Each part
 //! keeps its report under `target/reports`. An interrupted part resumes, as long as the revision is the same.
 
-use crate::evaluation::CODE_DISTURBED;
 use crate::drills;
+use crate::evaluation::CODE_DISTURBED;
 use crate::prerequisites::{for_clusters, lab};
 use crate::results::{self, reports};
 use crate::run::{TaskError, build, cargo, found, output, root, run, settle_disk, target};

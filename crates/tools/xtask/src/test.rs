@@ -2,8 +2,8 @@
 
 use crate::checks::Checks;
 use crate::compile::build_and_lint;
-use crate::evaluation::{PassKind, run_judging};
 use crate::drills::{self, Drill};
+use crate::evaluation::{PassKind, run_judging};
 use crate::nextest::{FailedTest, Nextest, TestPartition};
 use crate::prerequisites::{advisories, debian_root, ensure, ensure_all, for_clusters, lab};
 use crate::run::{

@@ -19,7 +19,7 @@ use twinsite_node::peer::{PeerClient, PeerError};
 use twinsite_node::tasks::{TlsProbe, another_disk, refused};
 
 /// Timeout for each target.
-const WITHIN: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Results of the connectivity checks.
 #[derive(Debug, Default)]
@@ -105,13 +105,13 @@ async fn refusal(
     place: &PortTarget,
     me: &str,
 ) -> Option<String> {
-    let error = peers.ping(node, WITHIN).await.err()?;
+    let error = peers.ping(node, TIMEOUT).await.err()?;
     if let PeerError::Refused { why, .. } = &error {
         return Some(refused(me, "that node", why));
     }
     let address = place.address.parse().ok();
     let tried = match handshake.zip(address) {
-        Some((handshake, address)) => handshake.probe(address, WITHIN).await,
+        Some((handshake, address)) => handshake.probe(address, TIMEOUT).await,
         None => Ok(()),
     };
     Some(match tried {
@@ -217,11 +217,11 @@ async fn connect(address: &str) -> PortState {
         }
         Err(last)
     };
-    match timeout(WITHIN, connecting).await {
+    match timeout(TIMEOUT, connecting).await {
         Ok(Ok(())) => PortState::Open,
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => PortState::Refused,
         Ok(Err(error)) => PortState::Closed(error.to_string()),
-        Err(_) => PortState::Closed(format!("no answer within {} s", WITHIN.as_secs())),
+        Err(_) => PortState::Closed(format!("no answer within {} s", TIMEOUT.as_secs())),
     }
 }
 

@@ -17,9 +17,9 @@ use twinsite_connector::TlsSetupError;
 use twinsite_model::BootTime;
 
 /// Timeout of one read, including retries.
-const READ_WITHIN: Duration = Duration::from_secs(8);
+const READ_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout of one attempt.
-const ATTEMPT_WITHIN: Duration = Duration::from_secs(4);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Delay before the first retry. It doubles for each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 /// Pause after a rate limit response without `Retry-After`.
@@ -176,12 +176,12 @@ impl Client {
 
     /// Sends a GET request, and retries transient failures.
     pub(super) async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
-        let deadline = Instant::now() + READ_WITHIN;
+        let deadline = Instant::now() + READ_TIMEOUT;
         let (mut pause, mut renewed) = (FIRST_PAUSE, false);
         self.wait_for_limit(deadline).await?;
         loop {
             let rest = deadline.saturating_duration_since(Instant::now());
-            let called = self.call(&Method::GET, path, String::new(), rest.min(ATTEMPT_WITHIN), None).await;
+            let called = self.call(&Method::GET, path, String::new(), rest.min(ATTEMPT_TIMEOUT), None).await;
             let error = match called.and_then(|(answer, query)| parse_body(&answer, query)) {
                 Ok((value, _)) => return Ok(value),
                 Err(error) => error,

@@ -34,9 +34,9 @@ use twinsite_connector::TlsSetupError;
 use twinsite_model::{BootTime, ProviderCall};
 
 /// Time allowed for a task to be listed after its call returned. Users have seen more than three seconds.
-const SHOWN_WITHIN: Duration = Duration::from_secs(15);
+const SHOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time in which an unanswered call may still take effect.
-const TAKEN_WITHIN: Duration = Duration::from_secs(15);
+const TAKEN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Number of an address's most recent tasks that are checked.
 const TASKS_MAX: usize = 16;
 /// The function of a task that moves an address.
@@ -137,10 +137,10 @@ impl Route {
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
         let body = serde_json::json!({ "to": target.server }).to_string();
         // Record the call before sending, because it may be cancelled at any moment.
-        self.settling.begin(call.to, None, TAKEN_WITHIN);
+        self.settling.begin(call.to, None, TAKEN_TIMEOUT);
         match self.client.change::<Task>(&format!("{}/move", self.path), body, until).await {
             Ok((task, query)) => {
-                self.settling.begin(call.to, Some(task.id()), SHOWN_WITHIN);
+                self.settling.begin(call.to, Some(task.id()), SHOWN_TIMEOUT);
                 tracing::info!(
                     ip = %self.to.ip, errand = %call.id, server = %target.server, task = task.id(), %query,
                     "OVH is moving a floating IP"

@@ -199,7 +199,8 @@ async fn only_a_rejection_proves_no_change() {
         let Err(RoutedError::Refused(why)) = set.api.route(&provider_call(2), soon()).await else {
             panic!("{status}")
         };
-        let has_details = why.contains(&status.to_string()) && why.contains(code) && why.contains("This is why");
+        let has_details =
+            why.contains(&status.to_string()) && why.contains(code) && why.contains("This is why");
         assert!(has_details && why.contains("EU.ext-3.test"), "{why}");
     }
     let maybe = [

@@ -518,8 +518,12 @@ fn weak_configurations_get_warnings() {
         s.routes.iter_mut().for_each(|route| route.upstreams.clear());
     });
     warned("route[1] (old).redirect.to", "variables of nginx", &|s| {
-        let redirect = crate::spec::RedirectSpec { to: "https://$host$request_uri".parse().unwrap(), status: 301 };
-        s.routes[0] = crate::spec::RouteSpec { redirect: Some(redirect), ..crate::spec::RouteSpec::new("old".parse().unwrap()) };
+        let redirect =
+            crate::spec::RedirectSpec { to: "https://$host$request_uri".parse().unwrap(), status: 301 };
+        s.routes[0] = crate::spec::RouteSpec {
+            redirect: Some(redirect),
+            ..crate::spec::RouteSpec::new("old".parse().unwrap())
+        };
     });
     let no_witness = |s: &mut ClusterSpec| {
         s.nodes.pop();

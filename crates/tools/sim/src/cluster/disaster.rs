@@ -13,7 +13,7 @@ use twinsite_consensus::{AsyncRuntime, recover_disk};
 use twinsite_model::Generation;
 
 /// Maximum time that the operator takes to decide.
-const DECIDED_WITHIN: Duration = Duration::from_secs(2);
+const DECIDED_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl SimulationRun {
     /// Starts a disaster. The survivor is a member that may own an address. This happens at most once per
@@ -42,7 +42,7 @@ impl SimulationRun {
         // The operator frees disk space before recovering a node.
         let health = self.plan.disk;
         self.nodes[survivor].disk.set_health(|present| *present = health);
-        let decided = Duration::from_nanos(self.around(DECIDED_WITHIN / 2));
+        let decided = Duration::from_nanos(self.around(DECIDED_TIMEOUT / 2));
         let (disk, id) = (self.nodes[survivor].disk.clone(), self.nodes[survivor].id);
         let heard = Arc::clone(&self.heard);
         drop(spawn(ProcessId::WORLD, async move {

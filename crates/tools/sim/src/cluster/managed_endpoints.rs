@@ -18,7 +18,7 @@ use twinsite_model::{NodeId, RedisIncarnation, Token};
 /// Maximum latency of a message between node and endpoint.
 const LINE_MAX: Duration = Duration::from_millis(10);
 /// Maximum time for an endpoint to reconnect to its restarted node.
-const FOUND_WITHIN: Duration = Duration::from_millis(150);
+const FOUND_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// A write that was acknowledged to a meeting server.
 #[derive(Debug, Clone, Copy)]
@@ -109,7 +109,7 @@ impl Endpoint {
                 }
                 continue;
             };
-            pause(FOUND_WITHIN).await;
+            pause(FOUND_TIMEOUT).await;
             let mut route_update = permits.subscribe();
             loop {
                 let update = route_update.borrow_and_update().clone();

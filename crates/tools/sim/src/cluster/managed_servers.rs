@@ -24,7 +24,7 @@ const UNSYNCED_MAX: TrueTime = 1_000 * MS;
 /// Maximum duration of a full resync.
 const SYNC_MAX: TrueTime = 300 * MS;
 /// Time that a primary waits for its replica to catch up before it aborts a hand-over.
-const HAND_OVER_WITHIN: TrueTime = 2_000 * MS;
+const HAND_OVER_TIMEOUT: TrueTime = 2_000 * MS;
 /// Retransmission interval, and maximum number of attempts.
 const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 const SENT_AGAIN_MAX: u32 = 15;
@@ -287,7 +287,7 @@ impl Servers {
 
     /// Models `FAILOVER TO`: waits until the replica has caught up, becomes its replica, and then promotes it.
     async fn hand_over(self, at: SocketAddr, to: SocketAddr) {
-        let limit = Executor::now() + HAND_OVER_WITHIN;
+        let limit = Executor::now() + HAND_OVER_TIMEOUT;
         let began = self.with(at, |server| {
             let may = server.leads && server.hands_over.is_none();
             if may {

@@ -104,7 +104,10 @@ impl SeededBug {
 
     /// Whether the bug can only appear with provider calls.
     const fn is_about_provider_calls(self) -> bool {
-        matches!(self, Self::Rule(DisabledRule::ErrandWithoutRecheck | DisabledRule::ErrandWithoutEnd))
+        matches!(
+            self,
+            Self::Rule(DisabledRule::ProviderCallWithoutRecheck | DisabledRule::ProviderCallWithoutEnd)
+        )
     }
 
     /// Whether the bug can only appear when external clients cannot reach a running owner.

@@ -25,7 +25,7 @@ const ROOMS: u8 = 12;
 const PAUSE_MAX: TrueTime = 2_000 * MS;
 
 /// Time for which a leader with the lease-read bug trusts its last quorum acknowledgement.
-const LEASE_READ_WITHIN: Duration = Duration::from_millis(75);
+const LEASE_READ_TIMEOUT: Duration = Duration::from_millis(75);
 
 impl SimulationRun {
     /// Sends one random client or operator request.
@@ -276,7 +276,7 @@ async fn read(
     if mistake == Some(SeededBug::TrustTheFlag) && raft.status().borrow().is_leader {
         return RequestOutcome::Read { node, floor, revision: (raft.generation(), raft.state().revision) };
     }
-    let fresh = raft.quorum_ack_age().is_some_and(|age| age < LEASE_READ_WITHIN);
+    let fresh = raft.quorum_ack_age().is_some_and(|age| age < LEASE_READ_TIMEOUT);
     if mistake == Some(SeededBug::LeaseRead) && raft.status().borrow().is_leader && fresh {
         return RequestOutcome::Read { node, floor, revision: (raft.generation(), raft.state().revision) };
     }

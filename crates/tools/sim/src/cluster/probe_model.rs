@@ -27,7 +27,7 @@ use twinsite_model::{
 use twinsite_sessions::{StoreRole, StoreStatus};
 
 /// Maximum time for probes to detect a change.
-const NOTICED_WITHIN: Duration = Duration::from_millis(150);
+const NOTICED_TIMEOUT: Duration = Duration::from_millis(150);
 
 pub(super) type Health = BTreeMap<UpstreamName, bool>;
 
@@ -129,7 +129,7 @@ impl ProbeModel {
         let mut random = Executor::random();
         drop(SimRuntime::spawn(async move {
             while truth.changed().await.is_ok() {
-                let notice = random.u64(..=NOTICED_WITHIN.as_nanos() as u64);
+                let notice = random.u64(..=NOTICED_TIMEOUT.as_nanos() as u64);
                 SimRuntime::sleep(Duration::from_nanos(notice)).await;
                 seen.send_replace(truth.borrow_and_update().clone());
             }

@@ -61,9 +61,9 @@ impl QuorumLossTracker {
         // Read the view here, because its watcher task may run after a placement has already used the new view.
         self.see();
         let since = *self.since.lock().unwrap_or_else(PoisonError::into_inner);
-        since.filter(|since| SimInstant::now() - *since > DECIDED_WITHIN)
+        since.filter(|since| SimInstant::now() - *since > DECIDED_TIMEOUT)
     }
 }
 
 /// Time after which a decision that began before the quorum was lost has finished.
-pub(super) const DECIDED_WITHIN: Duration = Duration::from_millis(100);
+pub(super) const DECIDED_TIMEOUT: Duration = Duration::from_millis(100);

@@ -71,8 +71,9 @@ impl Watches {
     pub(super) fn provider_calls(&self, end: ProviderCallOutcome) -> u64 {
         let seen = self.records();
         let events = seen.events.values().flatten();
-        events.filter(|event| matches!(event, Event::ErrandEnded { end: known, .. } if *known == end)).count()
-            as u64
+        events
+            .filter(|event| matches!(event, Event::ProviderCallEnded { end: known, .. } if *known == end))
+            .count() as u64
     }
 
     /// Describes the first inconsistency in the watchers' records, at the end of a run.

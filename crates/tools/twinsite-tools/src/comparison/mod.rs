@@ -11,7 +11,7 @@
 //! responds; for twinsite, the node's own page.
 //!
 //! A new connection starts every 2 ms and times out after
-//! [`CONNECT_PATIENCE`](twinsite_testbed::load::http::CONNECT_PATIENCE). A SYN is retransmitted only after a
+//! [`CONNECT_TIMEOUT`](twinsite_testbed::load::http::CONNECT_PATIENCE). A SYN is retransmitted only after a
 //! second, but that cannot hide a recovery, because the next connection finds it 2 ms later.
 //!
 //! * The **gap** is the longest time without a response on any connection while the cause lasts ([`LASTS`]).
@@ -178,7 +178,9 @@ pub async fn compare(
     for round in 1..=options.runs {
         for system in &systems {
             let now = format!("round {round}/{}: {}", options.runs, system.as_str());
-            if let Err(error) = run_system(lab, *system, options, connect, &now, on_progress, &mut trials).await {
+            if let Err(error) =
+                run_system(lab, *system, options, connect, &now, on_progress, &mut trials).await
+            {
                 let why = format!("{now}: {error}");
                 on_progress(&why);
                 failed.push(why);

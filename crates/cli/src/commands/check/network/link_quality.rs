@@ -10,7 +10,7 @@ use twinsite_node::tasks::LARGE_PACKETS_LOST;
 /// Number of small messages, sent in sequence. The fastest counts, because the aim is to measure distance.
 const ECHOES: usize = 5;
 /// Timeout for each message.
-const WITHIN: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Size of the large message. It exceeds one packet, even a jumbo frame (9,000 bytes).
 const LARGE: usize = 16 << 10;
 /// Clock offset that causes a warning. twinsite needs no precise wall clock, but operators who compare logs do.
@@ -27,13 +27,13 @@ pub(super) struct Findings {
 pub(super) async fn check_link(peers: &PeerClient, node: NodeId, round_trip_max: Duration) -> Findings {
     let mut quickest: Option<(PingResult, WallTime)> = None;
     for _ in 0..ECHOES {
-        if let Ok(echo) = peers.echo(node, 0, WITHIN).await
+        if let Ok(echo) = peers.echo(node, 0, TIMEOUT).await
             && quickest.is_none_or(|(known, _)| echo.took < known.took)
         {
             quickest = Some((echo, TokioRuntime::wall_now()));
         }
     }
-    let large_pass = peers.echo(node, LARGE, WITHIN).await.is_ok();
+    let large_pass = peers.echo(node, LARGE, TIMEOUT).await.is_ok();
     quickest.map(|(echo, now)| evaluate(echo, now, large_pass, round_trip_max)).unwrap_or_default()
 }
 

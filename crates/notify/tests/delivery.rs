@@ -156,7 +156,8 @@ async fn a_temporary_failure_is_retried() {
     let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
     let target = target(&folder, "webhook", &format!("http://{address}/"));
     NotificationDispatcher::start(vec![target], &mut tasks, &stop).send(&message());
-    let both = tokio::task::spawn_blocking(move || [receiver.recv_timeout(SOON), receiver.recv_timeout(SOON)]).await;
+    let both =
+        tokio::task::spawn_blocking(move || [receiver.recv_timeout(SOON), receiver.recv_timeout(SOON)]).await;
     let [first, second] = both.unwrap().map(Result::unwrap);
     assert_eq!(first, second);
     stop.cancel();

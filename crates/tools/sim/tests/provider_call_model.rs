@@ -3,14 +3,14 @@
 //! call follows a newer one. With any single rule removed, some order violates this, so every rule is needed.
 //!
 //! The bounds are two calling nodes, two leaders, three calls, one restart and a few ticks. A call may be in
-//! flight for [`WITHIN`] ticks, counted from before its node's quorum check. That node's clock may be slow,
+//! flight for [`TIMEOUT`] ticks, counted from before its node's quorum check. That node's clock may be slow,
 //! so the call can end up to [`DRIFT`] later. A leader that recalls a call waits [`WAIT`].
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-const WITHIN: u8 = 1;
+const TIMEOUT: u8 = 1;
 const DRIFT: u8 = 1;
-const WAIT: u8 = WITHIN + DRIFT;
+const WAIT: u8 = TIMEOUT + DRIFT;
 const LAST_TICK: u8 = 5;
 const CALLS: u8 = 3;
 
@@ -150,7 +150,7 @@ impl ProviderCallModel {
     }
 
     fn waited(&self, world: &ModelState) -> bool {
-        let wait = if self.rule(OmittedRule::Drift) { WAIT } else { WITHIN };
+        let wait = if self.rule(OmittedRule::Drift) { WAIT } else { TIMEOUT };
         let since = match world.recalled_at {
             Some(at) => at,
             None if self.rule(OmittedRule::NewTermWaits) => return false,
@@ -225,8 +225,7 @@ impl Model for ProviderCallModel {
                 world.recalled_at = (recalled && self.rule(OmittedRule::NewTermWaits)).then_some(world.now);
             }
             Action::Send(by) => {
-                if world.last_call == CALLS || (world.call.is_some() && self.rule(OmittedRule::OneAtATime))
-                {
+                if world.last_call == CALLS || (world.call.is_some() && self.rule(OmittedRule::OneAtATime)) {
                     return None;
                 }
                 world.last_call += 1;
@@ -288,7 +287,7 @@ impl Model for ProviderCallModel {
             }
             Action::Call(node) => {
                 let Phase::Confirmed { id, at } = world.nodes[node].phase else { return None };
-                let until = at + WITHIN + DRIFT;
+                let until = at + TIMEOUT + DRIFT;
                 if world.now >= until && self.rule(OmittedRule::BeginInTime) {
                     (world.nodes[node].phase, world.nodes[node].ended) = (Phase::Idle, id);
                     return Some(world);
