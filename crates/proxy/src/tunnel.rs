@@ -120,18 +120,30 @@ impl Tunnel {
     }
 
     /// Copies bytes until the tunnel ends.
-    pub(crate) async fn run(mut self, client: OnUpgrade, (upstream, from_upstream): (Stream, Bytes)) {
+    pub(crate) fn run(mut self, client: OnUpgrade, upstream: (Stream, Bytes)) -> impl Future<Output = ()> {
+        // An `async fn` would store its arguments twice, for as long as the tunnel is open.
+        let upstream = Box::new(upstream);
+        async move {
+            let Some(mut copy) = Box::pin(self.connect(client, upstream)).await else { return };
+            let ended = self.relay(&mut copy).await;
+            drop(copy); // close both sockets before they stop counting
+            metrics::counter!("twinsite_tunnels_ended_total", "why" => ended.as_str()).increment(1);
+        }
+    }
+
+    /// Waits for the upgrade of the client's connection.
+    async fn connect(&mut self, client: OnUpgrade, upstream: Box<(Stream, Bytes)>) -> Option<Relay> {
         let client = tokio::select! {
             biased;
-            client = client => client,
-            () = cut_off(&mut self.phases) => return,
+            client = client => client.ok()?,
+            () = cut_off(&mut self.phases) => return None,
         };
-        let Ok(client) = client else { return };
         let Ok(Parts { io, read_buf: from_client, .. }) = client.downcast::<TokioIo<ClientStream>>() else {
             tracing::error!("WebSocket upgrade on an unknown connection type");
-            return;
+            return None;
         };
-        let mut copy = Relay {
+        let (upstream, from_upstream) = *upstream;
+        Some(Relay {
             client: io.into_inner(),
             upstream,
             to_upstream: Direction::new(from_client),
@@ -142,17 +154,21 @@ impl Tunnel {
             upwards_first: true,
             load: Arc::clone(&self.opened.load),
             in_room: self.live.as_ref().map(|live| Arc::clone(&live.close_signal)),
-        };
-        let ended = self.carry(&mut copy).await;
+        })
+    }
+
+    /// Copies bytes, and then sends the close frame that the reason for the end requires.
+    async fn relay(&mut self, copy: &mut Relay) -> EndReason {
+        let ended = self.carry(copy).await;
         if let Some(goodbye) = ended.close_frame() {
             tokio::select! {
                 biased;
                 () = cut_off(&mut self.phases) => {}
-                () = copy.send_close_frame(goodbye) => {}
+                // Boxed, so that an open tunnel does not reserve memory for its end.
+                () = Box::pin(copy.send_close_frame(goodbye)) => {}
             }
         }
-        drop(copy); // close both sockets before they stop counting
-        metrics::counter!("twinsite_tunnels_ended_total", "why" => ended.as_str()).increment(1);
+        ended
     }
 
     async fn carry(&mut self, copy: &mut Relay) -> EndReason {
