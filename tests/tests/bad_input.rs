@@ -98,7 +98,12 @@ fn a_timing_inequality_that_does_not_hold() {
         "cluster.toml",
         &text.replacen("profile = \"lan\"", "profile = \"lan\"\ntiming = { lease = \"100ms\" }", 1),
     );
-    node.run().assert_one_line(&["cluster.toml", "lease"]);
+    let output = node.run();
+    let names_a_rule = |line: &str| line.contains("cluster.toml:4:1: timing: ") && line.contains(" < lease`");
+    assert!(
+        output.code == 1 && output.err.lines().filter(|line| names_a_rule(line)).count() == 2,
+        "{output:?}"
+    );
 }
 
 #[test]

@@ -63,7 +63,7 @@ fn faults_are_injected_shown_and_cleared_from_the_cli() {
         );
         assert!(simulator.folder.path().join("ca.pem").exists());
         let quiet = simulator.text(&["status"]);
-        assert!(quiet.contains("198.51.100.7/32") && quiet.contains("No trouble."), "{quiet}");
+        assert!(quiet.contains("198.51.100.7/32") && quiet.contains("No faults."), "{quiet}");
 
         assert_eq!(simulator.text(&["fault", "add", "down", "for=10m"]).trim(), "fault 1: down for=10m");
         let moved = ["trouble", "move-by-hand", "address=198.51.100.7", "to=ns3000002.ip-203-0-113.eu"];
@@ -129,7 +129,7 @@ fn the_printed_configuration_is_valid_and_errors_are_explained() {
 
 #[test]
 fn every_command_has_help_with_examples() {
-    for command in ["", " ovh", " hetzner-robot", " status", " trouble", " heal", " end-task"] {
+    for command in ["", " ovh", " hetzner-robot", " status", " fault add", " fault clear", " end-task"] {
         let command = format!("simulate-provider{command}");
         let arguments: Vec<_> = command.split(' ').chain(["--help"]).collect();
         let output = run(&arguments);

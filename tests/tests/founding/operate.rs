@@ -156,6 +156,10 @@ impl Operator {
         self.types("twinsite members remove", &[("NAME", "gra-3")]);
         self.hosts.lose(HOSTS[0]);
         self.hosts.run(HOSTS[0], "rm -r /etc/twinsite/*");
+        let is_lost = |member: &Value| member["id"] == 1 && member["heard"] == false;
+        self.wait("members list", "the loss of gra-1", |members| {
+            members.as_array().unwrap().iter().any(is_lost)
+        });
         let replace = self.line("twinsite members replace");
         self.bring_up(replace, HOSTS[0], 7);
         self.types("twinsite backup", &[]);

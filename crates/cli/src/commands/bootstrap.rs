@@ -177,9 +177,9 @@ pub struct RestoreArguments {
 /// `certify`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite certificates issue eva --role viewer --folder meet   has read-only access
-  twinsite certificates issue ada --role operator --folder meet may move addresses, drain, pause and rehearse
-  twinsite certificates issue bob --role admin --folder meet    may also change the specification and the members
+  twinsite certificates issue eva --role viewer --folder meet     has read-only access
+  twinsite certificates issue ada --role operator --folder meet   may move addresses, drain, pause, rehearse
+  twinsite certificates issue bob --role admin --folder meet      may also change specification and members
 
 Give the printed folder to the user, who passes `--client FOLDER/client.toml` to every command.")]
 pub struct CertifyArguments {

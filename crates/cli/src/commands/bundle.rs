@@ -28,7 +28,7 @@ const LOG_LINES: &str = "20000";
 /// `bundle`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite support-bundle                                  writes ./meet-gra-1-1766088000.tar.gz
+  twinsite support-bundle                          writes ./meet-gra-1-1766088000.tar.gz
   twinsite support-bundle --config node.toml --out /tmp
 
 Run it as root on each affected host. Review the bundle before you send it, because it names hosts and

@@ -152,7 +152,7 @@ async fn remove_former(client: &Client, former: &NodeSpec, yes: bool) -> Result<
     let is_heard = health.members.iter().any(|member| member.id == former.id.0 && member.heard == Some(true));
     if is_heard && !yes {
         return Err(CliError::Refused(format!(
-            "{0} is heard, so its host is still running: stop it first (`systemctl disable --now \
+            "{0} responds, so its host is still running: stop it first (`systemctl disable --now \
              twinsite-node twinsite-guardian` on that host), or use --yes",
             former.name
         )));

@@ -126,7 +126,7 @@ const FAULT_KINDS: &str = "Kinds:
 Every kind accepts after=5m (delay until it starts) and for=10m (duration).
 
 Examples:
-  twinsite simulate-provider fault add unreachable from=10.88.1.0/24 for=10m      one site does not reach the provider
+  twinsite simulate-provider fault add unreachable from=10.88.1.0/24 for=10m      for one site only
   twinsite simulate-provider fault add task-ends how=ovh-error percent=10
   twinsite simulate-provider fault add task-ends how=late percent=5 delay=3m..10m";
 

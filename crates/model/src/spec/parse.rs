@@ -118,7 +118,7 @@ mod tests {
             ("peer = ", "peer = \"gra1.example.org:7100\" # ", "an IP address with a port"),
             ("\nports = ", "\nports = 80 # ", "a list in brackets"),
             ("[[site]]", "[site]", "double brackets"),
-            ("[[floating_ip]]", "[floating_ip]", "write [[floating_ip]]"),
+            ("[[floating_ip]]", "[floating_ip]", "double brackets"),
             ("[[site]]", "[timing]\nlease = 90\n[[site]]", "write a duration with its unit"),
         ] {
             let message = error(&sound_text().replace(right, wrong));

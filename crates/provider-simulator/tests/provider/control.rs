@@ -30,17 +30,17 @@ async fn a_fault_is_injected_listed_and_cleared() {
     let folder = tempfile::tempdir().unwrap();
     let simulator = start(SimulatedProvider::Ovh, folder.path()).await;
     let done = control_request(folder.path(), SimulatorRequest::Trouble(trouble("down for=10m"))).await;
-    assert_eq!(done, SimulatorResponse::Done("trouble 1: down for=10m".to_owned()));
+    assert_eq!(done, SimulatorResponse::Done("fault 1: down for=10m".to_owned()));
     let shown = view(folder.path()).await;
     assert_eq!((shown.troubles[0].number, shown.troubles[0].what.as_str()), (1, "down"));
     assert_eq!(shown.addresses[0].block.to_string(), "198.51.100.7/32");
     let wrong = control_request(folder.path(), SimulatorRequest::Trouble(trouble("errors status=418"))).await;
     assert!(matches!(&wrong, SimulatorResponse::Refused(why) if why.contains("418")), "{wrong:?}");
     let unknown = control_request(folder.path(), SimulatorRequest::Heal(Some(7))).await;
-    assert_eq!(unknown, SimulatorResponse::Refused("there is no trouble 7".to_owned()));
+    assert_eq!(unknown, SimulatorResponse::Refused("there is no fault 7".to_owned()));
     assert_eq!(
         control_request(folder.path(), SimulatorRequest::Heal(None)).await,
-        SimulatorResponse::Done("1 trouble has ended".to_owned())
+        SimulatorResponse::Done("1 fault cleared".to_owned())
     );
     assert!(view(folder.path()).await.troubles.is_empty());
 
@@ -69,7 +69,7 @@ async fn the_folder_holds_client_files_and_secrets_are_private() {
         assert_eq!(authority, simulator.authority());
         let introduction = simulator.introduction(folder.path());
         let url = simulator.url();
-        for expected in [url.as_str(), "ca.pem", "node.toml", "trouble down"] {
+        for expected in [url.as_str(), "ca.pem", "node.toml", "fault add down"] {
             assert!(introduction.contains(expected), "{expected}: {introduction}");
         }
         for secret in secrets.iter().filter(|name| !name.contains('.')) {

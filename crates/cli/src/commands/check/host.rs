@@ -24,6 +24,11 @@ pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
             found.problems.push(format!("[notify] could not reach {}: {error}", target.name()));
         }
     }
+    if loaded.node.data.iter().any(|part| part == "~") {
+        found
+            .warnings
+            .push("data: `~` is not expanded, and becomes a folder name; write the full path".to_owned());
+    }
     if loaded.node.cores == Some(0) {
         found.problems.push("cores: write at least 1, or omit the key to use all cores".to_owned());
     }
