@@ -23,13 +23,14 @@ struct Demo {
 
 impl Demo {
     fn start() -> Self {
-        Self::with(&["demo", "--embedded"])
+        Self::with(&["demo", "--embedded"], "info")
     }
 
-    fn with(arguments: &[&str]) -> Self {
+    fn with(arguments: &[&str], log_filter: &str) -> Self {
         let temporary = tempfile::tempdir().unwrap();
         let mut command = Command::new(program());
         command.args(arguments).env("TMPDIR", temporary.path()).env_remove("TWINSITE_CLIENT");
+        command.env("RUST_LOG", format!("twinsite={log_filter}"));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = command.spawn().unwrap();
         let mut out = BufReader::new(process.stdout.take().unwrap()).lines();
@@ -101,7 +102,7 @@ impl Drop for Demo {
 fn the_commands_of_the_readme_work_as_typed() {
     let lines = twinsite_tests::shell_lines(include_str!("../../README.md"));
     let mut commands = lines.filter_map(|line| line.strip_prefix("cargo run --release -- "));
-    let demo = Demo::with(&commands.next().unwrap().split(' ').collect::<Vec<_>>());
+    let demo = Demo::with(&commands.next().unwrap().split(' ').collect::<Vec<_>>(), "info");
     let run_line = |line: &str, temporary: &Path| {
         let mut command = Command::new(program());
         command.args(line.split(' ')).env("TMPDIR", temporary).env("TWINSITE_REPORTS", temporary);
@@ -120,6 +121,21 @@ fn the_commands_of_the_readme_work_as_typed() {
     for line in drills {
         assert!(run_line(line, temporary.path()).contains("owner-killed"), "{line}");
     }
+}
+
+#[test]
+fn debug_logs_name_the_move_and_the_lease() {
+    let demo = Demo::with(&["demo", "--embedded", "--profile", "wan"], "debug");
+    demo.text(&["switchover", "--to", "sbg"]);
+    retry("the spans in the logs", SOON, || {
+        let hosts = fs::read_dir(demo.directory()).unwrap().flatten();
+        let logs: String =
+            hosts.filter_map(|host| fs::read_to_string(host.path().join("node.log")).ok()).collect();
+        let has = |span, event| logs.lines().any(|line| line.contains(span) && line.contains(event));
+        let is_complete =
+            has("kind=\"switchover\"", "move ended") && has("lease{ip=public}", "releasing a floating IP");
+        is_complete.then_some(()).ok_or(logs.clone())
+    });
 }
 
 #[test]

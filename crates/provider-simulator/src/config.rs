@@ -54,7 +54,7 @@ pub struct Config {
     /// Credentials for Hetzner's Robot.
     pub robot: RobotConfig,
     /// Scheduled faults.
-    #[serde(rename = "trouble")]
+    #[serde(rename = "fault", alias = "trouble")]
     pub troubles: Vec<ScheduledApiFault>,
 }
 
@@ -294,7 +294,7 @@ impl Config {
             ("address", self.addresses.len()),
             ("ovh.key", self.ovh.keys.len()),
             ("ovh.account", self.ovh.accounts.len()),
-            ("trouble", self.troubles.len()),
+            ("fault", self.troubles.len()),
         ];
         if let Some((key, _)) = counts.iter().find(|(_, count)| *count > EACH_MAX) {
             return Err(SimulatorConfigError::new(format!("{key}: more than {EACH_MAX}")));
@@ -321,7 +321,7 @@ impl Config {
             }
         }
         for (at, trouble) in self.troubles.iter().enumerate() {
-            let in_trouble = |problem| SimulatorConfigError::new(format!("trouble {}: {problem}", at + 1));
+            let in_trouble = |problem| SimulatorConfigError::new(format!("fault {}: {problem}", at + 1));
             trouble
                 .check(provider)
                 .and_then(|()| self.check_fault_targets(&trouble.trouble))

@@ -28,10 +28,10 @@ pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
         text,
         "\nTry, in another terminal:\n\
          \x20 {command} status\n\
-         \x20 {command} trouble down for=10m\n\
-         \x20 {command} trouble task-ends how=ovh-error percent=10\n\
-         \x20 {command} trouble move-by-hand address={address}\n\
-         \x20 {command} heal\n"
+         \x20 {command} fault add down for=10m\n\
+         \x20 {command} fault add task-ends how=ovh-error percent=10\n\
+         \x20 {command} fault add move-by-hand address={address}\n\
+         \x20 {command} fault clear\n"
     )
     .ok();
     text

@@ -119,7 +119,7 @@ mod tests {
             ("\nports = ", "\nports = 80 # ", "a list in brackets"),
             ("[[site]]", "[site]", "double brackets"),
             ("[[floating_ip]]", "[floating_ip]", "double brackets"),
-            ("[[site]]", "[timing]\nlease = 90\n[[site]]", "write a duration with its unit"),
+            ("version = 1", "version = 1\ntiming.lease = 90", "write a duration with its unit"),
         ] {
             let message = error(&sound_text().replace(right, wrong));
             assert!(message.contains(remedy), "{message}");

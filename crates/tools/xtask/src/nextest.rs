@@ -107,9 +107,10 @@ impl Nextest {
     }
 
     fn command(&self, profile: &str, filter: &str) -> Command {
-        let filter = (self.skipped.iter()).fold(filter.to_owned(), |filter, test| {
-            format!("({filter}) - (package(twinsite-tests) & test(/^{test}/))")
-        });
+        let filter = match self.skipped {
+            [] => filter.to_owned(),
+            tests => format!("({filter}) - (package(twinsite-tests) & test(/^({})/))", tests.join("|")),
+        };
         let mut command =
             cargo(&["nextest", "run", "--no-fail-fast", "--profile", profile, "--filterset", &filter]);
         command.arg("--binaries-metadata").arg(target().join(BINARIES));
