@@ -23,13 +23,12 @@ const SECOND_NICE: i32 = 10;
 const BACKGROUND_NICE: i32 = 19;
 
 /// The end-to-end tests that only `--all` runs. They take minutes, and most of them need a Debian root.
-const SLOW_TESTS: [&str; 4] =
-    ["package::", "playbooks::", "meetings::meetings_survive", "lab::systems_are_compared"];
+const SLOW_TESTS: [&str; 3] = ["package::", "playbooks::", "meetings::meetings_survive"];
 
 /// Arguments of `cargo xtask test`.
 #[derive(Args, Clone, Copy)]
 pub struct TestArguments {
-    /// Also run the slowest checks, as CI does: package, image, playbooks, two long cluster tests and 200 more seeds
+    /// Also run the slowest checks, as CI does: package, image, playbooks, a long meeting test and 200 more seeds
     #[arg(long)]
     all: bool,
 }
@@ -87,7 +86,7 @@ pub fn run_all(arguments: TestArguments) -> Result<(), TaskError> {
     }
     checks.leave_out_lines(&left_out);
     if !arguments.all {
-        checks.leave_out("package, image, playbooks, two long cluster tests", "add `--all` to run them");
+        checks.leave_out("package, image, playbooks, a long meeting test", "add `--all` to run them");
     }
     checks.finish()
 }
