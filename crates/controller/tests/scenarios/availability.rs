@@ -101,7 +101,7 @@ fn an_unreachable_routed_address_moves_once_an_hour() {
     assert!(took > 60 * SECOND, "{took:?}");
     cluster.run_until("the end of the move", Cluster::is_settled);
     let owner = cluster.owner();
-    cluster.run(10 * 60 * SECOND);
+    cluster.run(observation(10));
     assert_eq!(cluster.owner(), owner);
 }
 
@@ -159,7 +159,7 @@ fn an_address_unreachable_everywhere_tries_each_node_once() {
     cluster.run(60 * SECOND);
     assert_eq!(owners_since(&cluster, before).len(), 3);
     let owner = cluster.owner();
-    cluster.run(5 * 60 * SECOND);
+    cluster.run(observation(5));
     assert_eq!(cluster.owner(), owner);
 }
 
@@ -246,4 +246,9 @@ fn a_repaired_node_gets_an_unserved_address_without_a_pause() {
     let took = cluster.run_until("the move", |cluster| cluster.owner() != before);
     assert_eq!(cluster.owner_node(), Some(SBG_1));
     assert!(took < SECOND, "{took:?}");
+}
+
+/// Time for which a test watches that no move happens. It is shorter for the unoptimised controller of `dev`.
+fn observation(minutes: u32) -> std::time::Duration {
+    60 * SECOND * if cfg!(debug_assertions) { 1 } else { minutes }
 }
