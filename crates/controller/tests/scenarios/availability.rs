@@ -249,6 +249,6 @@ fn a_repaired_node_gets_an_unserved_address_without_a_pause() {
 }
 
 /// Time for which a test watches that no move happens. It is shorter for the unoptimised controller of `dev`.
-fn observation(minutes: u32) -> std::time::Duration {
+fn observation(minutes: u32) -> Duration {
     60 * SECOND * if cfg!(debug_assertions) { 1 } else { minutes }
 }
