@@ -15,7 +15,7 @@ use twinsite_tests::{TestCluster, count, left_out, owner};
 /// Timeout for the cluster to recover.
 const BACK: Duration = Duration::from_secs(30);
 /// The longest time from the first command of a round to the kill.
-const KILL_TIMEOUT_MS: u64 = 80;
+const KILL_DELAY_MAX_MS: u64 = 80;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kills_lose_no_acknowledged_command() {
@@ -46,7 +46,7 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
         let stop = Arc::new(AtomicBool::new(false));
         let commands = if quiet { Vec::new() } else { toggle_drains(&client, &drains, &stop) };
         if !quiet {
-            tokio::time::sleep(Duration::from_millis(random.u64(..KILL_TIMEOUT_MS))).await;
+            tokio::time::sleep(Duration::from_millis(random.u64(..KILL_DELAY_MAX_MS))).await;
         }
         let victims = victims(&lab, quiet, &mut random);
         let what = format!("round {round}, killed {victims:?}");

@@ -1,4 +1,4 @@
-//! `twinsite init`, `invite`, `join` and `certify`: creates a cluster and adds hosts and users to it.
+//! `twinsite init`, `invite`, `join` and `certificates issue`: creates a cluster and adds hosts and users to it.
 
 use super::arguments::{ClientArguments, duration};
 use super::certificates::client_file;
@@ -174,7 +174,7 @@ pub struct RestoreArguments {
     pub folder: PathBuf,
 }
 
-/// `certify`.
+/// `certificates issue`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite certificates issue eva --role viewer --folder meet     has read-only access

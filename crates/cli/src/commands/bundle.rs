@@ -25,7 +25,7 @@ const REPORTS_MAX: usize = 20;
 /// Number of log lines to include for each service.
 const LOG_LINES: &str = "20000";
 
-/// `bundle`.
+/// `support-bundle`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite support-bundle                          writes ./meet-gra-1-1766088000.tar.gz

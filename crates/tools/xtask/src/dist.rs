@@ -29,7 +29,7 @@ fn cargo_dist(arguments: &[&str], pgo_flag: String) -> Command {
     let is_gcc =
         output(Command::new("cc").arg("--version")).is_some_and(|version| !version.contains("clang"));
     if cfg!(target_arch = "x86_64") && is_gcc {
-        // aws-lc copies its AES-GCM context for each TLS record. GCC's default for that, `rep movsq`, is slow on AMD processors.
+        // aws-lc copies its AES-GCM context for each TLS record. With GCC's default, `rep movsq`, that was 1 % of a profile.
         c_flags.push("-mstringop-strategy=libcall".to_owned());
     }
     let mut command = cargo(arguments);

@@ -20,9 +20,9 @@ use twinsite_model::{ClusterSpec, NodeId, SiteName, Token, UpstreamName};
 /// Maximum wait for another process's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time to write a file to disk.
-const WRITTEN_TIMEOUT: Duration = Duration::from_millis(8);
+const WRITE_DELAY_MAX: Duration = Duration::from_millis(8);
 /// Maximum time for an instance to report its announced address.
-const REPORT_TIMEOUT: Duration = Duration::from_millis(10);
+const REPORT_DELAY_MAX: Duration = Duration::from_millis(10);
 /// After a delivery, read-back speeds up by `HURRY_FACTOR` for `HURRIED` rounds.
 const HURRY_FACTOR: u32 = 5;
 const HURRIED: u32 = 10;
@@ -137,7 +137,7 @@ impl Files {
                     () = soon.notified() => hurried = HURRIED,
                     () = SimRuntime::sleep(pause) => {}
                 }
-                SimRuntime::sleep(up_to(&mut random, REPORT_TIMEOUT)).await;
+                SimRuntime::sleep(up_to(&mut random, REPORT_DELAY_MAX)).await;
                 let now = files.of(&site);
                 known.send_if_modified(|known| {
                     let changed = *known != now;
@@ -194,7 +194,7 @@ impl Writer {
         let _held = SimRuntime::timeout(LOCK_TIMEOUT, lock.lock_owned()).await.ok();
         let missing = self.write_token(upstream, wanted, decided)?;
         if missing.token || missing.address {
-            SimRuntime::sleep(up_to(&mut self.random, WRITTEN_TIMEOUT)).await;
+            SimRuntime::sleep(up_to(&mut self.random, WRITE_DELAY_MAX)).await;
         }
         if missing.address {
             self.write_address(upstream, wanted, decided);
