@@ -168,6 +168,12 @@ groups:
         annotations:
           summary: "The node at {{ $labels.instance }} rejects clients ({{ $labels.why }})"
           runbook: "docs/alarms.md#twinsitefull"
+      - alert: TwinsiteCertificateNotRenewed
+        expr: max by (job) (twinsite_alarm{alarm="certificate-not-renewed"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster fails to order an HTTPS certificate"
+          runbook: "docs/alarms.md#twinsitecertificatenotrenewed"
       - alert: TwinsiteCertificateExpires
         expr: min by (job, certificate) (twinsite_certificate_expires_seconds) - time() < 14 * 86400
         labels: { severity: warning }

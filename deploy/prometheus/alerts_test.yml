@@ -76,6 +76,7 @@ tests:
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="media-lost", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="site-unhealthy", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redis-missing", instance="sbg-1"}', values: "1x40" }
+      - { series: 'twinsite_alarm{job="twinsite-meet", alarm="certificate-not-renewed", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redis-alone", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="site-unhealthy", instance="gra-1"}', values: "0x40" }
     promql_expr_test:
@@ -95,6 +96,7 @@ tests:
           - { labels: '{alertname="TwinsiteNodeUnable"}', value: 1 }
           - { labels: '{alertname="TwinsiteMediaLost"}', value: 1 }
           - { labels: '{alertname="TwinsiteRedisMissing"}', value: 1 }
+          - { labels: '{alertname="TwinsiteCertificateNotRenewed"}', value: 1 }
           - { labels: '{alertname="TwinsiteRedisAlone"}', value: 1 }
 
   - name: what the proxy, its upstreams, its store and its certificates can have

@@ -44,6 +44,10 @@ impl<'a> AlarmFields<'a> {
             Alarm::SiteUnhealthy { site } => Self::detail(format!("site {site}")),
             Alarm::RedisMissing => Self::default(),
             Alarm::RedisAlone { node } => Self::default().at(*node),
+            Alarm::CertificateNotRenewed { hosts, expires } => Self::detail(match expires {
+                Some(expires) => format!("certificate {hosts} expires at {expires}"),
+                None => format!("there is no certificate for {hosts}"),
+            }),
             Alarm::CertificateEnds { day } => Self::detail(format!("the first certificate expires on {day}")),
         }
     }

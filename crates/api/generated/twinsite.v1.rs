@@ -679,7 +679,7 @@ impl DrillOutcome {
 pub struct Event {
     #[prost(
         oneof = "event::Event",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64"
     )]
     pub event: ::core::option::Option<event::Event>,
 }
@@ -751,7 +751,57 @@ pub mod event {
         RedisModeSet(super::RedisModeSet),
         #[prost(message, tag = "60")]
         CertificateWithdrawn(super::CertificateWithdrawn),
+        /// The cluster has a new server certificate.
+        #[prost(message, tag = "61")]
+        CertificateIssued(super::CertificateIssued),
+        /// An attempt to get a server certificate failed.
+        #[prost(message, tag = "62")]
+        CertificateOrderFailed(super::CertificateOrderFailed),
+        /// The order or the schedule of a server certificate changed.
+        #[prost(message, tag = "63")]
+        CertificateUpdated(super::CertificateUpdated),
+        /// The host name of a dynamic upstream has other addresses.
+        #[prost(message, tag = "64")]
+        UpstreamResolved(super::UpstreamResolved),
     }
+}
+/// The cluster has a new server certificate.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateIssued {
+    #[prost(string, repeated, tag = "1")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Serial number in hexadecimal.
+    #[prost(string, tag = "2")]
+    pub serial: ::prost::alloc::string::String,
+    /// End of validity, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    pub expires_ms: u64,
+}
+/// An attempt to get a server certificate failed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateOrderFailed {
+    #[prost(string, repeated, tag = "1")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The error, with its remedy.
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+}
+/// The order or the schedule of a server certificate changed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateUpdated {
+    #[prost(string, repeated, tag = "1")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The new status in a few words.
+    #[prost(string, tag = "2")]
+    pub status: ::prost::alloc::string::String,
+}
+/// The host name of a dynamic upstream has other addresses.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpstreamResolved {
+    #[prost(string, tag = "1")]
+    pub upstream: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A switch of the primary Redis began. Endpoints may no longer use the primary.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4791,6 +4841,75 @@ pub struct InstallCertificateResponse {
     #[prost(uint64, tag = "2")]
     pub ends_ms: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListServerCertificatesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListServerCertificatesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub certificates: ::prost::alloc::vec::Vec<ServerCertificate>,
+    /// Name of the node that orders certificates; empty if there is none.
+    #[prost(string, tag = "2")]
+    pub issuer: ::prost::alloc::string::String,
+}
+/// A certificate that clients get. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServerCertificate {
+    #[prost(string, repeated, tag = "1")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The authority's directory URL, `import`, or the path of the chain's file. Empty before the first certificate.
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+    /// Serial number in hexadecimal; empty for a file.
+    #[prost(string, tag = "3")]
+    pub serial: ::prost::alloc::string::String,
+    /// End of validity; absent before the first certificate.
+    #[prost(uint64, optional, tag = "4")]
+    pub expires_ms: ::core::option::Option<u64>,
+    /// Time of the next order; absent if the cluster does not renew the certificate.
+    #[prost(uint64, optional, tag = "5")]
+    pub next_order_ms: ::core::option::Option<u64>,
+    /// The status in a few words.
+    #[prost(string, tag = "6")]
+    pub status: ::prost::alloc::string::String,
+    /// Number of failed attempts since the last certificate.
+    #[prost(uint32, tag = "7")]
+    pub failures: u32,
+    /// The last error, with its remedy.
+    #[prost(string, tag = "8")]
+    pub error: ::prost::alloc::string::String,
+    /// Names of the serving nodes that are unreachable or lack the certificate or its key.
+    #[prost(string, repeated, tag = "9")]
+    pub missing_on: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewServerCertificatesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub mutation: ::core::option::Option<Mutation>,
+    /// One host name of each certificate. Empty: all certificates.
+    #[prost(string, repeated, tag = "2")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewServerCertificatesResponse {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportServerCertificateRequest {
+    #[prost(message, optional, tag = "1")]
+    pub mutation: ::core::option::Option<Mutation>,
+    /// The PEM chain, the server's certificate first.
+    #[prost(string, tag = "2")]
+    pub chain: ::prost::alloc::string::String,
+    /// The PEM private key. It is sent to the serving nodes, and never enters the log.
+    #[prost(string, tag = "3")]
+    pub key: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportServerCertificateResponse {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+}
 /// Generated client implementations.
 pub mod membership_service_client {
     #![allow(
@@ -5078,6 +5197,96 @@ pub mod membership_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the certificates that clients get: those from files, and those of `[acme]`.
+        pub async fn list_server_certificates(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListServerCertificatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListServerCertificatesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.MembershipService/ListServerCertificates",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "twinsite.v1.MembershipService",
+                        "ListServerCertificates",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Requests a renewal of certificates of `[acme]` now. The authority's rate limits still apply.
+        pub async fn renew_server_certificates(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RenewServerCertificatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RenewServerCertificatesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.MembershipService/RenewServerCertificates",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "twinsite.v1.MembershipService",
+                        "RenewServerCertificates",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Installs a certificate from another source for the host names of `[acme]` that it covers.
+        pub async fn import_server_certificate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportServerCertificateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportServerCertificateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.MembershipService/ImportServerCertificate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "twinsite.v1.MembershipService",
+                        "ImportServerCertificate",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5146,6 +5355,30 @@ pub mod membership_service_server {
             request: tonic::Request<super::InstallCertificateRequest>,
         ) -> std::result::Result<
             tonic::Response<super::InstallCertificateResponse>,
+            tonic::Status,
+        >;
+        /// Lists the certificates that clients get: those from files, and those of `[acme]`.
+        async fn list_server_certificates(
+            &self,
+            request: tonic::Request<super::ListServerCertificatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListServerCertificatesResponse>,
+            tonic::Status,
+        >;
+        /// Requests a renewal of certificates of `[acme]` now. The authority's rate limits still apply.
+        async fn renew_server_certificates(
+            &self,
+            request: tonic::Request<super::RenewServerCertificatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RenewServerCertificatesResponse>,
+            tonic::Status,
+        >;
+        /// Installs a certificate from another source for the host names of `[acme]` that it covers.
+        async fn import_server_certificate(
+            &self,
+            request: tonic::Request<super::ImportServerCertificateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportServerCertificateResponse>,
             tonic::Status,
         >;
     }
@@ -5541,6 +5774,157 @@ pub mod membership_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InstallCertificateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.MembershipService/ListServerCertificates" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListServerCertificatesSvc<T: MembershipService>(pub Arc<T>);
+                    impl<
+                        T: MembershipService,
+                    > tonic::server::UnaryService<super::ListServerCertificatesRequest>
+                    for ListServerCertificatesSvc<T> {
+                        type Response = super::ListServerCertificatesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListServerCertificatesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MembershipService>::list_server_certificates(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListServerCertificatesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.MembershipService/RenewServerCertificates" => {
+                    #[allow(non_camel_case_types)]
+                    struct RenewServerCertificatesSvc<T: MembershipService>(pub Arc<T>);
+                    impl<
+                        T: MembershipService,
+                    > tonic::server::UnaryService<super::RenewServerCertificatesRequest>
+                    for RenewServerCertificatesSvc<T> {
+                        type Response = super::RenewServerCertificatesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::RenewServerCertificatesRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MembershipService>::renew_server_certificates(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RenewServerCertificatesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.MembershipService/ImportServerCertificate" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportServerCertificateSvc<T: MembershipService>(pub Arc<T>);
+                    impl<
+                        T: MembershipService,
+                    > tonic::server::UnaryService<super::ImportServerCertificateRequest>
+                    for ImportServerCertificateSvc<T> {
+                        type Response = super::ImportServerCertificateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::ImportServerCertificateRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MembershipService>::import_server_certificate(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportServerCertificateSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

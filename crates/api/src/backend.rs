@@ -162,6 +162,23 @@ pub trait ApiBackend: Send + Sync + 'static {
         caller: &str,
         files: v1::InstallCertificateRequest,
     ) -> Result<v1::InstallCertificateResponse, ApiError>;
+    /// Lists the certificates that clients get.
+    async fn server_certificates(&self) -> Result<v1::ListServerCertificatesResponse, ApiError>;
+    /// Requests a renewal of the certificates with these host names, or of all.
+    async fn renew_server_certificates(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        hosts: Vec<String>,
+    ) -> Result<Revision, ApiError>;
+    /// Installs a PEM chain and its key on all serving nodes.
+    async fn import_server_certificate(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        chain: String,
+        key: String,
+    ) -> Result<Revision, ApiError>;
     /// Transfers leadership to another node.
     async fn transfer_leadership(&self, caller: &str, node: NodeId) -> Result<(), ApiError>;
     /// Runs or previews a drill on this node, which need not be the leader.

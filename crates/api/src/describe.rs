@@ -41,6 +41,17 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
         Event::CertificateWithdrawn { serial, by, reason } => {
             format!("certificate {serial} was withdrawn by {by}: {}", one_line(reason))
         }
+        Event::CertificateIssued { hosts, serial, expires } => {
+            format!("certificate {hosts} was issued: serial {}, valid until {expires}", one_line(serial))
+        }
+        Event::CertificateOrderFailed { hosts, error } => {
+            format!("certificate {hosts} could not be ordered: {}", one_line(error))
+        }
+        Event::CertificateUpdated { hosts, status } => format!("certificate {hosts}: {}", one_line(status)),
+        Event::UpstreamResolved { upstream, addresses } => {
+            let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+            format!("upstream {upstream} has the addresses {}", addresses.join(", "))
+        }
         Event::NodePut(node) => format!("{} was added or changed", names.name(*node)),
         Event::NodeRetired(node) => format!("{} was removed permanently", names.name(*node)),
         Event::FormatRaised(format) => format!("the cluster uses encoding {}", format.0),

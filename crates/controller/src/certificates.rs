@@ -1,4 +1,4 @@
-//! Expiry of the node certificates, as reported by the nodes, and the alarm before the first one expires.
+//! Alarms before certificates expire: those of the nodes, as they report them, and those of automatic HTTPS.
 
 use crate::notice::Alarm;
 use crate::report::CertificateView;
@@ -23,6 +23,21 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     let members = view.leader_term.reports().filter(|(_, report)| view.node(report.node).is_some());
     let ends = members.filter_map(|(_, report)| Some(report.certificate.as_ref()?.first_end()));
     first_day(ends, view.wall()).map(|day| Alarm::CertificateEnds { day })
+}
+
+/// Returns an alarm for each server certificate that the cluster fails to order.
+pub(crate) fn order_alarms(view: &View<'_>) -> Vec<Alarm> {
+    let records = view.state.acme.certificates.iter();
+    let mut due: Vec<_> = records.filter(|(_, record)| record.needs_attention(view.wall())).collect();
+    if !due.is_empty() {
+        let ordered = view.spec.acme_certificates();
+        due.retain(|(hosts, _)| ordered.contains(hosts));
+    }
+    let alarms = due.into_iter().map(|(hosts, record)| Alarm::CertificateNotRenewed {
+        hosts: hosts.clone(),
+        expires: record.current.as_ref().map(|current| current.expires),
+    });
+    alarms.collect()
 }
 
 /// Returns the start of the day of the earliest expiry, if that renewal is due.

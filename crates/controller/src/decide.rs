@@ -311,6 +311,7 @@ impl EvaluationPass<'_> {
         let mut conditions = alarms::conditions(&view, self.controller.me);
         // Kept out of `conditions`, because those forbid drills.
         conditions.extend(certificates::alarm(&view));
+        conditions.extend(certificates::order_alarms(&view));
         let now = self.now;
         let Some(leader_term) = &mut self.controller.leader_term else { return };
         leader_term.alarms_evaluated_at = Some(now);

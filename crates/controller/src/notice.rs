@@ -2,6 +2,7 @@
 
 use crate::rule_result::RuleResult;
 use std::time::Duration;
+use twinsite_model::acme::HostNames;
 use twinsite_model::{
     FloatingIpName, HardwareAddress, NodeId, OperationId, OperationKind, Reason, Revision, SiteName, Token,
     UpstreamName, WallTime,
@@ -161,11 +162,18 @@ pub enum Alarm {
         /// Start of the day on which the first certificate expires.
         day: WallTime,
     },
+    /// The orders of a server certificate keep failing, or its renewal is overdue.
+    CertificateNotRenewed {
+        /// The certificate's host names.
+        hosts: HostNames,
+        /// End of the current certificate's validity; `None` if there is none.
+        expires: Option<WallTime>,
+    },
 }
 
 impl Alarm {
     /// The names of all alarms.
-    pub const NAMES: [&'static str; 15] = [
+    pub const NAMES: [&'static str; 16] = [
         "redundancy-lost",
         "no-standby",
         "not-served",
@@ -181,6 +189,7 @@ impl Alarm {
         "redis-missing",
         "redis-alone",
         "certificate-ends",
+        "certificate-not-renewed",
     ];
 
     /// Returns the alarm's name for metrics, logs and messages.
@@ -201,6 +210,7 @@ impl Alarm {
             Self::RedisMissing => "redis-missing",
             Self::RedisAlone { .. } => "redis-alone",
             Self::CertificateEnds { .. } => "certificate-ends",
+            Self::CertificateNotRenewed { .. } => "certificate-not-renewed",
         }
     }
 }

@@ -3,6 +3,7 @@
 use crate::rule_result::RuleResult;
 use std::sync::Arc;
 use std::time::Duration;
+use twinsite_model::acme::AcmeCommand;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
     CertificateSerial, ClusterSpec, DrillId, DrillOutcome, FloatingIpName, Incarnation, MoveRequest, NodeId,
@@ -67,6 +68,8 @@ pub enum OperatorAction {
         /// Reason.
         reason: String,
     },
+    /// Renew or import a server certificate.
+    Acme(AcmeCommand),
     /// Make another server of the managed Redis primary.
     SwitchRedis {
         /// The node that hosts the new primary.

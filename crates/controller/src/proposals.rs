@@ -202,6 +202,7 @@ impl Controller {
             OperatorAction::WithdrawCertificate { serial, reason } => {
                 plain(Command::WithdrawCertificate { serial: serial.clone(), reason: reason.clone() })
             }
+            OperatorAction::Acme(command) => plain(Command::Acme(command.clone())),
             OperatorAction::RetireNode(node) => plain(Command::RetireNode { node: *node }),
             OperatorAction::SwitchRedis { to, why } => {
                 let view =

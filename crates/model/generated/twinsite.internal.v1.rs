@@ -17,7 +17,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -131,7 +131,23 @@ pub mod log_proposal {
         /// Since format 9. Withdraws a certificate before it expires.
         #[prost(message, tag = "60")]
         WithdrawCertificate(super::WithdrawCertificate),
+        /// Since format 11. Changes the state of automatic HTTPS: an AcmeCommand as JSON.
+        #[prost(bytes, tag = "61")]
+        AcmeJson(::prost::alloc::vec::Vec<u8>),
+        /// Since format 11. Records the addresses of a dynamic upstream.
+        #[prost(message, tag = "62")]
+        SetUpstreamAddresses(super::UpstreamAddresses),
     }
+}
+/// The addresses of a dynamic upstream's host name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpstreamAddresses {
+    /// The upstream's name.
+    #[prost(string, tag = "1")]
+    pub upstream: ::prost::alloc::string::String,
+    /// The addresses, of 4 or 16 bytes each.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 /// Withdraws a certificate before it expires.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -707,6 +723,12 @@ pub struct Snapshot {
     /// Since format 9. Certificates that were withdrawn before they expired.
     #[prost(message, repeated, tag = "31")]
     pub withdrawn_certificates: ::prost::alloc::vec::Vec<SnapshotWithdrawnCertificate>,
+    /// Since format 11. The state of automatic HTTPS: an AcmeState as JSON. Empty if there is none.
+    #[prost(bytes = "vec", tag = "32")]
+    pub acme_json: ::prost::alloc::vec::Vec<u8>,
+    /// Since format 11. The agreed addresses of dynamic upstreams.
+    #[prost(message, repeated, tag = "33")]
+    pub resolved: ::prost::alloc::vec::Vec<UpstreamAddresses>,
 }
 /// A node incarnation whose loss the breaker has counted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

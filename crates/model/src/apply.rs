@@ -1,6 +1,7 @@
 //! The state machine. Applying is total and deterministic: the same commands in the same order give the same
 //! state on every node. An invalid command is rejected without side effects.
 
+mod acme;
 mod automation;
 mod drills;
 mod members;
@@ -171,6 +172,10 @@ impl State {
             Command::EndDrill { drill, outcome, summary } => self.end_drill(*drill, *outcome, summary),
             Command::RotateTicketKey { secret } => Ok(self.rotate_ticket_key(now, secret)),
             Command::Redis(command) => self.drive_redis(now, by, command),
+            Command::Acme(command) => self.apply_acme(revision, command),
+            Command::SetUpstreamAddresses { upstream, addresses } => {
+                self.set_upstream_addresses(revision, upstream, addresses)
+            }
             Command::WithdrawCertificate { serial, reason } => {
                 self.withdraw_certificate(now, by, serial, reason)
             }

@@ -545,6 +545,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             earlier_specs: rest.5.3,
             redis: rest.5.4,
             withdrawn_certificates: rest.5.6,
+            ..State::default()
         })
     })
 }

@@ -1,5 +1,6 @@
 //! The commands: the only way in which the replicated state changes.
 
+use crate::acme::AcmeCommand;
 use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
 use crate::format::Format;
@@ -14,6 +15,7 @@ use crate::spec::{ClusterSpec, NodeSpec};
 use crate::state::Verdict;
 use crate::ticket_keys::TicketSecret;
 use crate::time::WallTime;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -326,6 +328,15 @@ pub enum Command {
     },
     /// Changes the state of the managed Redis.
     Redis(RedisCommand),
+    /// Changes the state of automatic HTTPS.
+    Acme(AcmeCommand),
+    /// Records the addresses of a dynamic upstream's host name.
+    SetUpstreamAddresses {
+        /// The dynamic upstream.
+        upstream: UpstreamName,
+        /// The addresses.
+        addresses: BTreeSet<IpAddr>,
+    },
 }
 
 /// A verdict to record.
@@ -349,6 +360,7 @@ impl Command {
             Self::BeginDrill { .. } | Self::StopDrill { .. } | Self::EndDrill { .. } => Format::DRILLS,
             Self::RotateTicketKey { .. } => Format::EDGE,
             Self::Redis(_) => Format::REDIS,
+            Self::Acme(_) | Self::SetUpstreamAddresses { .. } => Format::WEB,
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
             Self::WithdrawCertificate { .. } => Format::AVAILABILITY,
             Self::BeginOperation { overrides, .. } if overrides.contains(&SafetyRule::ProviderReady) => {

@@ -7,6 +7,7 @@
 //! Decoding is strict: an unknown format, command, field or enum value yields [`DecodeError::Newer`]. The
 //! node must then stop, because skipping or guessing would make its state diverge from the other nodes.
 
+mod acme;
 mod certificate;
 mod command;
 mod drill;

@@ -1,5 +1,6 @@
 //! Events that commands produce. They feed `Watch`, logs and drill timelines.
 
+use crate::acme::HostNames;
 use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
 use crate::format::Format;
@@ -30,6 +31,36 @@ pub enum Event {
         by: String,
         /// Reason.
         reason: String,
+    },
+    /// The cluster has a new server certificate.
+    CertificateIssued {
+        /// The certificate's host names.
+        hosts: HostNames,
+        /// The serial number.
+        serial: String,
+        /// End of validity.
+        expires: WallTime,
+    },
+    /// An attempt to get a server certificate failed.
+    CertificateOrderFailed {
+        /// The certificate's host names.
+        hosts: HostNames,
+        /// The error, with its remedy.
+        error: String,
+    },
+    /// The order or the schedule of a server certificate changed.
+    CertificateUpdated {
+        /// The certificate's host names.
+        hosts: HostNames,
+        /// The new status in a few words.
+        status: String,
+    },
+    /// The host name of a dynamic upstream has other addresses.
+    UpstreamResolved {
+        /// The dynamic upstream.
+        upstream: UpstreamName,
+        /// The addresses.
+        addresses: Vec<IpAddr>,
     },
     /// A node was added or changed.
     NodePut(NodeId),

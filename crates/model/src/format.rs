@@ -26,6 +26,8 @@ impl Format {
     pub const AVAILABILITY: Self = Self(9);
     /// Adds per-upstream probe settings, sticky routes and rooms by path. Any node may grant a Redis permit.
     pub const MEETINGS: Self = Self(10);
+    /// Adds automatic HTTPS, dynamic upstreams, and routes that rewrite requests or serve files.
+    pub const WEB: Self = Self(11);
     /// The newest format that this program reads and writes.
-    pub const NEWEST: Self = Self::MEETINGS;
+    pub const NEWEST: Self = Self::WEB;
 }

@@ -4,6 +4,7 @@
 //! the replicated [`State`] and the [`Command`]s that change it. It has no I/O, no clock and no async code;
 //! callers pass in the time. See `OVERVIEW.md`.
 
+pub mod acme;
 pub mod apply;
 pub mod certificates;
 pub mod command;

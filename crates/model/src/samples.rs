@@ -2,8 +2,10 @@
 //!
 //! The golden files are generated from these values, so add new ones and never change existing ones.
 
+mod acme;
 mod states;
 
+pub(crate) use acme::*;
 pub(crate) use states::*;
 
 use crate::command::{Command, NewVerdict, Proposal};
@@ -523,5 +525,5 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         };
         (name, proposal)
     };
-    commands.into_iter().map(proposal).collect()
+    commands.into_iter().chain(acme_commands()).map(proposal).collect()
 }

@@ -1,5 +1,6 @@
 //! The replicated state. Every node holds the same value at the same revision.
 
+use crate::acme::AcmeState;
 use crate::certificates::{CertificateSerial, Withdrawal};
 use crate::drill::{DrillRecord, RunningDrill};
 use crate::failures::{FailedOwners, LostIncarnation, SUCCESS_AFTER};
@@ -12,7 +13,7 @@ use crate::operation::{Operation, Outcome, Reason};
 use crate::owner::Owner;
 use crate::provider_call::ProviderCall;
 use crate::redis::RedisState;
-use crate::spec::{AnnounceMode, ClusterSpec, FloatingIpSpec, UpstreamSpec};
+use crate::spec::{AnnounceMode, ClusterSpec, FloatingIpSpec, ResolvedAddresses, UpstreamSpec};
 use crate::ticket_keys::TicketKey;
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
@@ -54,14 +55,20 @@ pub struct State {
     /// meanwhile, because a leader whose wall clock is behind it adds elapsed boot time instead. Pauses,
     /// windows and room lifetimes thus keep their duration.
     pub wall: WallTime,
-    /// The specification; none until the first one is applied.
+    /// The specification in force; none until the first one is applied. It has one upstream for each address
+    /// of a dynamic upstream.
     pub spec: Option<Arc<ClusterSpec>>,
+    /// The specification in force with its dynamic upstreams as written, if `spec` differs from it.
+    pub written_spec: Option<Arc<ClusterSpec>>,
+    /// The agreed addresses of dynamic upstreams.
+    pub resolved: ResolvedAddresses,
     /// The revision at which the specification was applied.
     pub spec_revision: Revision,
     /// The most recently applied specification, while a floating IP that it changes may still be held. `spec`
     /// keeps the old settings of that address.
     pub pending_spec: Option<Arc<ClusterSpec>>,
-    /// The revision at which a fence last let more of a pending specification come into force.
+    /// The revision at which a fence last let more of a pending specification come into force, or the addresses
+    /// of a dynamic upstream changed.
     pub spec_settled: Revision,
     /// The longest lease that any specification has allowed. A leader that is elected, restarted or loaded
     /// from a snapshot after the lease was shortened must still wait out older grants. The value is
@@ -105,6 +112,8 @@ pub struct State {
     pub redis: RedisState,
     /// Certificates that were withdrawn before they expired.
     pub withdrawn_certificates: BTreeMap<CertificateSerial, Withdrawal>,
+    /// The state of automatic HTTPS.
+    pub acme: AcmeState,
 }
 
 /// A specification that was in force.
@@ -262,6 +271,8 @@ impl Default for State {
             generation: Generation(1),
             wall: WallTime(0),
             spec: None,
+            written_spec: None,
+            resolved: BTreeMap::new(),
             spec_revision: Revision(0),
             pending_spec: None,
             spec_settled: Revision(0),
@@ -285,6 +296,7 @@ impl Default for State {
             earlier_specs: VecDeque::new(),
             redis: RedisState::default(),
             withdrawn_certificates: BTreeMap::new(),
+            acme: AcmeState::default(),
         }
     }
 }
@@ -297,7 +309,19 @@ impl State {
 
     /// Returns the most recently applied specification, even if part of it is pending.
     pub fn wanted_spec(&self) -> Option<&Arc<ClusterSpec>> {
-        self.pending_spec.as_ref().or(self.spec.as_ref())
+        self.pending_spec.as_ref().or(self.spec_as_written())
+    }
+
+    /// Returns the specification in force, with its dynamic upstreams as written.
+    pub fn spec_as_written(&self) -> Option<&Arc<ClusterSpec>> {
+        self.written_spec.as_ref().or(self.spec.as_ref())
+    }
+
+    /// Sets the specification in force, and expands its dynamic upstreams.
+    pub(crate) fn set_spec(&mut self, written: Arc<ClusterSpec>) -> Arc<ClusterSpec> {
+        let expanded = written.with_replicas(&self.resolved).map(Arc::new);
+        self.written_spec = expanded.is_some().then(|| Arc::clone(&written));
+        Arc::clone(self.spec.insert(expanded.unwrap_or(written)))
     }
 
     /// The revision at which the specification in force last changed.

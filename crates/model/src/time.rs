@@ -1,5 +1,6 @@
 //! Time types for the pure code, which receives the time as input and never reads a clock.
 
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
@@ -7,7 +8,8 @@ use std::time::Duration;
 /// Milliseconds since the Unix epoch on the leader's wall clock. It serves for display, expiries and windows,
 /// but safety never depends on it (see `docs/how-it-works.md`). Commands carry it, and the state clamps it so
 /// that it never goes back: see [`crate::State::wall`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct WallTime(pub u64);
 
 impl WallTime {

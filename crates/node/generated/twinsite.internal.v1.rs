@@ -550,6 +550,67 @@ pub struct PingResponse {
     #[prost(bytes = "vec", tag = "2")]
     pub padding: ::prost::alloc::vec::Vec<u8>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProposeCommandRequest {
+    /// An encoded proposal. The leader replaces its time and its proposer.
+    #[prost(bytes = "vec", tag = "1")]
+    pub proposal: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProposeCommandResponse {
+    /// The state's revision afterwards.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The reason, if the state rejected the command.
+    #[prost(string, optional, tag = "2")]
+    pub refusal: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutKeyRequest {
+    #[prost(string, tag = "1")]
+    pub pem: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutKeyResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetKeyRequest {
+    /// The SHA-256 hash of the public key, in hexadecimal.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetKeyResponse {
+    /// Absent if the node lacks the key.
+    #[prost(string, optional, tag = "1")]
+    pub pem: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetCertificateStatusRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetCertificateStatusResponse {
+    /// The revision of the proxy's routing table, which includes the responses to challenges.
+    #[prost(uint64, tag = "1")]
+    pub published: u64,
+    /// The floating IPs that the node serves now.
+    #[prost(string, repeated, tag = "2")]
+    pub serving: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Identifiers of the node's private keys.
+    #[prost(string, repeated, tag = "3")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The certificates that the node has loaded from files.
+    #[prost(message, repeated, tag = "4")]
+    pub files: ::prost::alloc::vec::Vec<LoadedCertificate>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadedCertificate {
+    /// The name in the specification.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "3")]
+    pub expires_ms: u64,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum StoreState {
@@ -1093,6 +1154,107 @@ pub mod node_service_client {
                 .insert(GrpcMethod::new("twinsite.internal.v1.NodeService", "EndDrill"));
             self.inner.unary(req, path, codec).await
         }
+        /// Forwards a command about certificates or dynamic upstreams for the leader to propose.
+        pub async fn propose_command(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProposeCommandRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ProposeCommandResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.internal.v1.NodeService/ProposeCommand",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("twinsite.internal.v1.NodeService", "ProposeCommand"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Stores a private key of automatic HTTPS on a serving node.
+        pub async fn put_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PutKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::PutKeyResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.internal.v1.NodeService/PutKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("twinsite.internal.v1.NodeService", "PutKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a private key of automatic HTTPS to a serving node.
+        pub async fn get_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetKeyResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.internal.v1.NodeService/GetKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("twinsite.internal.v1.NodeService", "GetKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the private keys that a node has, and its readiness for the challenges of an authority.
+        pub async fn get_certificate_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetCertificateStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetCertificateStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.internal.v1.NodeService/GetCertificateStatus",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "twinsite.internal.v1.NodeService",
+                        "GetCertificateStatus",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Checks both nodes and the network path between them.
         pub async fn ping(
             &mut self,
@@ -1213,6 +1375,32 @@ pub mod node_service_server {
             request: tonic::Request<super::EndDrillRequest>,
         ) -> std::result::Result<
             tonic::Response<super::EndDrillResponse>,
+            tonic::Status,
+        >;
+        /// Forwards a command about certificates or dynamic upstreams for the leader to propose.
+        async fn propose_command(
+            &self,
+            request: tonic::Request<super::ProposeCommandRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ProposeCommandResponse>,
+            tonic::Status,
+        >;
+        /// Stores a private key of automatic HTTPS on a serving node.
+        async fn put_key(
+            &self,
+            request: tonic::Request<super::PutKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::PutKeyResponse>, tonic::Status>;
+        /// Returns a private key of automatic HTTPS to a serving node.
+        async fn get_key(
+            &self,
+            request: tonic::Request<super::GetKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetKeyResponse>, tonic::Status>;
+        /// Returns the private keys that a node has, and its readiness for the challenges of an authority.
+        async fn get_certificate_status(
+            &self,
+            request: tonic::Request<super::GetCertificateStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetCertificateStatusResponse>,
             tonic::Status,
         >;
         /// Checks both nodes and the network path between them.
@@ -1821,6 +2009,187 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = EndDrillSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.internal.v1.NodeService/ProposeCommand" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProposeCommandSvc<T: NodeService>(pub Arc<T>);
+                    impl<
+                        T: NodeService,
+                    > tonic::server::UnaryService<super::ProposeCommandRequest>
+                    for ProposeCommandSvc<T> {
+                        type Response = super::ProposeCommandResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProposeCommandRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as NodeService>::propose_command(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProposeCommandSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.internal.v1.NodeService/PutKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct PutKeySvc<T: NodeService>(pub Arc<T>);
+                    impl<
+                        T: NodeService,
+                    > tonic::server::UnaryService<super::PutKeyRequest>
+                    for PutKeySvc<T> {
+                        type Response = super::PutKeyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PutKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as NodeService>::put_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PutKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.internal.v1.NodeService/GetKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetKeySvc<T: NodeService>(pub Arc<T>);
+                    impl<
+                        T: NodeService,
+                    > tonic::server::UnaryService<super::GetKeyRequest>
+                    for GetKeySvc<T> {
+                        type Response = super::GetKeyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as NodeService>::get_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.internal.v1.NodeService/GetCertificateStatus" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetCertificateStatusSvc<T: NodeService>(pub Arc<T>);
+                    impl<
+                        T: NodeService,
+                    > tonic::server::UnaryService<super::GetCertificateStatusRequest>
+                    for GetCertificateStatusSvc<T> {
+                        type Response = super::GetCertificateStatusResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetCertificateStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as NodeService>::get_certificate_status(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetCertificateStatusSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -74,6 +74,8 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<Incoming>) -> 
     let routed = if request.uri().path() == WHO_PATH {
         let held = context.group.authority.as_ref().map(|authority| (authority.ip(), authority.token()));
         Ok(RoutingResult::Answered(direct_response::identity_page(&core.options, held)))
+    } else if let Some(response) = table.challenges.http_response(request.uri().path()) {
+        Ok(RoutingResult::Answered(response))
     } else {
         Router { core, context, table: &table }.route(request, began, &mut attached, &mut finish)
     };

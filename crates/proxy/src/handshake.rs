@@ -3,7 +3,7 @@
 use crate::client_io::ClientIo;
 use crate::client_stream::ClientStream;
 use crate::proxy_protocol::{self, ProxyProtocolError};
-use crate::tls::{HTTP_2, Tls};
+use crate::tls::{ACME_TLS, HTTP_2, Tls};
 use rustls::HandshakeKind;
 use std::io;
 use std::net::SocketAddr;
@@ -25,6 +25,9 @@ pub(crate) enum HandshakeError {
     ProxyProtocol(#[from] ProxyProtocolError),
     #[error("TLS handshake failed: {0}")]
     Tls(io::Error),
+    /// The handshake itself was the response (RFC 8737 section 4).
+    #[error("the client was a certificate authority")]
+    Challenge,
 }
 
 /// Reads the PROXY protocol header if the peer is a load balancer, then runs the TLS handshake if `tls` is set.
@@ -47,6 +50,9 @@ pub(crate) async fn handshake(
         HandshakeError::Tls(error)
     })?;
     let session = stream.get_ref().1;
+    if session.alpn_protocol() == Some(ACME_TLS) {
+        return Err(HandshakeError::Challenge);
+    }
     let kind = if session.handshake_kind() == Some(HandshakeKind::Resumed) { "resumed" } else { "full" };
     metrics::counter!("twinsite_tls_handshakes_total", "kind" => kind).increment(1);
     let is_http2 = session.alpn_protocol() == Some(HTTP_2);

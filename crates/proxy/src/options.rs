@@ -24,6 +24,8 @@ pub struct ProxyOptions {
     pub own_tls: Vec<SocketAddr>,
     /// Path of the access log, if it is enabled.
     pub access_log: Option<PathBuf>,
+    /// The directory with the private keys of automatic HTTPS.
+    pub key_directory: PathBuf,
     /// Address translations for upstream connections.
     pub dial: DialMap,
 }

@@ -85,7 +85,7 @@ impl Proxy {
         let mut listeners = listeners(&own, count)?;
         let address_listeners = listeners.iter().flatten().map(|(_, listener)| listener.try_clone());
         let address_listeners = address_listeners.collect::<Result<Vec<_>, _>>()?;
-        let tls = Arc::new(Tls::start()?);
+        let tls = Arc::new(Tls::start(options.key_directory.clone())?);
         let open = |path: &PathBuf| {
             AccessLog::start(path).map_err(|source| ProxyError::AccessLog { path: path.clone(), source })
         };

@@ -6,6 +6,7 @@ use crate::match_input::MatchInput;
 use crate::outlier_detection::{OutlierDetector, SlowStart};
 use crate::request_stats::RequestStats;
 use crate::room_name::RoomSelector;
+use crate::tls::{CertificateSources, Challenges};
 use arc_swap::ArcSwap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -14,8 +15,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_connector::ConnectTarget;
 use twinsite_model::spec::{
-    Balance, CertificateSpec, Compression, HeaderEdits, HealthSpec, MatchSpec, ProxySpec, RedirectSpec,
-    RespondSpec, RouteSpec, Scheme, Sticky,
+    Balance, Compression, HeaderEdits, HealthSpec, MatchSpec, ProxySpec, RedirectSpec, RespondSpec,
+    RouteSpec, Scheme, Sticky,
 };
 use twinsite_model::{
     FloatingIpName, RouteName, SiteName, State, TicketSecret, UpstreamName, Verdict, rendezvous,
@@ -39,7 +40,8 @@ pub struct RoutingTable {
     default_order: Vec<SiteName>,
     /// The TLS ports of each floating IP.
     tls_ports: BTreeMap<FloatingIpName, Vec<u16>>,
-    pub(crate) certificates: Vec<CertificateSpec>,
+    pub(crate) certificates: CertificateSources,
+    pub(crate) challenges: Challenges,
     /// The secrets from which TLS ticket keys are derived, newest first.
     pub(crate) ticket_secrets: Vec<TicketSecret>,
 }
@@ -227,7 +229,8 @@ impl RoutingTable {
             site_orders,
             default_order,
             tls_ports,
-            certificates: spec.certificates.clone(),
+            certificates: CertificateSources::of(state),
+            challenges: Challenges::of(state),
             ticket_secrets: state.ticket_keys.iter().rev().map(|key| key.secret.clone()).collect(),
         }
     }
@@ -246,7 +249,8 @@ impl RoutingTable {
             site_orders: BTreeMap::new(),
             default_order: Vec::new(),
             tls_ports: BTreeMap::new(),
-            certificates: Vec::new(),
+            certificates: CertificateSources::default(),
+            challenges: Challenges::default(),
             ticket_secrets: Vec::new(),
         }
     }

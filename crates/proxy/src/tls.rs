@@ -1,12 +1,17 @@
 //! TLS towards clients: certificates by name, and session tickets that every node of the cluster accepts.
 
 mod certificates;
+mod challenges;
 mod preflight;
+mod sources;
+mod status;
 mod tickets;
 mod watcher;
 
+pub(crate) use challenges::{ACME_TLS, Challenges};
 pub use preflight::{CertificateFinding, check_certificates};
-pub use watcher::{CertificateState, CertificatesState};
+pub(crate) use sources::CertificateSources;
+pub use status::{CertificateState, CertificatesState};
 
 use crate::table::RoutingTable;
 use crate::tls::certificates::Resolver;
@@ -15,24 +20,26 @@ use crate::tls::watcher::CertificateWatcher;
 use rustls::ServerConfig;
 use rustls::server::NoServerSessionStorage;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
 
 /// HTTP/2, as ALPN names it (RFC 9113 section 3.2).
 pub(crate) const HTTP_2: &[u8] = b"h2";
 /// The ALPN protocols, in order of preference.
-const PROTOCOLS: [&[u8]; 2] = [HTTP_2, b"http/1.1"];
+const PROTOCOLS: [&[u8]; 3] = [HTTP_2, b"http/1.1", ACME_TLS];
 
 /// The TLS state that all cores share.
 pub(crate) struct Tls {
     acceptor: TlsAcceptor,
     tickets: Tickets,
+    resolver: Arc<Resolver>,
     keeper: CertificateWatcher,
 }
 
 impl Tls {
     /// Sets up TLS 1.3 and 1.2 with the safe defaults of rustls. There are no certificates until a table names some.
-    pub(crate) fn start() -> io::Result<Self> {
+    pub(crate) fn start(key_directory: PathBuf) -> io::Result<Self> {
         let provider = Arc::new(twinsite_connector::crypto_provider());
         let (resolver, tickets) = (Arc::new(Resolver::default()), Tickets::default());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
@@ -42,17 +49,18 @@ impl Tls {
         // Resume only by tickets, because other nodes cannot read this node's session cache.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.ticketer = Arc::new(tickets.clone());
-        let keeper = CertificateWatcher::start(resolver, provider)?;
-        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), tickets, keeper })
+        let keeper = CertificateWatcher::start(Arc::clone(&resolver), provider, key_directory)?;
+        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), tickets, resolver, keeper })
     }
 
     pub(crate) fn acceptor(&self) -> &TlsAcceptor {
         &self.acceptor
     }
 
-    /// Applies the ticket secrets and certificates of a table.
+    /// Applies the ticket secrets, challenges and certificates of a table.
     pub(crate) fn follow(&self, table: &RoutingTable) {
         self.tickets.set(&table.ticket_secrets);
+        self.resolver.set_challenges(&table.challenges, self.acceptor.config().crypto_provider());
         self.keeper.want(&table.certificates);
     }
 

@@ -54,6 +54,44 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
+    /// Lists the certificates that clients get.
+    pub async fn server_certificates(&self) -> Result<v1::ListServerCertificatesResponse, ApiError> {
+        self.call_with_retries(|channel| async move {
+            let request = v1::ListServerCertificatesRequest {};
+            let response = service!(MembershipServiceClient, channel).list_server_certificates(request).await;
+            response.map(tonic::Response::into_inner)
+        })
+        .await
+    }
+
+    /// Requests a renewal of the certificates with these host names, or of all.
+    pub async fn renew_server_certificates(&self, hosts: Vec<String>) -> Result<Revision, ApiError> {
+        let request = v1::RenewServerCertificatesRequest { mutation: Some(new_mutation()), hosts };
+        let response = self.call_with_retries(|channel| {
+            let request = request.clone();
+            async move {
+                let response =
+                    service!(MembershipServiceClient, channel).renew_server_certificates(request).await;
+                response.map(tonic::Response::into_inner)
+            }
+        });
+        Ok(Revision(response.await?.revision))
+    }
+
+    /// Installs a PEM chain and its key on all serving nodes.
+    pub async fn import_server_certificate(&self, chain: String, key: String) -> Result<Revision, ApiError> {
+        let request = v1::ImportServerCertificateRequest { mutation: Some(new_mutation()), chain, key };
+        let response = self.call_with_retries(|channel| {
+            let request = request.clone();
+            async move {
+                let response =
+                    service!(MembershipServiceClient, channel).import_server_certificate(request).await;
+                response.map(tonic::Response::into_inner)
+            }
+        });
+        Ok(Revision(response.await?.revision))
+    }
+
     /// Installs a new certificate on the node at this API address.
     pub async fn install_certificate(
         &self,

@@ -10,6 +10,7 @@ use super::state::{owner_to_pb, token, token_to_pb};
 use crate::v1::{self, event::Event as Wire};
 use std::str::FromStr;
 use std::time::Duration;
+use twinsite_model::acme::HostNames;
 use twinsite_model::{
     DrillId, Event, Format, Generation, Incarnation, NodeId, OperationId, Owner, ProviderCall,
     ProviderCallId, RedisLoss, RedisMode, RoomKey, Token, WallTime,
@@ -27,6 +28,26 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
                 reason: reason.clone(),
             })
         }
+        Event::CertificateIssued { hosts, serial, expires } => {
+            Wire::CertificateIssued(v1::CertificateIssued {
+                hosts: hosts.to_vec(),
+                serial: serial.clone(),
+                expires_ms: expires.0,
+            })
+        }
+        Event::CertificateOrderFailed { hosts, error } => {
+            Wire::CertificateOrderFailed(v1::CertificateOrderFailed {
+                hosts: hosts.to_vec(),
+                error: error.clone(),
+            })
+        }
+        Event::CertificateUpdated { hosts, status } => {
+            Wire::CertificateUpdated(v1::CertificateUpdated { hosts: hosts.to_vec(), status: status.clone() })
+        }
+        Event::UpstreamResolved { upstream, addresses } => Wire::UpstreamResolved(v1::UpstreamResolved {
+            upstream: upstream.to_string(),
+            addresses: addresses.iter().map(ToString::to_string).collect(),
+        }),
         Event::NodePut(node) => Wire::NodePut(v1::NodePut { node: node.0 }),
         Event::NodeRetired(node) => Wire::NodeRetired(v1::NodeRetired { node: node.0 }),
         Event::FormatRaised(format) => Wire::FormatRaised(v1::FormatRaised { format: format.0 }),
@@ -200,6 +221,21 @@ pub fn event(wire: v1::Event) -> Result<Event, UnknownWireValue> {
         Wire::CertificateWithdrawn(e) => {
             Event::CertificateWithdrawn { serial: parsed(&e.serial)?, by: e.by, reason: e.reason }
         }
+        Wire::CertificateIssued(e) => Event::CertificateIssued {
+            hosts: HostNames::new(e.hosts),
+            serial: e.serial,
+            expires: WallTime(e.expires_ms),
+        },
+        Wire::CertificateOrderFailed(e) => {
+            Event::CertificateOrderFailed { hosts: HostNames::new(e.hosts), error: e.error }
+        }
+        Wire::CertificateUpdated(e) => {
+            Event::CertificateUpdated { hosts: HostNames::new(e.hosts), status: e.status }
+        }
+        Wire::UpstreamResolved(e) => Event::UpstreamResolved {
+            upstream: parsed(&e.upstream)?,
+            addresses: e.addresses.iter().map(|address| parsed(address)).collect::<Result<_, _>>()?,
+        },
         Wire::NodePut(e) => Event::NodePut(NodeId(e.node)),
         Wire::NodeRetired(e) => Event::NodeRetired(NodeId(e.node)),
         Wire::FormatRaised(e) => Event::FormatRaised(Format(e.format)),
@@ -362,6 +398,17 @@ mod tests {
             },
             Event::RedisModeSet { mode: RedisMode::Solo },
             Event::CertificateWithdrawn { serial: "a3f00b1".parse().unwrap(), by: text(), reason: text() },
+            Event::CertificateIssued {
+                hosts: HostNames::new(["a", "b"]),
+                serial: text(),
+                expires: WallTime(7),
+            },
+            Event::CertificateOrderFailed { hosts: HostNames::new(["a"]), error: text() },
+            Event::CertificateUpdated { hosts: HostNames::new(["a"]), status: text() },
+            Event::UpstreamResolved {
+                upstream: "app".parse().unwrap(),
+                addresses: vec![[10, 1, 0, 7].into()],
+            },
             Event::NodePut(node),
             Event::NodeRetired(node),
             Event::FormatRaised(Format(2)),

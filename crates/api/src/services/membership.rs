@@ -75,6 +75,37 @@ impl MembershipService for Service {
         Ok(Response::new(v1::WithdrawCertificateResponse { revision: revision.0 }))
     }
 
+    async fn list_server_certificates(
+        &self,
+        request: Request<v1::ListServerCertificatesRequest>,
+    ) -> Result<Response<v1::ListServerCertificatesResponse>, Status> {
+        self.0.caller(&request, Role::Viewer)?;
+        Ok(Response::new(self.0.backend.server_certificates().await?))
+    }
+
+    async fn renew_server_certificates(
+        &self,
+        request: Request<v1::RenewServerCertificatesRequest>,
+    ) -> Result<Response<v1::RenewServerCertificatesResponse>, Status> {
+        let caller = self.0.caller(&request, Role::Operator)?;
+        let request = request.into_inner();
+        let given = mutation(request.mutation)?;
+        let revision = self.0.backend.renew_server_certificates(&caller, given, request.hosts).await?;
+        Ok(Response::new(v1::RenewServerCertificatesResponse { revision: revision.0 }))
+    }
+
+    async fn import_server_certificate(
+        &self,
+        request: Request<v1::ImportServerCertificateRequest>,
+    ) -> Result<Response<v1::ImportServerCertificateResponse>, Status> {
+        let caller = self.0.caller(&request, Role::Admin)?;
+        let request = request.into_inner();
+        let given = mutation(request.mutation)?;
+        let revision =
+            self.0.backend.import_server_certificate(&caller, given, request.chain, request.key).await?;
+        Ok(Response::new(v1::ImportServerCertificateResponse { revision: revision.0 }))
+    }
+
     async fn install_certificate(
         &self,
         request: Request<v1::InstallCertificateRequest>,

@@ -47,6 +47,7 @@ impl AdaptedConfig {
             upstreams: Vec::new(),
             floating_ips: Vec::new(),
             certificates: Vec::new(),
+            acme: None,
             routes: Vec::new(),
             health: HealthSpec::default(),
             media: MediaSpec::default(),

@@ -47,6 +47,7 @@ mod restore_guard;
 mod reverted;
 mod rto;
 mod schema;
+mod server_certificates;
 mod sessions;
 mod sessions_arguments;
 mod sessions_move;
@@ -174,6 +175,7 @@ async fn run_async(command: CliCommand, lab: Option<Arc<LabNetwork>>) -> Result<
         CliCommand::Sessions(arguments) => sessions::run(&arguments).await,
         CliCommand::Members(command) => members::members(&command).await,
         CliCommand::Certificates(command) => certificates::run(&command).await,
+        CliCommand::Certificate(command) => server_certificates::run(&command).await,
         CliCommand::Recover(arguments) => recover::run(&arguments).await,
         CliCommand::SimulateProvider(arguments) => simulate_provider::run(&arguments).await,
         CliCommand::MeetingInstance(arguments) => {

@@ -19,6 +19,7 @@ use super::notify::NotifyCommand;
 use super::redis_arguments::RedisSubcommand;
 use super::render::RenderCommand;
 use super::schema::SchemaArguments;
+use super::server_certificates::ServerCertificateCommand;
 use super::sessions_arguments::SessionsArguments;
 use super::shadow::ShadowArguments;
 use super::simulate_provider_arguments::SimulateProviderArguments;
@@ -154,8 +155,17 @@ pub enum CliCommand {
     /// List, add, remove or replace members, or transfer the leadership
     #[command(subcommand)]
     Members(MembersCommand),
+    /// List, renew or import the HTTPS certificates that clients get
+    #[command(
+        subcommand,
+        after_help = "For the certificates of nodes and users, see `twinsite certificates`."
+    )]
+    Certificate(ServerCertificateCommand),
     /// List, issue, renew, withdraw or install the certificates of nodes and users
-    #[command(subcommand)]
+    #[command(
+        subcommand,
+        after_help = "For the HTTPS certificates that clients get, see `twinsite certificate`."
+    )]
     Certificates(CertificatesCommand),
     /// Check the configuration, host and timing before a node starts
     Check(CheckArguments),
@@ -218,6 +228,7 @@ pub(super) fn client_of(command: &CliCommand) -> Option<&ClientArguments> {
         | CliCommand::Members(MembersCommand::List(arguments)) => &arguments.client,
         CliCommand::Redis(RedisSubcommand::Switch(arguments)) => &arguments.client,
         CliCommand::Sessions(arguments) => arguments.client(),
+        CliCommand::Certificate(command) => command.client(),
         CliCommand::Upstream(UpstreamCommand::Drain(arguments) | UpstreamCommand::Undrain(arguments)) => {
             &arguments.client
         }

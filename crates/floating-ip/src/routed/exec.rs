@@ -44,6 +44,20 @@ impl ExecClient {
     pub fn route(&self, to: RouteTargets) -> Arc<dyn RoutedApi> {
         Arc::new(Route { config: Arc::clone(&self.0), to })
     }
+
+    /// Asks the program to add or remove one value of a TXT record. Exit code 0 means success.
+    pub async fn set_txt(&self, name: &str, value: &str, is_present: bool) -> Result<(), String> {
+        let action = if is_present { "add" } else { "remove" };
+        let request =
+            serde_json::json!({ "version": VERSION, "action": action, "name": name, "value": value });
+        let ExecConfig { program, arguments, timeout } = &*self.0;
+        match run(program, arguments, format!("{request}\n").into_bytes(), *timeout, None).await {
+            Ok(_) => Ok(()),
+            Err(RunError::NotStarted(why) | RunError::Badly(why)) => {
+                Err(format!("the TXT record `{name}` cannot be changed: {}: {why}", program.display()))
+            }
+        }
+    }
 }
 
 /// The request to the program, sent as one line of JSON.

@@ -25,6 +25,8 @@ pub struct ProvidersConfig {
     hetzner_robot: Option<HetznerSection>,
     /// A program supplied by the operator.
     exec: Option<ExecSection>,
+    /// A program that adds and removes the TXT records of `dns-01`, for `acme.dns = "exec"`.
+    dns: Option<ExecSection>,
 }
 
 /// `[provider.ovh]`: an application with a customer's key, or a service account.
@@ -69,7 +71,7 @@ struct HetznerSection {
     password_file: PathBuf,
 }
 
-/// `[provider.exec]`.
+/// `[provider.exec]` or `[provider.dns]`.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ExecSection {
@@ -118,7 +120,7 @@ impl ProvidersConfig {
             secret(&mut hetzner.password_file);
             hetzner.ca_file.iter_mut().for_each(secret);
         }
-        if let Some(exec) = &mut self.exec {
+        for exec in self.exec.iter_mut().chain(&mut self.dns) {
             exec.program = base.join(&exec.program);
         }
     }
@@ -165,12 +167,22 @@ impl ProvidersConfig {
 
     /// Returns the configuration of the external program, if present.
     pub fn exec(&self) -> Option<ExecConfig> {
-        let section = self.exec.clone()?;
-        Some(ExecConfig {
-            program: section.program,
-            arguments: section.arguments,
-            timeout: section.timeout.0.clamp(Duration::from_millis(100), Duration::from_mins(10)),
-        })
+        self.exec.as_ref().map(ExecSection::config)
+    }
+
+    /// Returns the configuration of the program for DNS records, if present.
+    pub fn dns(&self) -> Option<ExecConfig> {
+        self.dns.as_ref().map(ExecSection::config)
+    }
+}
+
+impl ExecSection {
+    fn config(&self) -> ExecConfig {
+        ExecConfig {
+            program: self.program.clone(),
+            arguments: self.arguments.clone(),
+            timeout: self.timeout.0.clamp(Duration::from_millis(100), Duration::from_mins(10)),
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reasons for which the state rejects a command.
 
 use super::drills::DrillBlock;
+use crate::acme::HostNames;
 use crate::certificates::WITHDRAWN_MAX;
 use crate::format::Format;
 use crate::ids::{
@@ -186,6 +187,12 @@ pub enum Refusal {
     /// The specification leaves out the server that is primary.
     #[error("node {0} has the primary Redis: move it first (`twinsite redis switch`), then apply again")]
     RedisPrimaryMissing(NodeId),
+    /// The specification orders no certificate for these host names.
+    #[error("[acme] orders no certificate for `{0}`: `twinsite certificate list` shows the host names")]
+    UnknownCertificate(HostNames),
+    /// The node does not order the certificates.
+    #[error("node {0} is not the issuer of certificates")]
+    NotIssuer(NodeId),
     /// The resulting specification is invalid.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     SpecInvalid(Vec<Finding>),

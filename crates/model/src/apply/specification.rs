@@ -99,7 +99,7 @@ impl State {
     pub(super) fn settle_spec(&mut self, revision: Revision) {
         let Some(wanted) = self.pending_spec.clone() else { return };
         let in_force = self.in_force_now(&wanted);
-        if in_force.as_ref() == self.spec.as_deref() {
+        if in_force.as_ref() == self.spec_as_written().map(Arc::as_ref) {
             return;
         }
         if in_force.is_none() {
@@ -153,7 +153,18 @@ impl State {
     }
 
     /// Replaces the specification in force, and drops the records of items that the new one lacks.
-    fn install_spec(&mut self, spec: Arc<ClusterSpec>) {
+    pub(super) fn install_spec(&mut self, written: Arc<ClusterSpec>) {
+        // The previous specification counts too, because it may predate this record.
+        self.longest = self.lease_bound().or(LeaseBound::of(&written.timing()));
+        let former = self.spec_as_written().cloned();
+        self.resolved.retain(|name, _| {
+            let former = former.as_ref().and_then(|spec| spec.upstream(name));
+            let both = former.zip(written.upstream(name));
+            both.is_some_and(|(old, new)| {
+                new.dynamic && (&old.address, &old.site) == (&new.address, &new.site)
+            })
+        });
+        let spec = self.set_spec(written);
         let upstreams = upstream_names(&spec);
         self.verdicts.retain(|name, _| upstreams.contains(name));
         self.drains.retain(|name, _| upstreams.contains(name));
@@ -169,9 +180,7 @@ impl State {
             // The epoch survives the removal, as it does for floating IPs.
             self.redis = RedisState { epoch: self.redis.epoch, ..RedisState::default() };
         }
-        // The previous specification counts too, because it may predate this record.
-        self.longest = self.lease_bound().or(LeaseBound::of(&spec.timing()));
-        self.spec = Some(spec);
+        self.prune_acme(&spec);
     }
 
     /// Rejects unsafe changes to floating IPs. The journal identifies an address by its name. After a rename

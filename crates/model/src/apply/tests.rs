@@ -1,7 +1,9 @@
 //! Unit and property tests of `State::apply`.
 
+mod acme;
 mod availability;
 mod drills;
+mod dynamic;
 mod journal;
 mod members;
 mod properties;

@@ -1,16 +1,43 @@
-//! Commands about upstreams: verdicts, drains and announced addresses.
+//! Commands about upstreams: verdicts, drains, resolved and announced addresses.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult, upstream_names};
 use crate::command::NewVerdict;
 use crate::event::Event;
 use crate::format::Format;
-use crate::ids::{NodeId, Token, UpstreamName};
+use crate::ids::{NodeId, Revision, Token, UpstreamName};
+use crate::spec::DYNAMIC_ADDRESSES_MAX;
 use crate::state::{AnnouncedRecord, Drain, EVIDENCE_MAX, State, Verdict, VerdictRecord};
 use crate::time::WallTime;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 impl State {
+    pub(super) fn set_upstream_addresses(
+        &mut self,
+        revision: Revision,
+        upstream: &UpstreamName,
+        addresses: &BTreeSet<IpAddr>,
+    ) -> HandlerResult {
+        let written = self.spec_as_written().cloned().ok_or(Refusal::NoSpec)?;
+        if !written.upstream(upstream).is_some_and(|upstream| upstream.dynamic) {
+            return Err(Refusal::UnknownUpstream(upstream.clone()));
+        }
+        let addresses: BTreeSet<_> = addresses.iter().copied().take(DYNAMIC_ADDRESSES_MAX).collect();
+        // The last addresses stay while a name has none. Their verdicts show whether they still serve.
+        if addresses.is_empty() || self.resolved.get(upstream) == Some(&addresses) {
+            return Ok((Effect::Unchanged, Vec::new()));
+        }
+        let event = Event::UpstreamResolved {
+            upstream: upstream.clone(),
+            addresses: addresses.iter().copied().collect(),
+        };
+        self.resolved.insert(upstream.clone(), addresses);
+        self.install_spec(written);
+        self.spec_settled = revision;
+        Ok((Effect::Done, vec![event]))
+    }
+
     pub(super) fn set_verdicts(&mut self, now: WallTime, verdicts: &[NewVerdict]) -> HandlerResult {
         let spec = self.spec.clone().ok_or(Refusal::NoSpec)?;
         let named = upstream_names(&spec);

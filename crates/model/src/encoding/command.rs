@@ -5,7 +5,7 @@ use super::fields::{
     required, required_token, write_address, write_choices, write_name, write_nanos, write_room, write_token,
 };
 use super::wire::log_proposal::Command as Wire;
-use super::{DecodeError, certificate, redis, spec, wire};
+use super::{DecodeError, acme, certificate, redis, spec, wire};
 use crate::command::{Command, NewVerdict};
 use crate::drill::DrillOutcome;
 use crate::format::Format;
@@ -16,6 +16,7 @@ use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
 use crate::provider_call::ProviderCallOutcome;
 use crate::state::Verdict;
 use crate::time::WallTime;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 pub(super) fn write(command: &Command) -> Wire {
@@ -152,6 +153,10 @@ pub(super) fn write(command: &Command) -> Wire {
         Command::RotateTicketKey { secret } => {
             Wire::RotateTicketKey(wire::RotateTicketKey { secret: secret.expose().to_vec() })
         }
+        Command::Acme(command) => Wire::AcmeJson(acme::write_command(command)),
+        Command::SetUpstreamAddresses { upstream, addresses } => {
+            Wire::SetUpstreamAddresses(write_addresses((upstream, addresses)))
+        }
         Command::Redis(command) => redis::write_command(command),
         Command::WithdrawCertificate { serial, reason } => certificate::write_command(serial, reason),
         Command::EndDrill { drill, outcome, summary } => Wire::EndDrill(wire::EndDrill {
@@ -276,6 +281,11 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         },
         Wire::StopDrill(c) => Command::StopDrill { drill: DrillId(c.drill), reason: c.reason },
         Wire::RotateTicketKey(c) => Command::RotateTicketKey { secret: read_secret(&c.secret)? },
+        Wire::AcmeJson(json) => Command::Acme(acme::read_command(&json)?),
+        Wire::SetUpstreamAddresses(c) => {
+            let (upstream, addresses) = read_addresses(c)?;
+            Command::SetUpstreamAddresses { upstream, addresses }
+        }
         Wire::WithdrawCertificate(c) => certificate::read_command(c)?,
         Wire::BeginRedisSwitch(c) => Command::Redis(redis::read_begin(c)),
         Wire::FenceRedis(c) => Command::Redis(redis::read_fence(c)?),
@@ -319,4 +329,21 @@ fn read_announced(announced: wire::NewAnnounced) -> Result<(UpstreamName, IpAddr
         read_address(&announced.address)?,
         required_token(announced.token)?,
     ))
+}
+
+pub(super) fn write_addresses(
+    (upstream, addresses): (&UpstreamName, &BTreeSet<IpAddr>),
+) -> wire::UpstreamAddresses {
+    wire::UpstreamAddresses {
+        upstream: write_name(upstream),
+        addresses: addresses.iter().copied().map(write_address).collect(),
+    }
+}
+
+pub(super) fn read_addresses(
+    resolved: wire::UpstreamAddresses,
+) -> Result<(UpstreamName, BTreeSet<IpAddr>), DecodeError> {
+    let addresses =
+        resolved.addresses.iter().map(|address| read_address(address)).collect::<Result<_, _>>()?;
+    Ok((read_name(resolved.upstream, "upstream")?, addresses))
 }

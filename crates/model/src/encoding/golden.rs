@@ -35,7 +35,7 @@ fn every_command_is_written_and_read_as_in_the_golden_files() {
     }
 }
 
-fn states() -> [(&'static str, State); 11] {
+fn states() -> [(&'static str, State); 12] {
     [
         ("state", samples::rich_state()),
         ("state-empty", State::default()),
@@ -48,6 +48,7 @@ fn states() -> [(&'static str, State); 11] {
         ("state-redis", samples::state_with_redis()),
         ("state-pending-spec", samples::state_with_pending_spec()),
         ("state-withdrawn", samples::state_with_withdrawn_certificate()),
+        ("state-acme", samples::state_with_acme()),
     ]
 }
 

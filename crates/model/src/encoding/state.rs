@@ -1,10 +1,13 @@
 //! The replicated state.
 
+use super::command::{read_addresses, write_addresses};
 use super::fields::{
     WireEnum, read_address, read_name, read_nanos, read_room, read_secret, required, required_token,
     write_address, write_name, write_nanos, write_room, write_token,
 };
-use super::{DecodeError, certificate, drill, operation, provider_call, read_request, redis, spec, wire};
+use super::{
+    DecodeError, acme, certificate, drill, operation, provider_call, read_request, redis, spec, wire,
+};
 use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{
@@ -25,7 +28,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         format: state.format.0,
         generation: state.generation.0,
         wall_ms: state.wall.0,
-        spec: state.spec.as_deref().map(spec::write),
+        spec: state.spec_as_written().map(|written| spec::write(written)),
         spec_revision: state.spec_revision.0,
         nodes: state.nodes.iter().map(write_node).collect(),
         retired_nodes: state.retired_nodes.iter().map(|node| node.0).collect(),
@@ -55,6 +58,8 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         spec_settled: state.spec_settled.0,
         lost_lives: state.lost_lives.iter().map(write_lost_incarnation).collect(),
         withdrawn_certificates: state.withdrawn_certificates.iter().map(certificate::write).collect(),
+        acme_json: acme::write(&state.acme),
+        resolved: state.resolved.iter().map(write_addresses).collect(),
     }
 }
 
@@ -92,16 +97,25 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
     if format < Format::AVAILABILITY && !state.withdrawn_certificates.is_empty() {
         return Err(DecodeError::invalid("withdrawn_certificates", "this format has none"));
     }
+    if format < Format::WEB && !(state.acme_json.is_empty() && state.resolved.is_empty()) {
+        return Err(DecodeError::invalid(
+            "acme",
+            "this format has neither automatic HTTPS nor dynamic upstreams",
+        ));
+    }
+    let written = state.spec.as_ref().map(spec::read).transpose()?;
     let pins = table(state.pins, "pins", read_pin)?;
     let sessions = EmbeddedSessions { token: required_token(state.sessions_token)?, pins };
     let retired = state.retired_nodes.into_iter().map(NodeId);
     let requests = state.requests.into_iter();
-    Ok(State {
+    let mut read = State {
         revision: Revision(state.revision),
         format,
         generation: Generation(state.generation),
         wall: WallTime(state.wall_ms),
-        spec: state.spec.as_ref().map(spec::read).transpose()?,
+        spec: None,
+        written_spec: None,
+        resolved: table(state.resolved, "resolved", read_addresses)?,
         spec_revision: Revision(state.spec_revision),
         pending_spec: state.pending_spec.as_ref().map(spec::read).transpose()?,
         spec_settled: Revision(state.spec_settled),
@@ -136,7 +150,12 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             "withdrawn_certificates",
             certificate::read,
         )?,
-    })
+        acme: acme::read(&state.acme_json)?,
+    };
+    if let Some(written) = written {
+        read.set_spec(written);
+    }
+    Ok(read)
 }
 
 fn has_format_9(state: &wire::Snapshot) -> bool {

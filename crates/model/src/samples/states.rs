@@ -142,7 +142,7 @@ pub(crate) fn rich_state() -> State {
         ticket_keys: VecDeque::new(),
         earlier_specs: VecDeque::new(),
         redis: RedisState::default(),
-        withdrawn_certificates: BTreeMap::new(),
+        ..State::default()
     }
 }
 

@@ -3,11 +3,13 @@
 //! The types here define the syntax; [`validate`] checks the semantics. Durations are written as text with a
 //! unit (`"250ms"`, `"3s"`, `"10m"`).
 
+mod acme;
 mod certificate;
 mod cidr;
 pub mod diff;
 mod drills;
 mod duration;
+mod dynamic;
 mod floating_ip;
 #[cfg(test)]
 mod fuzz;
@@ -28,10 +30,15 @@ mod topology;
 mod upstream;
 pub mod validate;
 
+pub use acme::{
+    AcmeCertificateSpec, AcmeSpec, AuthoritySpec, ChallengeKind, DnsProviderKind, ExternalAccountSpec,
+    KeyType, LETS_ENCRYPT, is_public_host,
+};
 pub use certificate::CertificateSpec;
 pub use cidr::Cidr;
 pub use drills::{BlockedWindow, Day, DayTime, DayTimeError, DrillsSpec};
 pub use duration::HumanDuration;
+pub use dynamic::{DYNAMIC_ADDRESSES_MAX, ResolvedAddresses};
 pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
 pub use headers::{HeaderEdits, HeaderName, HeaderNameError};
 pub use health::{HealthSpec, ProbeKind, ProbeOverrides, ProbeSettings};
@@ -88,6 +95,9 @@ pub struct ClusterSpec {
     /// The server certificates. A client gets the first one that matches the requested name, or else the first in the list.
     #[serde(rename = "certificate", default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<CertificateSpec>,
+    /// Automatic HTTPS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acme: Option<AcmeSpec>,
     /// The routes, tried in order.
     #[serde(rename = "route", default)]
     pub routes: Vec<RouteSpec>,
@@ -134,7 +144,9 @@ impl ClusterSpec {
 
     /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
-        if self.is_of_format_10() {
+        if self.is_of_format_11() {
+            Format::WEB
+        } else if self.is_of_format_10() {
             Format::MEETINGS
         } else if !self.redis.is_default() {
             Format::REDIS
@@ -150,6 +162,11 @@ impl ClusterSpec {
         } else {
             Format::FIRST
         }
+    }
+
+    /// Whether it uses a setting of [`Format::WEB`].
+    fn is_of_format_11(&self) -> bool {
+        self.acme.is_some() || self.upstreams.iter().any(|upstream| upstream.dynamic)
     }
 
     /// Whether it uses a setting of [`Format::MEETINGS`].

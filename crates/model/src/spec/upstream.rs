@@ -18,6 +18,10 @@ pub struct UpstreamSpec {
     /// `host:port`. Hashing uses this exact string, so it should not change while rooms are in use. A host
     /// name is resolved again every few seconds, and its last good addresses are kept for an hour.
     pub address: String,
+    /// Whether each address of the host name is an upstream of its own, with its own verdict and rooms. A node at
+    /// the upstream's site resolves the name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dynamic: bool,
     /// The protocol of the upstream.
     #[serde(default, skip_serializing_if = "UpstreamProtocol::is_default")]
     pub protocol: UpstreamProtocol,
@@ -95,6 +99,7 @@ impl UpstreamSpec {
             name,
             site,
             address,
+            dynamic: false,
             protocol,
             tls,
             weight: 1,

@@ -1,5 +1,6 @@
 //! Validation of a specification. Every finding names the key and the remedy.
 
+mod acme;
 mod certificates;
 mod floating_ips;
 mod media;
@@ -73,6 +74,7 @@ pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
     upstreams::check(spec, &mut findings);
     floating_ips::check(spec, &mut findings);
     certificates::check(spec, &mut findings);
+    acme::check(spec, &mut findings);
     media::check(spec, &mut findings);
     routes::check(spec, &mut findings);
     policies::check(spec, &mut findings);
@@ -100,6 +102,7 @@ pub fn warnings(spec: &ClusterSpec) -> Vec<Finding> {
     nodes::warn(spec, &mut findings);
     floating_ips::warn(spec, &mut findings);
     certificates::warn(spec, &mut findings);
+    acme::warn(spec, &mut findings);
     upstreams::warn(spec, &mut findings);
     media::warn(spec, &mut findings);
     routes::warn(spec, &mut findings);

@@ -21,7 +21,8 @@ use twinsite_consensus::grpc::{PeerIdentity, PeerTls};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
-    ApplyResult, ClusterName, ClusterSpec, NodeId, Proposal, RoomKey, UpstreamName, WallTime, encoding,
+    ApplyResult, ClusterName, ClusterSpec, NodeId, Proposal, Revision, RoomKey, UpstreamName, WallTime,
+    encoding,
 };
 use twinsite_sessions::{Gossip, RoomPin};
 
@@ -36,7 +37,7 @@ const STALE_AFTER: Duration = Duration::from_millis(500);
 
 /// Traffic class. Each class has its own connection, so that neither waits for the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum CallPriority {
+pub(super) enum CallPriority {
     /// Calls that a lease depends on. Pings keep this connection open.
     Urgent,
     /// All other calls.
@@ -160,6 +161,23 @@ impl PeerClient {
         Ok(wire::applied(&proposal.command, answer)?)
     }
 
+    /// Asks the leader to propose a command about certificates or dynamic upstreams. Returns the revision, or
+    /// the state's refusal.
+    pub async fn propose_command(
+        &self,
+        to: NodeId,
+        proposal: &Proposal,
+        timeout: Duration,
+    ) -> Result<Result<Revision, String>, PeerError> {
+        let request = pb::ProposeCommandRequest { proposal: encoding::encode_proposal(proposal) };
+        let response = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| {
+                client.propose_command(request).await
+            })
+            .await?;
+        Ok(response.refusal.map_or(Ok(Revision(response.revision)), Err))
+    }
+
     /// Sends room placements to a node.
     pub async fn send_gossip(&self, to: NodeId, gossip: &Gossip, timeout: Duration) -> Result<(), PeerError> {
         let request = wire::gossip_to_pb(gossip);
@@ -251,7 +269,7 @@ impl PeerClient {
         Ok(PingResult { took: sent_at.elapsed(), clock })
     }
 
-    async fn call<R>(
+    pub(super) async fn call<R>(
         &self,
         to: NodeId,
         lane: CallPriority,

@@ -1,5 +1,6 @@
 //! Messages between nodes outside the consensus: observations, renewals, releases and room placements.
 
+mod certificates;
 mod client;
 mod drill_wire;
 #[cfg(test)]
@@ -10,6 +11,7 @@ mod server;
 pub(crate) mod tests;
 mod wire;
 
+pub use certificates::{CertificateDeps, CertificateStatus, on_store};
 pub use client::{PeerClient, PeerError, PingResult};
 pub use drill_wire::{DrillStartRequest, EndedDrill};
 pub use server::{PeerServerDeps, serve};

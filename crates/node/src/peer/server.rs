@@ -2,13 +2,14 @@
 
 use super::pb::{self, node_service_server::NodeService, node_service_server::NodeServiceServer};
 use super::report_wire;
-use super::{PeerClient, REMOVED, drill_wire, wire};
+use super::{CertificateDeps, PeerClient, REMOVED, drill_wire, wire};
 use crate::tasks::{DrillCoordinator, Raft};
 use tonic::{Request, Response, Status};
 use twinsite_agents::{Connections, NodeRuntime, PeerRequestHandler, SyncError};
 use twinsite_consensus::grpc::PeerIdentityCache;
 use twinsite_consensus::{ProposeError, ReadError, TokioRuntime};
-use twinsite_model::{ClusterName, Command, NodeId, encoding};
+use twinsite_model::acme::AcmeCommand;
+use twinsite_model::{ClusterName, Command, NodeId, Proposal, encoding};
 use twinsite_proxy::Proxy;
 use twinsite_sessions::Sessions;
 
@@ -29,6 +30,8 @@ pub struct PeerServerDeps {
     pub proxy: Option<Proxy>,
     /// Replicated client connections of floating IPs.
     pub connections: Connections,
+    /// Private keys and the readiness for challenges.
+    pub certificates: CertificateDeps,
     /// Starts and ends drills while this node leads.
     pub drills: DrillCoordinator,
 }
@@ -43,6 +46,16 @@ pub fn serve(local: PeerServerDeps) -> NodeServiceServer<NodePeerService> {
 /// Whether the embedded session store may propose this command through another node.
 fn is_session_command(command: &Command) -> bool {
     matches!(command, Command::PinRoom { .. } | Command::TouchRooms { .. } | Command::ExpireRooms { .. })
+}
+
+/// Whether a serving node may propose this command through the leader.
+fn may_forward(command: &Command, caller: NodeId) -> bool {
+    match command {
+        Command::Acme(AcmeCommand::SetAccount { issuer, .. } | AcmeCommand::Update { issuer, .. }) => {
+            *issuer == caller
+        }
+        command => matches!(command, Command::SetUpstreamAddresses { .. }),
+    }
 }
 
 /// Implements the generated gRPC service on top of [`PeerServerDeps`].
@@ -66,6 +79,14 @@ impl NodePeerService {
         let caller = self.certified(request)?;
         check_member(caller, self.raft().is_retired(caller), self.local.request_handler.peers.knows(caller))?;
         Ok(caller)
+    }
+
+    /// Returns the calling node, which must not be a witness.
+    fn serving_caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
+        let (caller, state) = (self.caller(request)?, self.raft().state());
+        let node = state.spec.as_ref().and_then(|spec| spec.node(caller)).filter(|node| node.kind.serves());
+        node.map(|node| node.id)
+            .ok_or_else(|| Status::permission_denied("only a serving node may make this call"))
     }
 
     /// Rejects a request made in another node's name. A guardian uses its node's certificate.
@@ -161,6 +182,50 @@ impl NodeService for NodePeerService {
             }
             Err(error) => Err(Status::unavailable(error.to_string())),
         }
+    }
+
+    async fn propose_command(
+        &self,
+        request: Request<pb::ProposeCommandRequest>,
+    ) -> Result<Response<pb::ProposeCommandResponse>, Status> {
+        let caller = self.serving_caller(&request)?;
+        let Proposal { command, .. } = encoding::decode_proposal(&request.into_inner().proposal)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if !may_forward(&command, caller) {
+            return Err(Status::permission_denied("a peer may not propose this command"));
+        }
+        let proposal = Proposal {
+            by: format!("node {caller}"),
+            ..Proposal::by_controller(TokioRuntime::wall_now(), command)
+        };
+        let applied =
+            self.raft().propose(&proposal).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let refusal = applied.result.err().map(|refusal| refusal.to_string());
+        Ok(Response::new(pb::ProposeCommandResponse { revision: applied.revision.0, refusal }))
+    }
+
+    async fn put_key(
+        &self,
+        request: Request<pb::PutKeyRequest>,
+    ) -> Result<Response<pb::PutKeyResponse>, Status> {
+        self.caller(&request)?; // a witness sends imported keys while it leads
+        self.local.certificates.put_key(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_key(
+        &self,
+        request: Request<pb::GetKeyRequest>,
+    ) -> Result<Response<pb::GetKeyResponse>, Status> {
+        self.serving_caller(&request)?;
+        self.local.certificates.get_key(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_certificate_status(
+        &self,
+        request: Request<pb::GetCertificateStatusRequest>,
+    ) -> Result<Response<pb::GetCertificateStatusResponse>, Status> {
+        self.caller(&request)?;
+        Ok(Response::new(self.local.certificates.get_status().await))
     }
 
     async fn spread_pins(

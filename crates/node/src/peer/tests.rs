@@ -134,6 +134,7 @@ impl PeerServerFixture {
                 request_handler: PeerRequestHandler { me, peers, controller_task, raft: raft.clone() },
                 sessions,
                 proxy: None,
+                certificates: super::CertificateDeps::default(),
                 connections: connections.clone(),
             }),
         );

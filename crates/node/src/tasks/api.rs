@@ -389,6 +389,30 @@ impl ApiBackend for NodeBackend {
         self.take_certificate(caller, files).await
     }
 
+    async fn server_certificates(&self) -> Result<v1::ListServerCertificatesResponse, ApiError> {
+        let state = self.linearizable().await?;
+        Ok(self.list_server_certificates(&state).await)
+    }
+
+    async fn renew_server_certificates(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        hosts: Vec<String>,
+    ) -> Result<Revision, ApiError> {
+        self.request_renewal(caller, mutation, &hosts).await
+    }
+
+    async fn import_server_certificate(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        chain: String,
+        key: String,
+    ) -> Result<Revision, ApiError> {
+        self.import(caller, mutation, &chain, key).await
+    }
+
     async fn transfer_leadership(&self, caller: &str, node: NodeId) -> Result<(), ApiError> {
         self.require_leader()?;
         if node == self.shared.me {

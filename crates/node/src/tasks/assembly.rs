@@ -178,7 +178,10 @@ pub(super) async fn run_until_stopped(
     tasks.spawn(supervisor.permanent("the membership reconciler", keeper.run(stop.clone())));
     let rotating = super::ticket_keys::rotate(shared.raft.clone(), stop.clone());
     tasks.spawn(supervisor.permanent("the rotation of session ticket keys", rotating));
+    super::acme::start(&shared, &mut tasks, &stop);
     if let Some(proxy) = shared.proxy.clone() {
+        let resolving = super::dynamic_upstreams::run(Arc::clone(&shared), stop.clone());
+        tasks.spawn(supervisor.permanent("the resolver of dynamic upstreams", resolving));
         let spreading = connections::replicator(&shared, proxy).run::<TokioRuntime>(stop.clone());
         tasks.spawn(supervisor.permanent("the replication of connections", spreading));
     }

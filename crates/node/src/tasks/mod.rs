@@ -17,6 +17,9 @@
 //! | `servers`, `incoming`, `api`, `api_convert`, `metrics`, `metric_help`, `gauges` | all listeners except the proxy's |
 //! | `callers`, `tls_acceptor`, `renewal`, `certificates` | authorises callers; loads new certificates without a restart |
 //! | `members`, `removed` | removes a member; detects this node's own removal |
+//! | `acme` | automatic HTTPS: appoints the issuer, runs it, and copies private keys |
+//! | `dynamic_upstreams` | resolves the host names of dynamic upstreams |
+//! | `proposer` | commits a command through the leader |
 //! | `ticket_keys` | rotates the keys of TLS session tickets |
 //! | `drill_coordinator`, `drill_runner` | admits and runs drills |
 //! | `notifications` | sends notifications while this node leads |
@@ -28,6 +31,7 @@
 //!
 //! The controller task, lease tasks, reporter and membership reconciler are in `twinsite-agents`.
 
+mod acme;
 mod announcing;
 mod api;
 mod api_convert;
@@ -37,6 +41,7 @@ mod certificates;
 mod connections;
 mod drill_coordinator;
 mod drill_runner;
+mod dynamic_upstreams;
 mod floating_ip_deps;
 mod gauges;
 mod guardian_handle;
@@ -51,6 +56,7 @@ mod observe;
 mod passive;
 mod peer_diagnosis;
 mod preflight;
+mod proposer;
 mod provider_clients;
 mod providers;
 mod readiness;

@@ -13,6 +13,7 @@ pub struct ProviderClients {
     pub(super) ovh: Option<OvhClient>,
     pub(super) hetzner_robot: Option<HetznerRobot>,
     pub(super) exec: Option<ExecClient>,
+    pub(super) dns: Option<ExecClient>,
 }
 
 /// A provider's settings in `node.toml` are unusable.
@@ -41,6 +42,7 @@ impl ProviderClients {
                 .transpose()
                 .map_err(map_tls_error("hetzner-robot"))?,
             exec: config.exec().map(ExecClient::new),
+            dns: config.dns().map(ExecClient::new),
         })
     }
 

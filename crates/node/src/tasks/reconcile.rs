@@ -11,6 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::{FloatingIpDeps, NodeContext, NodeHooks, QuorumWatch, StateReconciler};
@@ -153,7 +154,9 @@ impl NodeHooks for NodeComponents {
     fn follow(&mut self, state: &State, events: &[Event]) {
         if let Some(proxy) = &self.shared.proxy {
             proxy.publish(RoutingTable::build(state));
+            self.shared.published.store(state.revision.0, Ordering::Release);
         }
+        super::acme::report(state, events);
         for event in events {
             match event {
                 Event::VerdictChanged { upstream, to: Verdict::Unhealthy, .. } => {

@@ -14,6 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
+use twinsite_acme::KeyStore;
 use twinsite_agents::{
     Connections, ControllerHandle, FloatingIpHandles, ProviderStatusMap, QuorumWatch, RecoveryNote,
     Supervisor,
@@ -139,6 +140,8 @@ async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(),
         quorum,
         supervisor,
         credentials,
+        keys: loaded.me.kind.serves().then(|| KeyStore::new(&data)),
+        published: Arc::default(),
     });
     run_until_stopped(loaded, recovery, shared, listeners, ended, stop).await
 }
@@ -184,6 +187,7 @@ fn start_proxy(
         own: loaded.me.http.clone(),
         own_tls: loaded.me.https.clone(),
         access_log: loaded.node.access_log.clone(),
+        key_directory: KeyStore::new(&loaded.node.data).directory().to_owned(),
         dial: loaded.node.dial.clone(),
     };
     Ok(Some(Proxy::start(options, Arc::new(rooms))?))

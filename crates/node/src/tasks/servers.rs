@@ -88,6 +88,7 @@ pub(super) async fn start(
         sessions: shared.sessions.clone(),
         proxy: shared.proxy.clone(),
         connections: shared.connections.clone(),
+        certificates: shared.certificate_deps(),
         drills: DrillCoordinator::new(shared.me, shared.controller_task.clone(), shared.raft.clone()),
     };
     let callers = CallerAuthoriser::new(cluster.clone(), shared.raft.clone());

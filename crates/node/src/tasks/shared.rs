@@ -4,10 +4,13 @@ use super::Raft;
 use super::guardian_handle::GuardianHandle;
 use super::provider_clients::ProviderClients;
 use super::redis::HostRedisStatus;
+use crate::peer::CertificateDeps;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use twinsite_acme::KeyStore;
 use twinsite_agents::{
     Connections, ControllerHandle, FloatingIpHandles, ProviderStatusMap, QuorumWatch, Supervisor,
 };
@@ -58,4 +61,27 @@ pub(super) struct NodeShared {
     pub supervisor: Supervisor,
     /// Certificates in use.
     pub credentials: LiveCredentials,
+    /// The private keys of automatic HTTPS; a witness has none.
+    pub keys: Option<KeyStore>,
+    /// The revision of the proxy's routing table.
+    pub published: Arc<AtomicU64>,
+}
+
+impl NodeShared {
+    /// Returns this node and the nodes that respond to it.
+    pub(super) fn reachable_nodes(&self) -> BTreeSet<NodeId> {
+        let mut nodes = self.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        nodes.insert(self.me);
+        nodes
+    }
+
+    /// Returns the parts that serve peer calls about certificates.
+    pub(super) fn certificate_deps(&self) -> CertificateDeps {
+        CertificateDeps {
+            keys: self.keys.clone(),
+            proxy: self.proxy.clone(),
+            published: Arc::clone(&self.published),
+            floating_ips: self.ip_driver.clone(),
+        }
+    }
 }

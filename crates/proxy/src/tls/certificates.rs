@@ -1,6 +1,7 @@
 //! The certificates of a node, chosen by the name that a client asks for (SNI, RFC 6066 section 3).
 
-use arc_swap::ArcSwapOption;
+use super::challenges::{ACME_TLS, Challenges};
+use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -41,10 +42,19 @@ pub(super) struct LoadedCertificate {
 
 impl LoadedCertificate {
     pub(super) fn read(spec: &CertificateSpec, provider: &CryptoProvider) -> Result<Self, CertificateError> {
+        Self::with_chain(&read(&spec.chain)?, &spec.chain, &spec.key, provider)
+    }
+
+    /// Reads the key of a PEM chain. `chain_path` names the chain in errors.
+    pub(super) fn with_chain(
+        chain: &[u8],
+        chain_path: &Path,
+        key_path: &Path,
+        provider: &CryptoProvider,
+    ) -> Result<Self, CertificateError> {
         let content =
             |path: &Path, problem: String| CertificateError::Content { path: path.to_owned(), problem };
-        let (chain_path, key_path) = (&*spec.chain, &*spec.key);
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(chain_path)?).collect();
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
         let chain =
             chain.map_err(|error| content(chain_path, format!("not PEM: {}", pem_problem(&error))))?;
         let Some(own) = chain.first() else {
@@ -68,12 +78,17 @@ impl LoadedCertificate {
                     "the certificates are in the wrong order; put the server's own first".to_owned(),
                 ),
                 rustls::Error::InconsistentKeys(_) => {
-                    CertificateError::Mismatch { chain: spec.chain.clone(), key: spec.key.clone() }
+                    CertificateError::Mismatch { chain: chain_path.to_owned(), key: key_path.to_owned() }
                 }
                 other => content(key_path, format!("the key cannot be used: {other}")),
             },
         )?;
         Ok(Self { certified: Arc::new(certified), hosts, begins, expires })
+    }
+
+    /// Whether the certificate is valid at a time, in seconds since 1970.
+    pub(super) fn is_valid(&self, now: i64) -> bool {
+        (self.begins..self.expires).contains(&now)
     }
 }
 
@@ -104,7 +119,7 @@ fn names_and_times(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, [i6
     Ok((hosts.collect(), [times.not_before.timestamp(), times.not_after.timestamp()]))
 }
 
-/// All certificates of a node, by name.
+/// Certificates of the same precedence, by name.
 pub(super) struct Certificates {
     exact: HashMap<String, Arc<CertifiedKey>>,
     /// Wildcard certificates, by the name after `*.`.
@@ -130,25 +145,51 @@ impl Certificates {
         by_name
     }
 
-    /// Returns the certificate for a name. A `*` matches one label (RFC 9525 section 6.3).
-    fn of(&self, name: Option<&str>) -> Option<Arc<CertifiedKey>> {
-        let named = name.and_then(|name| {
-            let name = name.trim_end_matches('.').to_ascii_lowercase();
-            let below = || self.below.get(name.split_once('.')?.1);
-            self.exact.get(&name).or_else(below)
-        });
-        named.or(self.first.as_ref()).cloned()
+    /// Returns the certificate for a lower-case name. A `*` matches one label (RFC 9525 section 6.3).
+    fn of(&self, name: &str) -> Option<&Arc<CertifiedKey>> {
+        self.exact.get(name).or_else(|| self.below.get(name.split_once('.')?.1))
     }
 }
 
-/// The active certificates. They are replaced as a whole, so a handshake sees either the old or the new set.
+/// Returns the certificate for a name from the first set that has one, or else the first certificate.
+fn select(sets: &[Certificates], name: Option<&str>) -> Option<Arc<CertifiedKey>> {
+    let name = name.map(|name| name.trim_end_matches('.').to_ascii_lowercase());
+    let named = name.and_then(|name| sets.iter().find_map(|set| set.of(&name)));
+    named.or_else(|| sets.iter().find_map(|set| set.first.as_ref())).cloned()
+}
+
+/// The active certificates. They are replaced as a whole, so a handshake sees either the old or the new ones.
 #[derive(Default)]
-pub(super) struct Resolver(ArcSwapOption<Certificates>);
+pub(super) struct Resolver {
+    sets: ArcSwapOption<Vec<Certificates>>,
+    challenges: ArcSwap<ChallengeCertificates>,
+}
+
+/// The certificates of `tls-alpn-01`, with the challenges from which they were generated.
+#[derive(Default)]
+struct ChallengeCertificates {
+    challenges: Challenges,
+    by_host: Vec<(String, Arc<CertifiedKey>)>,
+}
 
 impl Resolver {
-    /// Activates a set of certificates.
-    pub(super) fn set(&self, certificates: Certificates) {
-        self.0.store(Some(Arc::new(certificates)));
+    /// Activates sets of certificates, in order of precedence.
+    pub(super) fn set(&self, sets: Vec<Certificates>) {
+        self.sets.store(Some(Arc::new(sets)));
+    }
+
+    /// Activates the certificates of these challenges.
+    pub(super) fn set_challenges(&self, challenges: &Challenges, provider: &CryptoProvider) {
+        if self.challenges.load().challenges != *challenges {
+            let by_host = challenges.certificates(provider);
+            self.challenges
+                .store(Arc::new(ChallengeCertificates { challenges: challenges.clone(), by_host }));
+        }
+    }
+
+    /// Returns the certificate that a client gets for a name.
+    pub(super) fn certificate(&self, name: Option<&str>) -> Option<Arc<CertifiedKey>> {
+        select(self.sets.load().as_ref()?, name)
     }
 }
 
@@ -160,7 +201,12 @@ impl fmt::Debug for Resolver {
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.0.load().as_ref()?.of(hello.server_name())
+        if hello.alpn().is_some_and(|protocols| protocols.eq([ACME_TLS])) {
+            let (name, challenges) = (hello.server_name()?, self.challenges.load());
+            let found = challenges.by_host.iter().find(|(host, _)| host.eq_ignore_ascii_case(name));
+            return found.map(|(_, certificate)| Arc::clone(certificate));
+        }
+        self.certificate(hello.server_name())
     }
 }
 
@@ -191,7 +237,7 @@ pub(super) mod tests {
             loaded(&written(&folder, "one", &["meet.example.org", "also.example.org"])).unwrap(),
             loaded(&written(&folder, "two", &["*.example.net", "Example.NET"])).unwrap(),
         ];
-        let certificates = Certificates::new(all.iter());
+        let certificates = [Certificates::new(all.iter())];
         for (name, expected) in [
             (Some("meet.example.org"), 0),
             (Some("ALSO.example.org."), 0),
@@ -201,9 +247,9 @@ pub(super) mod tests {
             (Some("unknown.example.com"), 0),
             (None, 0),
         ] {
-            assert!(Arc::ptr_eq(&certificates.of(name).unwrap(), &all[expected].certified), "{name:?}");
+            assert!(Arc::ptr_eq(&select(&certificates, name).unwrap(), &all[expected].certified), "{name:?}");
         }
-        assert!(Certificates::new([].iter()).of(Some("meet.example.org")).is_none());
+        assert!(select(&[Certificates::new([].iter())], Some("meet.example.org")).is_none());
     }
 
     #[test]

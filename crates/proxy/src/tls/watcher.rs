@@ -1,13 +1,15 @@
 //! Reloads certificates when their files change. If a new file is unusable, the previous certificate stays active.
 
 use super::certificates::{CertificateError, Certificates, LoadedCertificate, Resolver};
-use super::preflight::validity_problem;
+use super::sources::{AutomaticSource, CertificateSources};
+use super::status::{CertificateState, CertificatesState};
+use crate::clock::wall_clock;
 use arc_swap::ArcSwap;
 use rustls::crypto::CryptoProvider;
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -17,82 +19,33 @@ use twinsite_model::{CertificateName, WallTime};
 /// Interval between checks of the files.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// The state of a node's certificates.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct CertificatesState {
-    /// One entry per certificate of the specification, in its order.
-    pub certificates: Vec<CertificateState>,
-}
-
-impl CertificatesState {
-    /// Whether every certificate is loaded, if only in an older version.
-    pub fn is_complete(&self) -> bool {
-        self.certificates.iter().all(|certificate| certificate.expires.is_some())
-    }
-
-    /// Returns the reason why no client can be served now; `None` if some can. One valid certificate among
-    /// several serves some clients, which is better than none.
-    pub fn unusable_reason(&self, now: WallTime) -> Option<String> {
-        let now = i64::try_from(now.0 / 1_000).unwrap_or(i64::MAX);
-        let not_read = || "none was read yet".to_owned();
-        let mut reasons = Vec::new();
-        for certificate in &self.certificates {
-            reasons.push(match certificate.begins.zip(certificate.expires) {
-                // A valid certificate ends the search.
-                Some((begins, expires)) => validity_problem(certificate.name.as_str(), begins, expires, now)?,
-                None => certificate.problem.clone().unwrap_or_else(not_read),
-            });
-        }
-        Some(reasons.into_iter().next().unwrap_or_else(not_read))
-    }
-}
-
-/// One certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CertificateState {
-    /// Its name in the specification.
-    pub name: CertificateName,
-    /// The host names of the active certificate.
-    pub hosts: Vec<String>,
-    /// Start of validity in seconds since 1970; `None` if no certificate is active.
-    pub begins: Option<i64>,
-    /// End of validity in seconds since 1970; `None` if no certificate is active.
-    pub expires: Option<i64>,
-    /// The reason why the current files could not be loaded.
-    pub problem: Option<String>,
-}
-
 /// Handle of the thread that watches the certificate files.
 pub(super) struct CertificateWatcher {
-    wanted: Mutex<Vec<CertificateSpec>>,
-    sender: Sender<Vec<CertificateSpec>>,
+    wanted: Mutex<CertificateSources>,
+    sender: Sender<CertificateSources>,
     state: Arc<ArcSwap<CertificatesState>>,
 }
 
 impl CertificateWatcher {
     /// Starts the thread. It ends when the handle is dropped.
-    pub(super) fn start(resolver: Arc<Resolver>, provider: Arc<CryptoProvider>) -> io::Result<Self> {
+    pub(super) fn start(
+        resolver: Arc<Resolver>,
+        provider: Arc<CryptoProvider>,
+        key_directory: PathBuf,
+    ) -> io::Result<Self> {
         loads(FAILED).increment(0); // Prometheus sees no increase in a series that has just appeared
         let (sender, inbox) = channel();
-        let state = Arc::new(ArcSwap::default());
-        let work = CertificateLoader {
-            resolver,
-            provider,
-            state: Arc::clone(&state),
-            specs: Vec::new(),
-            loaded: BTreeMap::new(),
-            seen: BTreeMap::new(),
-            problems: BTreeMap::new(),
-        };
+        let work = CertificateLoader::new(resolver, provider, key_directory);
+        let state = Arc::clone(&work.state);
         std::thread::Builder::new().name("certificates".to_owned()).spawn(move || work.run(&inbox))?;
         Ok(Self { wanted: Mutex::default(), sender, state })
     }
 
     /// Sets the certificates to load.
-    pub(super) fn want(&self, certificates: &[CertificateSpec]) {
+    pub(super) fn want(&self, certificates: &CertificateSources) {
         let mut wanted = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
-        if *wanted != certificates {
-            *wanted = certificates.to_vec();
+        if *wanted != *certificates {
+            *wanted = certificates.clone();
             // The thread ends only with the process.
             let _ended = self.sender.send(wanted.clone());
         }
@@ -121,6 +74,14 @@ fn loads(result: &'static str) -> metrics::Counter {
     metrics::counter!("twinsite_certificate_loads_total", "result" => result)
 }
 
+fn expiry_gauge(name: &CertificateName) -> metrics::Gauge {
+    metrics::gauge!("twinsite_certificate_expires_seconds", "certificate" => name.to_string())
+}
+
+fn unix_seconds() -> i64 {
+    i64::try_from(wall_clock().0 / 1_000).unwrap_or(i64::MAX)
+}
+
 struct CertificateLoader {
     resolver: Arc<Resolver>,
     provider: Arc<CryptoProvider>,
@@ -130,34 +91,104 @@ struct CertificateLoader {
     /// The metadata of the files at their last read.
     seen: BTreeMap<CertificateName, [FileStamp; 2]>,
     problems: BTreeMap<CertificateName, String>,
+    key_directory: PathBuf,
+    automatic: Vec<(AutomaticSource, Result<LoadedCertificate, String>)>,
+    available_until: Option<WallTime>,
+    /// The validity of each loaded certificate when it was last published.
+    validity: Vec<bool>,
 }
 
 impl CertificateLoader {
-    fn run(mut self, inbox: &Receiver<Vec<CertificateSpec>>) {
+    fn new(resolver: Arc<Resolver>, provider: Arc<CryptoProvider>, key_directory: PathBuf) -> Self {
+        Self {
+            resolver,
+            provider,
+            state: Arc::default(),
+            specs: Vec::new(),
+            loaded: BTreeMap::new(),
+            seen: BTreeMap::new(),
+            problems: BTreeMap::new(),
+            key_directory,
+            automatic: Vec::new(),
+            available_until: None,
+            validity: Vec::new(),
+        }
+    }
+
+    fn run(mut self, inbox: &Receiver<CertificateSources>) {
         loop {
             match inbox.recv_timeout(LOOK_EVERY) {
-                Ok(specs) => self.follow(specs),
+                Ok(sources) => self.follow(sources),
                 Err(RecvTimeoutError::Timeout) => self.poll_files(),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
     }
 
-    fn follow(&mut self, specs: Vec<CertificateSpec>) {
+    fn follow(&mut self, sources: CertificateSources) {
         // Reload each certificate whose name or paths have changed.
-        let known = std::mem::replace(&mut self.specs, specs);
+        let known = std::mem::replace(&mut self.specs, sources.files);
         let specs = &self.specs;
         self.seen.retain(|name, _| named(specs, name) == named(&known, name));
-        self.loaded.retain(|name, _| named(specs, name).is_some());
+        for (name, _) in self.loaded.extract_if(.., |name, _| named(specs, name).is_none()) {
+            expiry_gauge(&name).set(f64::NAN); // a series cannot be removed, and this value raises no alert
+        }
         self.problems.retain(|name, _| named(specs, name).is_some());
+        let mut known = std::mem::take(&mut self.automatic);
+        for source in sources.automatic {
+            let kept = known.iter().position(|(old, _)| *old == source).map(|index| known.swap_remove(index));
+            self.automatic.push(kept.unwrap_or((source, Err(String::new()))));
+        }
+        self.available_until = sources.available_until;
         self.reload_changed();
+        self.load_automatic();
         self.publish();
     }
 
     fn poll_files(&mut self) {
-        if self.reload_changed() {
+        let (has_files, has_keys) = (self.reload_changed(), self.load_automatic());
+        if has_files || has_keys || self.validity != self.current_validity() {
             self.publish();
         }
+    }
+
+    /// Loads the automatic certificates whose keys were missing, and returns whether one has arrived.
+    fn load_automatic(&mut self) -> bool {
+        let mut changed = false;
+        for (source, result) in self.automatic.iter_mut().filter(|(_, result)| result.is_err()) {
+            *result = match source {
+                AutomaticSource::FormerFile(spec) => {
+                    LoadedCertificate::read(spec, &self.provider).map_err(|error| error.to_string())
+                }
+                AutomaticSource::Issued(hosts, issued) => {
+                    let (name, key) = (hosts.to_string(), self.key_directory.join(issued.key.file_name()));
+                    LoadedCertificate::with_chain(
+                        issued.chain.as_bytes(),
+                        Path::new(&name),
+                        &key,
+                        &self.provider,
+                    )
+                    .map_err(|error| {
+                        format!("the key of certificate `{name}` has not arrived from another node: {error}")
+                    })
+                }
+            };
+            changed |= result.is_ok();
+        }
+        changed
+    }
+
+    fn files(&self) -> impl Iterator<Item = &LoadedCertificate> {
+        self.specs.iter().filter_map(|spec| self.loaded.get(&spec.name))
+    }
+
+    fn automatic(&self) -> impl Iterator<Item = &LoadedCertificate> {
+        self.automatic.iter().filter_map(|(_, result)| result.as_ref().ok())
+    }
+
+    fn current_validity(&self) -> Vec<bool> {
+        let now = unix_seconds();
+        self.files().chain(self.automatic()).map(|loaded| loaded.is_valid(now)).collect()
     }
 
     /// Reloads changed files and returns whether the state changed.
@@ -181,8 +212,7 @@ impl CertificateLoader {
             Ok(loaded) => {
                 tracing::info!(certificate = %name, hosts = ?loaded.hosts, "loaded a certificate");
                 loads("ok").increment(1);
-                let expires = metrics::gauge!("twinsite_certificate_expires_seconds", "certificate" => name.to_string());
-                expires.set(loaded.expires as f64);
+                expiry_gauge(&name).set(loaded.expires as f64);
                 self.problems.remove(&name);
                 self.loaded.insert(name, loaded);
                 true
@@ -201,121 +231,39 @@ impl CertificateLoader {
         }
     }
 
-    fn publish(&self) {
-        let in_order = || self.specs.iter().filter_map(|spec| self.loaded.get(&spec.name));
-        self.resolver.set(Certificates::new(in_order()));
-        let state = |spec: &CertificateSpec| {
-            let loaded = self.loaded.get(&spec.name);
-            CertificateState {
-                name: spec.name.clone(),
+    /// Activates the certificates: valid files first, then valid automatic ones, then all others.
+    fn publish(&mut self) {
+        self.validity = self.current_validity();
+        let now = unix_seconds();
+        self.resolver.set(vec![
+            Certificates::new(self.files().filter(|loaded| loaded.is_valid(now))),
+            Certificates::new(self.automatic().filter(|loaded| loaded.is_valid(now))),
+            Certificates::new(self.files().chain(self.automatic())),
+        ]);
+        let state =
+            |name: String, loaded: Option<&LoadedCertificate>, problem: Option<&String>| CertificateState {
+                name,
                 hosts: loaded.map(|loaded| loaded.hosts.clone()).unwrap_or_default(),
                 begins: loaded.map(|loaded| loaded.begins),
                 expires: loaded.map(|loaded| loaded.expires),
-                problem: self.problems.get(&spec.name).cloned(),
-            }
-        };
-        let certificates = self.specs.iter().map(state).collect();
-        self.state.store(Arc::new(CertificatesState { certificates }));
+                problem: problem.cloned(),
+            };
+        let files = self.specs.iter().map(|spec| &spec.name);
+        let files = files.map(|name| state(name.to_string(), self.loaded.get(name), self.problems.get(name)));
+        let automatic = self.automatic.iter().map(|(source, result)| {
+            let name = match source {
+                AutomaticSource::Issued(hosts, _) => hosts.to_string(),
+                AutomaticSource::FormerFile(spec) => spec.name.to_string(),
+            };
+            state(name, result.as_ref().ok(), result.as_ref().err())
+        });
+        self.state.store(Arc::new(CertificatesState {
+            certificates: files.collect(),
+            automatic: automatic.collect(),
+            available_until: self.available_until,
+        }));
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::clock::wall_clock;
-    use crate::tls::certificates::tests::written;
-    use std::fs;
-
-    fn work() -> CertificateLoader {
-        CertificateLoader {
-            resolver: Arc::default(),
-            provider: Arc::new(twinsite_connector::crypto_provider()),
-            state: Arc::default(),
-            specs: Vec::new(),
-            loaded: BTreeMap::new(),
-            seen: BTreeMap::new(),
-            problems: BTreeMap::new(),
-        }
-    }
-
-    fn hosts(work: &CertificateLoader) -> Vec<Vec<String>> {
-        work.state.load().certificates.iter().map(|certificate| certificate.hosts.clone()).collect()
-    }
-
-    #[test]
-    fn only_a_valid_file_replaces_the_active_certificate() {
-        let folder = tempfile::tempdir().unwrap();
-        let one = written(&folder, "one", &["a.example"]);
-        let two = written(&folder, "two", &["b.example"]);
-        let mut work = work();
-        work.follow(vec![one.clone(), two.clone()]);
-        assert_eq!(hosts(&work), [["a.example"], ["b.example"]]);
-        assert!(work.state.load().is_complete());
-
-        fs::write(&one.chain, "not a certificate").unwrap();
-        work.poll_files();
-        assert_eq!(hosts(&work), [["a.example"], ["b.example"]], "the former one stays");
-        let problem = work.state.load().certificates[0].problem.clone().unwrap();
-        assert!(problem.contains("one.pem"), "{problem}");
-        assert!(work.state.load().is_complete());
-
-        written(&folder, "one", &["c.example"]);
-        work.poll_files();
-        assert_eq!(hosts(&work), [["c.example"], ["b.example"]]);
-        assert_eq!(work.state.load().certificates[0].problem, None);
-
-        work.follow(vec![two]);
-        assert_eq!(hosts(&work), [["b.example"]]);
-    }
-
-    #[test]
-    fn a_missing_certificate_does_not_block_the_others() {
-        let folder = tempfile::tempdir().unwrap();
-        let one = written(&folder, "one", &["a.example"]);
-        let missing =
-            CertificateSpec { name: "missing".parse().unwrap(), chain: "/none".into(), key: "/none".into() };
-        let mut work = work();
-        work.follow(vec![missing, one]);
-        assert_eq!(hosts(&work), [vec![], vec!["a.example".to_owned()]]);
-        assert!(!work.state.load().is_complete());
-        assert_eq!(work.state.load().unusable_reason(wall_clock()), None);
-    }
-
-    #[test]
-    fn having_no_certificate_is_reported_with_a_reason() {
-        let now = wall_clock();
-        let reason = CertificatesState::default().unusable_reason(now);
-        assert_eq!(reason.as_deref(), Some("none was read yet"));
-        let missing = CertificateSpec {
-            name: "missing".parse().unwrap(),
-            chain: "/none.pem".into(),
-            key: "/none".into(),
-        };
-        let mut work = work();
-        work.follow(vec![missing]);
-        let state = work.state.load();
-        assert!(state.unusable_reason(now).is_some_and(|why| why.contains("/none.pem")), "{state:?}");
-    }
-
-    #[test]
-    fn a_certificate_outside_its_validity_is_unusable() {
-        let state = |times: &[(i64, i64)]| CertificatesState {
-            certificates: times
-                .iter()
-                .map(|(begins, expires)| CertificateState {
-                    name: "meet".parse().unwrap(),
-                    hosts: Vec::new(),
-                    begins: Some(*begins),
-                    expires: Some(*expires),
-                    problem: None,
-                })
-                .collect(),
-        };
-        let at = |seconds: u64| WallTime(seconds * 1_000);
-        let ended = state(&[(100, 200)]);
-        assert_eq!(ended.unusable_reason(at(150)), None);
-        assert!(ended.unusable_reason(at(200)).unwrap().contains("`meet` has ended"));
-        assert!(ended.unusable_reason(at(99)).unwrap().contains("check the clock"));
-        assert_eq!(state(&[(100, 200), (200, 300)]).unusable_reason(at(250)), None, "the other one serves");
-    }
-}
+mod tests;

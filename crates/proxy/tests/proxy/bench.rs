@@ -257,6 +257,7 @@ pub(crate) fn options(own: SocketAddr) -> ProxyOptions {
         own: vec![own],
         own_tls: Vec::new(),
         access_log: None,
+        key_directory: std::path::PathBuf::new(),
         dial: DialMap::default(),
     }
 }

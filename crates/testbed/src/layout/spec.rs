@@ -56,6 +56,7 @@ impl Layout {
                 on_quorum_unknown: None,
             }],
             certificates: self.https.as_deref().map(certificate).into_iter().collect(),
+            acme: None,
             routes: vec![RouteSpec {
                 room_query: Some("roomId".to_owned()),
                 sticky: Some(Sticky::Websocket),

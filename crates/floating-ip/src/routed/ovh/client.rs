@@ -214,6 +214,14 @@ impl Client {
         called
     }
 
+    /// Sends a request once, and ignores the body of its response.
+    pub(super) async fn send(&self, method: &Method, path: &str, body: String) -> Result<(), CallError> {
+        let called = self.call(method, path, body, READ_TIMEOUT, None).await;
+        called.map(drop).inspect_err(|error| {
+            self.renew_after(error);
+        })
+    }
+
     /// Returns findings about the consumer key's permissions and expiry.
     pub(super) async fn check_credential(&self, moves: &str) -> Vec<String> {
         if matches!(self.login, OvhLogin::ServiceAccount { .. }) {

@@ -6,6 +6,7 @@
 //! | `signature` | request signing, and OVH's clock |
 //! | `api_types` | the API's response types |
 //! | `credential` | permissions and expiry of a consumer key |
+//! | `dns` | TXT records for the ACME challenge `dns-01` |
 //!
 //! A task moves the address in about a minute. The task may not be listed yet when the call returns, and an
 //! unanswered call may have started one. Both cases count as busy until the task is seen to finish, or a
@@ -14,6 +15,7 @@
 mod api_types;
 mod client;
 mod credential;
+mod dns;
 mod signature;
 #[cfg(test)]
 mod tests;

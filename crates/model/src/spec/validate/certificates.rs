@@ -25,11 +25,11 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             }
         }
     }
-    if spec.certificates.is_empty() && spec.speaks_tls() {
+    if spec.certificates.is_empty() && spec.acme.is_none() && spec.speaks_tls() {
         findings.add(
             "certificate",
             "a port uses TLS, but there is no certificate",
-            "write a [[certificate]] with `chain` and `key`, or remove `https` and `tls_ports`",
+            "write [acme] or a [[certificate]] with `chain` and `key`, or remove `https` and `tls_ports`",
         );
     }
 }
@@ -47,7 +47,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             findings.add(
                 key("floating_ip", index, &ip.name, "ports"),
                 "443 is the HTTPS port, and browsers cannot use it without TLS",
-                "write `tls_ports = [443]` and a [[certificate]]",
+                "write `tls_ports = [443]`, and [acme] or a [[certificate]]",
             );
         }
     }

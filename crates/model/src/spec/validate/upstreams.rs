@@ -1,7 +1,7 @@
 //! Upstreams.
 
 use super::{Findings, UPSTREAMS_MAX, key, unique};
-use crate::spec::{ClusterSpec, UpstreamProtocol, UpstreamSpec};
+use crate::spec::{AnnounceMode, ClusterSpec, UpstreamProtocol, UpstreamSpec};
 use std::net::{IpAddr, Ipv6Addr};
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
@@ -46,6 +46,9 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
             "write HOST:PORT, as in `10.1.0.11:3443`, `[2001:db8::1]:3443` or `meet-1.example.org:3443`",
         );
     }
+    if upstream.dynamic {
+        check_dynamic(spec, upstream, key("dynamic"), findings);
+    }
     super::probes::check(
         &key("health"),
         spec.health.probe_with(&upstream.health).kind,
@@ -74,6 +77,20 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
             key("tls.name"),
             format!("`{}` is not the name of a host", name.escape_debug()),
             "write the name in the upstream's certificate",
+        );
+    }
+}
+
+fn check_dynamic(spec: &ClusterSpec, upstream: &UpstreamSpec, key: String, findings: &mut Findings) {
+    let floats = spec.site(&upstream.site).is_some_and(|site| site.announce == AnnounceMode::Floating);
+    if upstream.address.parse::<std::net::SocketAddr>().is_ok() {
+        let problem = format!("`{}` has no name to resolve", upstream.address);
+        findings.add(key, problem, "write a host name in `address`, or remove `dynamic`");
+    } else if floats || upstream.media_ports.is_some() {
+        findings.add(
+            key,
+            "media ports belong to one fixed instance",
+            "write an [[upstream]] for each instance",
         );
     }
 }

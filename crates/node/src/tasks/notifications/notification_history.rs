@@ -200,6 +200,15 @@ fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'static 
             "No Redis is usable: users cannot log in".to_owned(),
             "`twinsite redis show` lists the reachable servers. Start one.",
         ),
+        Alarm::CertificateNotRenewed { hosts, expires } => (
+            match expires {
+                Some(expires) => {
+                    format!("The certificate for {hosts} is not being renewed, and expires at {expires}")
+                }
+                None => format!("The cluster gets no certificate for {hosts}"),
+            },
+            "`twinsite certificate list` shows the error. Remove its cause, then run `twinsite certificate renew`.",
+        ),
         Alarm::CertificateEnds { day } => (
             format!("Certificates of the cluster expire on {}", twinsite_host::certificate_status::day(*day)),
             "Run `twinsite certificates renew` on the host that has the cluster's folder.",

@@ -1,0 +1,121 @@
+//! Commands of automatic HTTPS.
+
+use super::refusal::Refusal;
+use super::{Effect, HandlerResult};
+use crate::acme::{AcmeCommand, HostNames, ManagedCertificate};
+use crate::event::Event;
+use crate::ids::{NodeId, Revision};
+use crate::spec::ClusterSpec;
+use crate::state::State;
+use std::sync::Arc;
+
+const UNCHANGED: HandlerResult = Ok((Effect::Unchanged, Vec::new()));
+
+impl State {
+    pub(super) fn apply_acme(&mut self, revision: Revision, command: &AcmeCommand) -> HandlerResult {
+        let spec = self.spec.clone().ok_or(Refusal::NoSpec)?;
+        let wanted = spec.acme_certificates();
+        let is_wanted = |hosts: &HostNames| {
+            wanted.contains(hosts).then_some(()).ok_or_else(|| Refusal::UnknownCertificate(hosts.clone()))
+        };
+        let mut events = Vec::new();
+        match command {
+            AcmeCommand::AppointIssuer { node } => {
+                spec.node(*node).filter(|node| node.kind.serves()).ok_or(Refusal::UnknownNode(*node))?;
+                if self.acme.issuer.replace(*node) == Some(*node) {
+                    return UNCHANGED;
+                }
+            }
+            AcmeCommand::SetAccount { issuer, authority, account } => {
+                self.check_issuer(*issuer)?;
+                match account {
+                    Some(account) => self.acme.accounts.insert(authority.clone(), account.clone()),
+                    None => self.acme.accounts.remove(authority),
+                };
+            }
+            AcmeCommand::Update { issuer, hosts, record } => {
+                self.check_issuer(*issuer)?;
+                is_wanted(hosts)?;
+                let (expected, actual) = (record.revision, self.managed_certificate(hosts).revision);
+                if expected != actual {
+                    return Err(Refusal::RevisionMismatch { expected, actual });
+                }
+                events.push(self.put_certificate(revision, hosts, ManagedCertificate::clone(record)));
+            }
+            AcmeCommand::Renew { certificates } => {
+                certificates.iter().try_for_each(is_wanted)?;
+                events.extend(certificates.iter().filter_map(|hosts| self.request_renewal(revision, hosts)));
+                if events.is_empty() {
+                    return UNCHANGED;
+                }
+            }
+            AcmeCommand::Import { hosts, certificate } => {
+                let covered: Vec<_> = wanted.iter().filter(|wanted| hosts.covers_all(wanted)).collect();
+                if covered.is_empty() {
+                    return Err(Refusal::UnknownCertificate(hosts.clone()));
+                }
+                for hosts in covered {
+                    let mut record = self.managed_certificate(hosts);
+                    record.install((**certificate).clone(), self.wall, revision.0);
+                    events.push(self.put_certificate(revision, hosts, record));
+                }
+            }
+        }
+        self.prune_acme(&spec);
+        Ok((Effect::Done, events))
+    }
+
+    /// Returns the record of a certificate, which is empty before the first order.
+    pub fn managed_certificate(&self, hosts: &HostNames) -> ManagedCertificate {
+        self.acme.certificates.get(hosts).map(|record| ManagedCertificate::clone(record)).unwrap_or_default()
+    }
+
+    fn check_issuer(&self, node: NodeId) -> Result<(), Refusal> {
+        if self.acme.issuer == Some(node) { Ok(()) } else { Err(Refusal::NotIssuer(node)) }
+    }
+
+    /// An order that runs without failures already is the renewal.
+    fn request_renewal(&mut self, revision: Revision, hosts: &HostNames) -> Option<Event> {
+        let mut record = self.managed_certificate(hosts);
+        if record.failure.is_none() && (record.order.is_some() || record.is_requested) {
+            return None;
+        }
+        (record.is_requested, record.failure) = (true, None);
+        Some(self.put_certificate(revision, hosts, record))
+    }
+
+    fn put_certificate(
+        &mut self,
+        revision: Revision,
+        names: &HostNames,
+        record: ManagedCertificate,
+    ) -> Event {
+        let (before, hosts) = (self.managed_certificate(names), names.clone());
+        let event = match (&record.current, &record.failure) {
+            (Some(new), _) if record.current != before.current => {
+                Event::CertificateIssued { hosts, serial: new.serial.clone(), expires: new.expires }
+            }
+            (_, Some(new)) if record.failure != before.failure => {
+                Event::CertificateOrderFailed { hosts, error: new.error.clone() }
+            }
+            _ => Event::CertificateUpdated { hosts, status: record.status() },
+        };
+        self.acme.certificates.insert(names.clone(), Arc::new(ManagedCertificate { revision, ..record }));
+        event
+    }
+
+    /// Drops the records that a specification does not need. A valid certificate stays in use until it expires,
+    /// so that a change to files or to other names interrupts no client.
+    pub(super) fn prune_acme(&mut self, spec: &ClusterSpec) {
+        let (wanted, now) = (spec.acme_certificates(), self.wall);
+        self.acme.certificates.retain(|hosts, record| {
+            if !wanted.contains(hosts) && (record.order.is_some() || record.failure.is_some()) {
+                let record = Arc::make_mut(record);
+                (record.order, record.failure) = (None, None);
+            }
+            wanted.contains(hosts) || record.is_available(now)
+        });
+        self.acme.issuer =
+            self.acme.issuer.filter(|issuer| spec.acme.is_some() && spec.node(*issuer).is_some());
+    }
+}

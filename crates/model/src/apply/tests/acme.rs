@@ -1,0 +1,68 @@
+//! Commands of automatic HTTPS.
+
+use super::*;
+use crate::acme::{AcmeCommand, HostNames, ManagedCertificate};
+use crate::samples::{hosts, issued_certificate};
+
+pub(super) fn cluster() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.state.format = Format::WEB;
+    cluster.done(Command::ApplySpec { spec: Arc::new(samples::spec_with_acme()) });
+    cluster.done(appoint(1));
+    cluster
+}
+
+fn appoint(node: u64) -> Command {
+    Command::Acme(AcmeCommand::AppointIssuer { node: NodeId(node) })
+}
+
+fn update(issuer: u64, record: ManagedCertificate) -> Command {
+    Command::Acme(AcmeCommand::Update { issuer: NodeId(issuer), hosts: hosts(), record: Arc::new(record) })
+}
+
+fn import(names: &[&str]) -> Command {
+    let certificate = Arc::new(issued_certificate(1));
+    Command::Acme(AcmeCommand::Import { hosts: HostNames::new(names), certificate })
+}
+
+#[test]
+fn only_the_issuer_updates_and_only_the_newest_record() {
+    let mut cluster = cluster();
+    let empty = ManagedCertificate::default;
+    cluster.refused(update(2, empty()), &Refusal::NotIssuer(NodeId(2)));
+    cluster.done(update(1, empty()));
+    let actual = Revision(cluster.index);
+    cluster.refused(update(1, empty()), &Refusal::RevisionMismatch { expected: Revision(0), actual });
+    cluster.done(appoint(2));
+    cluster.refused(update(1, cluster.state.managed_certificate(&hosts())), &Refusal::NotIssuer(NodeId(1)));
+    cluster.refused(appoint(5), &Refusal::UnknownNode(NodeId(5)));
+}
+
+#[test]
+fn a_repeated_renewal_request_changes_nothing() {
+    let mut cluster = cluster();
+    let renew = |hosts| Command::Acme(AcmeCommand::Renew { certificates: [hosts].into() });
+    cluster.done(renew(hosts()));
+    cluster.unchanged(renew(hosts()));
+    let other = HostNames::new(["other.example.org"]);
+    cluster.refused(renew(other.clone()), &Refusal::UnknownCertificate(other));
+}
+
+#[test]
+fn an_import_must_cover_an_ordered_certificate() {
+    let mut cluster = cluster();
+    cluster.refused(import(&["example.org"]), &Refusal::UnknownCertificate(HostNames::new(["example.org"])));
+    let events = cluster.done(import(&["example.org", "*.example.org"]));
+    assert!(matches!(&events[..], [Event::CertificateIssued { hosts: names, .. }] if *names == hosts()));
+}
+
+#[test]
+fn a_certificate_outlives_its_section_until_it_expires() {
+    let mut cluster = cluster();
+    cluster.done(import(&["meet.example.org"]));
+    cluster.done(Command::ApplySpec { spec: Arc::new(samples::spec()) });
+    assert_eq!((cluster.state.acme.certificates.len(), cluster.state.acme.issuer), (1, None));
+    cluster.wall = issued_certificate(1).expires.0;
+    cluster.done(Command::ApplySpec { spec: Arc::new(samples::spec_with_edge()) });
+    assert!(cluster.state.acme.certificates.is_empty());
+}

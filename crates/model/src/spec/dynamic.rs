@@ -1,0 +1,70 @@
+//! Dynamic upstreams: each address of a host name is an upstream of its own.
+
+use super::{ClusterSpec, UpstreamProtocol, UpstreamSpec};
+use crate::ids::{NAME_LENGTH_MAX, UpstreamName};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+/// Maximum number of addresses of one dynamic upstream.
+pub const DYNAMIC_ADDRESSES_MAX: usize = 64;
+
+/// The agreed addresses of each dynamic upstream.
+pub type ResolvedAddresses = BTreeMap<UpstreamName, BTreeSet<IpAddr>>;
+
+impl UpstreamSpec {
+    /// Returns the upstream at one address of this dynamic one. Probes and TLS keep using the host name.
+    fn replica(&self, address: IpAddr, spec: &ClusterSpec) -> Option<Self> {
+        let (host, port) = self.address.rsplit_once(':')?;
+        let mut replica = self.clone();
+        replica.name = replica_name(&self.name, address)?;
+        replica.address = SocketAddr::new(address, port.parse().ok()?).to_string();
+        replica.dynamic = false;
+        if self.protocol == UpstreamProtocol::Https {
+            replica.tls.name.get_or_insert_with(|| host.to_owned());
+        }
+        if spec.health.host.is_none() {
+            replica.health.host.get_or_insert_with(|| self.address.clone());
+        }
+        Some(replica)
+    }
+}
+
+/// Returns a name such as `app-10-1-0-7`. A hash replaces the address if that name would be too long.
+fn replica_name(upstream: &UpstreamName, address: IpAddr) -> Option<UpstreamName> {
+    let name = format!("{upstream}-{}", address.to_string().replace(['.', ':'], "-"));
+    UpstreamName::new(&name).ok().or_else(|| {
+        let hash = &blake3::hash(name.as_bytes()).to_hex()[..12];
+        let prefix: String = upstream.as_str().chars().take(NAME_LENGTH_MAX - hash.len() - 1).collect();
+        UpstreamName::new(format!("{prefix}-{hash}")).ok()
+    })
+}
+
+impl ClusterSpec {
+    /// Returns this specification with each dynamic upstream replaced by one upstream per address; `None` if no
+    /// address is known. An upstream without addresses stays, so that its routes never fall back to all upstreams.
+    pub(crate) fn with_replicas(&self, resolved: &ResolvedAddresses) -> Option<Self> {
+        if resolved.is_empty() {
+            return None;
+        }
+        let mut taken: BTreeSet<_> = self.upstreams.iter().map(|upstream| upstream.name.clone()).collect();
+        let mut replica_names: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut spec = Self { upstreams: Vec::new(), ..self.clone() };
+        for upstream in &self.upstreams {
+            let addresses = resolved.get(&upstream.name).into_iter().flatten();
+            let replicas = addresses.filter_map(|address| upstream.replica(*address, self));
+            let replicas: Vec<_> = replicas.filter(|replica| taken.insert(replica.name.clone())).collect();
+            if replicas.is_empty() {
+                spec.upstreams.push(upstream.clone());
+            } else {
+                replica_names.insert(&upstream.name, replicas.iter().map(|it| it.name.clone()).collect());
+                spec.upstreams.extend(replicas);
+            }
+        }
+        let expand =
+            |name: &UpstreamName| replica_names.get(name).cloned().unwrap_or_else(|| vec![name.clone()]);
+        for route in &mut spec.routes {
+            route.upstreams = route.upstreams.iter().flat_map(expand).collect();
+        }
+        Some(spec)
+    }
+}

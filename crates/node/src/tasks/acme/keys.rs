@@ -1,0 +1,97 @@
+//! Copies private keys between the serving nodes. A new key is sent before its record is committed, and a node
+//! that missed it fetches it.
+
+use super::{CHECK_INTERVAL, serving_nodes};
+use crate::peer::on_store;
+use crate::tasks::proposer;
+use crate::tasks::shared::NodeShared;
+use futures_util::future::join_all;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use twinsite_acme::PrivateKey;
+use twinsite_model::NodeId;
+use twinsite_model::acme::KeyId;
+
+/// Timeout of one call to another node.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between checks of all key files, and the minimum age of a key that is removed.
+const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
+
+fn other_serving_nodes(shared: &NodeShared) -> Vec<NodeId> {
+    serving_nodes(&shared.raft.state()).into_iter().filter(|node| *node != shared.me).collect()
+}
+
+/// Stores a key on this node, unless it is a witness, and on the reachable serving nodes.
+pub(super) async fn share(shared: &NodeShared, key: &PrivateKey) -> Result<(), String> {
+    if let Some(store) = &shared.keys {
+        let key = key.clone();
+        on_store(store, move |store| store.put(&key)).await?;
+    }
+    let others = other_serving_nodes(shared);
+    let results = join_all(others.iter().map(|node| shared.peers.put_key(*node, key, CALL_TIMEOUT))).await;
+    for error in results.iter().filter_map(|result| result.as_ref().err()) {
+        tracing::info!(%error, "private key not delivered; the node will fetch it");
+    }
+    let is_stored = shared.keys.is_some() || results.iter().any(Result::is_ok);
+    if is_stored {
+        Ok(())
+    } else {
+        Err("no serving node has stored the key: see `twinsite status`".to_owned())
+    }
+}
+
+/// Returns a key from this node's store, or fetches it into the store. Gives up when every other serving node
+/// lacks it, or after `wait`.
+pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Option<PrivateKey> {
+    let (store, deadline) = (shared.keys.as_ref()?, Instant::now() + wait);
+    loop {
+        let wanted = id.clone();
+        if let Ok(Some(key)) = on_store(store, move |store| Ok(store.get(&wanted))).await {
+            return Some(key);
+        }
+        let others = other_serving_nodes(shared);
+        let results = join_all(others.iter().map(|node| shared.peers.get_key(*node, id, CALL_TIMEOUT))).await;
+        let all_responded = results.iter().all(Result::is_ok);
+        if let Some(key) = results.into_iter().flatten().flatten().next() {
+            let copy = key.clone();
+            match on_store(store, move |store| store.put(&copy)).await {
+                Ok(()) => tracing::info!(key = %id, "private key fetched from another node"),
+                Err(error) => tracing::debug!(error, "private key could not be stored"),
+            }
+            return Some(key);
+        }
+        if all_responded || Instant::now() >= deadline {
+            return None;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Fetches the keys that the state names and this node lacks, and removes those that it no longer names.
+pub(super) async fn replicate(shared: Arc<NodeShared>) {
+    let Some(store) = &shared.keys else { return };
+    let (mut verified, mut next_sweep) = (BTreeSet::new(), Instant::now() + SWEEP_INTERVAL);
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        for id in shared.raft.state().acme.keys() {
+            if !verified.contains(id) && find(&shared, id, Duration::ZERO).await.is_some() {
+                let stored = id.clone();
+                verified.extend(
+                    on_store(store, move |store| Ok(store.get(&stored).map(|_| stored))).await.ok().flatten(),
+                );
+            }
+        }
+        // Only a current state shows that a key is unused.
+        if Instant::now() >= next_sweep && timeout(CALL_TIMEOUT, proposer::catch_up(&shared)).await.is_ok() {
+            let state = shared.raft.state();
+            let sweep = on_store(store, move |store| {
+                store.remove_unused(&state.acme.keys(), SWEEP_INTERVAL);
+                Ok(())
+            });
+            drop(sweep.await);
+            (verified, next_sweep) = (BTreeSet::new(), Instant::now() + SWEEP_INTERVAL);
+        }
+    }
+}

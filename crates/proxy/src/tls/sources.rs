@@ -1,0 +1,54 @@
+//! The certificates that the replicated state tells a node to present.
+
+use twinsite_model::acme::{HostNames, IssuedCertificate};
+use twinsite_model::spec::CertificateSpec;
+use twinsite_model::{State, WallTime};
+
+/// The sources of a node's certificates, in order of precedence.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct CertificateSources {
+    /// The files of the specification.
+    pub(super) files: Vec<CertificateSpec>,
+    /// The certificates of automatic HTTPS, and then the files that they replace.
+    pub(super) automatic: Vec<AutomaticSource>,
+    /// With `[acme]`: the time from which the cluster has no valid certificate of its own.
+    pub(super) available_until: Option<WallTime>,
+}
+
+/// A certificate that the specification does not name as a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum AutomaticSource {
+    Issued(HostNames, IssuedCertificate),
+    /// Files of an earlier specification. They stay in use until all first orders have succeeded.
+    FormerFile(CertificateSpec),
+}
+
+impl CertificateSources {
+    pub(crate) fn of(state: &State) -> Self {
+        let Some(spec) = &state.spec else { return Self::default() };
+        let wanted = spec.acme_certificates();
+        let mut records: Vec<_> = state.acme.certificates.iter().collect();
+        records.sort_by_key(|(hosts, _)| !wanted.contains(hosts));
+        let issued = records.iter().flat_map(|(hosts, record)| {
+            record.issued().map(|issued| AutomaticSource::Issued(HostNames::clone(hosts), issued.clone()))
+        });
+        let mut automatic: Vec<_> = issued.collect();
+        let has_none =
+            |hosts| state.acme.certificates.get(hosts).is_none_or(|record| record.current.is_none());
+        if wanted.iter().any(has_none) {
+            let earlier = state.earlier_specs.iter().rev().flat_map(|earlier| &earlier.spec.certificates);
+            let mut names: Vec<_> = spec.certificates.iter().map(|file| &file.name).collect();
+            for file in earlier {
+                if !names.contains(&&file.name) {
+                    names.push(&file.name);
+                    automatic.push(AutomaticSource::FormerFile(file.clone()));
+                }
+            }
+        }
+        let available =
+            records.iter().filter(|(hosts, record)| wanted.contains(hosts) && !record.is_key_lost);
+        let last_expiry = available.filter_map(|(_, record)| Some(record.current.as_ref()?.expires)).max();
+        let available_until = spec.acme.is_some().then(|| last_expiry.unwrap_or_default());
+        Self { files: spec.certificates.clone(), automatic, available_until }
+    }
+}
