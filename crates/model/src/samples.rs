@@ -4,9 +4,11 @@
 
 mod acme;
 mod states;
+mod web;
 
 pub(crate) use acme::*;
 pub(crate) use states::*;
+pub(crate) use web::spec_with_rewrites;
 
 use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::DrillOutcome;

@@ -5,7 +5,10 @@ use crate::ids::{
     CertificateName, ClusterName, FloatingIpName, InterfaceName, NodeName, PersonName, RouteName, SiteName,
     UpstreamName,
 };
-use crate::spec::{Cidr, DayTime, HeaderName, HumanDuration, Pattern, PortRange, ServerName, Template};
+use crate::spec::{
+    Cidr, DayTime, HeaderName, HumanDuration, PathGlob, Pattern, PortRange, RegexPattern, ServerName,
+    StatusPattern, Template,
+};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use std::borrow::Cow;
 
@@ -48,6 +51,9 @@ text! {
     PortRange: ("^[0-9]{1,5}-[0-9]{1,5}$", "40000-49999");
     HeaderName: ("^[!#$%&'*+.^_`|~0-9A-Za-z-]+$", "X-Forwarded-Port");
     Pattern: ("^.*$", "/socket.io/*");
+    PathGlob: ("^[/*].*$", "*.js");
+    RegexPattern: ("^.*$", "^/rooms/([0-9]+)$");
+    StatusPattern: ("^[2-5]([0-9]{2}|xx)$", "5xx");
     Template: ("^.*$", "https://{host}{uri}");
 }
 

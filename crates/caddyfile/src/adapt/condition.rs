@@ -83,6 +83,7 @@ impl Condition {
             scheme: self.scheme,
             headers: self.headers.clone(),
             query: self.query.clone(),
+            ..MatchSpec::default()
         }
     }
 }

@@ -136,7 +136,7 @@ fn takes_websockets_alone(spec: &RouteSpec) -> bool {
 
 /// Whether a route matches the initial Socket.IO polls that the `websockets` route does not match.
 fn takes_polls(spec: &RouteSpec, websockets: &RouteSpec) -> bool {
-    let MatchSpec { methods, scheme, headers, query } = &spec.matches;
+    let MatchSpec { methods, scheme, headers, query, .. } = &spec.matches;
     let begin = spec.path.strip_suffix('*');
     begin.is_some_and(|begin| SOCKET_IO.starts_with(begin))
         && spec.hosts == websockets.hosts

@@ -109,6 +109,7 @@ pub(super) fn acme_commands() -> Vec<(&'static str, Command)> {
     ];
     let others = [
         ("apply-spec-acme", Command::ApplySpec { spec: Arc::new(spec_with_acme()) }),
+        ("apply-spec-rewrites", Command::ApplySpec { spec: Arc::new(super::spec_with_rewrites()) }),
         ("set-upstream-addresses", Command::SetUpstreamAddresses { upstream, addresses: addresses() }),
     ];
     acme.map(|(name, command)| (name, Command::Acme(command))).into_iter().chain(others).collect()

@@ -1,5 +1,6 @@
 //! Header changes that the proxy applies.
 
+use super::regex::RegexPattern;
 use super::template::{Template, is_token_byte};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -73,7 +74,7 @@ impl fmt::Display for HeaderName {
     }
 }
 
-/// Header changes, applied in this order: `remove`, `set`, `add`.
+/// Header changes, applied in this order: `remove`, `set`, `add`, `default`, `replace`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HeaderEdits {
@@ -86,12 +87,34 @@ pub struct HeaderEdits {
     /// Headers to add, keeping any existing values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub add: BTreeMap<HeaderName, Template>,
+    /// Headers to set if they are absent.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub default: BTreeMap<HeaderName, Template>,
+    /// Replacements within the values of headers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replace: Vec<HeaderReplacement>,
+}
+
+/// A replacement within each value of a header.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HeaderReplacement {
+    /// The header.
+    pub name: HeaderName,
+    /// Regular expression for the text to replace.
+    pub regex: RegexPattern,
+    /// The new text. `$1` stands for the first group of `regex`.
+    pub replace: Template,
 }
 
 impl HeaderEdits {
     /// Whether there are no changes.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    pub(super) fn is_of_format_11(&self) -> bool {
+        !self.default.is_empty() || !self.replace.is_empty()
     }
 }
 

@@ -6,10 +6,12 @@
 mod acme;
 mod certificate;
 mod cidr;
+mod conditions;
 pub mod diff;
 mod drills;
 mod duration;
 mod dynamic;
+mod files;
 mod floating_ip;
 #[cfg(test)]
 mod fuzz;
@@ -17,13 +19,17 @@ mod headers;
 mod health;
 pub mod media;
 mod parse;
+mod path;
 mod pattern;
 mod policy;
 mod proxy;
 mod redis;
+mod regex;
+mod rewrite;
 mod route;
 mod server;
 mod sessions;
+mod status;
 mod template;
 mod timing;
 mod topology;
@@ -36,21 +42,27 @@ pub use acme::{
 };
 pub use certificate::CertificateSpec;
 pub use cidr::Cidr;
+pub use conditions::MatchSpec;
 pub use drills::{BlockedWindow, Day, DayTime, DayTimeError, DrillsSpec};
 pub use duration::HumanDuration;
 pub use dynamic::{DYNAMIC_ADDRESSES_MAX, ResolvedAddresses};
+pub use files::{FileCondition, FileEncoding, FilesSpec};
 pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
-pub use headers::{HeaderEdits, HeaderName, HeaderNameError};
+pub use headers::{HeaderEdits, HeaderName, HeaderNameError, HeaderReplacement};
 pub use health::{HealthSpec, ProbeKind, ProbeOverrides, ProbeSettings};
 pub use media::{MediaPlan, MediaSpec, PortRange};
 pub use parse::{SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, to_json, to_toml};
+pub use path::{PathGlob, PathGlobError, clean_path, fold_case, matches_wildcards, normalize_path};
 pub use pattern::{Pattern, PatternError};
 pub use policy::PolicySpec;
 pub use proxy::ProxySpec;
 pub use redis::{RedisSentinelSpec, RedisServerSpec, RedisSpec};
-pub use route::{Balance, Compression, MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky};
+pub use regex::{RegexError, RegexPattern};
+pub use rewrite::{RewriteAction, RewriteSpec};
+pub use route::{Balance, Compression, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky};
 pub use server::{SERVER_NAME_LENGTH_MAX, ServerName, ServerNameError};
 pub use sessions::{SessionStoreKind, SessionsSpec};
+pub use status::{StatusPattern, StatusPatternError};
 pub use template::{Part, Template, TemplateError, Variable};
 pub use timing::TimingOverrides;
 pub use topology::{AnnounceMode, NodeKind, NodeSpec, SiteSpec};
@@ -166,7 +178,9 @@ impl ClusterSpec {
 
     /// Whether it uses a setting of [`Format::WEB`].
     fn is_of_format_11(&self) -> bool {
-        self.acme.is_some() || self.upstreams.iter().any(|upstream| upstream.dynamic)
+        self.acme.is_some()
+            || self.upstreams.iter().any(|upstream| upstream.dynamic)
+            || self.routes.iter().any(RouteSpec::is_of_format_11)
     }
 
     /// Whether it uses a setting of [`Format::MEETINGS`].

@@ -1,13 +1,15 @@
 //! Routes: request matching, upstream selection, and changes to requests and responses.
 
+use super::conditions::MatchSpec;
 use super::duration::HumanDuration;
+use super::files::FilesSpec;
 use super::headers::HeaderEdits;
-use super::pattern::Pattern;
+use super::rewrite::RewriteSpec;
+use super::status::StatusPattern;
 use super::template::Template;
 use crate::ids::{RouteName, UpstreamName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Load balancing method.
@@ -49,9 +51,22 @@ pub struct RouteSpec {
     /// The path: exact (`/health`), or a prefix ending in `*` (`/socket.io/*`).
     #[serde(default = "any_path")]
     pub path: String,
+    /// Whether `path` matches every spelling: percent-encoded, in any case, and with `//`, `/./` or `/../`. Set it on
+    /// a route that closes a path. The request is forwarded as it came.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub normalize_path: bool,
     /// Further conditions that a request must meet.
     #[serde(default, rename = "match", skip_serializing_if = "MatchSpec::is_any")]
     pub matches: MatchSpec,
+    /// A prefix to remove from the path, as in `/api`. `/api/users` then becomes `/users`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub strip_prefix: Option<String>,
+    /// Changes to the path and query, applied in order after `strip_prefix`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rewrite: Vec<RewriteSpec>,
+    /// Serves static files instead of forwarding the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<FilesSpec>,
     /// Redirects the client instead of forwarding the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect: Option<RedirectSpec>,
@@ -64,6 +79,9 @@ pub struct RouteSpec {
     /// The load balancing method.
     #[serde(default)]
     pub balance: Balance,
+    /// The text that `ip_hash` hashes in place of the client's address, as in `{header.X-User}`. The address is used if the text is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash_key: Option<Template>,
     /// The query parameter that names the room. All participants of a room then use one upstream, regardless
     /// of their addresses. Requests without the parameter use `balance`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -74,6 +92,18 @@ pub struct RouteSpec {
     /// Client affinity for requests that name no room. Clients without one use `balance`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sticky: Option<Sticky>,
+    /// Protocols besides `websocket` to which clients may upgrade, such as `tcp` or `SPDY/3.1`; `*` for any but `h2c`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upgrades: Vec<String>,
+    /// Maximum size of a request body, in bytes; 0 for no limit. Default: `proxy.body_bytes_max`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_bytes_max: Option<u64>,
+    /// Response statuses that count as failures towards `health.eject_after`, as in `["5xx", "429"]`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub eject_status: Vec<StatusPattern>,
+    /// A response head that takes longer counts as a failure towards `health.eject_after`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub eject_latency: Option<HumanDuration>,
     /// Changes to the request headers, applied after the proxy sets its own.
     #[serde(default, skip_serializing_if = "HeaderEdits::is_empty")]
     pub request_headers: HeaderEdits,
@@ -109,6 +139,22 @@ impl RouteSpec {
             || self.respond.is_some()
     }
 
+    /// Whether it uses a setting of [`Format::WEB`](crate::Format::WEB).
+    pub(super) fn is_of_format_11(&self) -> bool {
+        self.normalize_path
+            || self.matches.is_of_format_11()
+            || self.strip_prefix.is_some()
+            || !self.rewrite.is_empty()
+            || self.files.is_some()
+            || self.hash_key.is_some()
+            || !self.upgrades.is_empty()
+            || self.body_bytes_max.is_some()
+            || !self.eject_status.is_empty()
+            || self.eject_latency.is_some()
+            || self.request_headers.is_of_format_11()
+            || self.response_headers.is_of_format_11()
+    }
+
     /// The part of `room_path` in front of the room's name.
     pub fn room_path_prefix(&self) -> Option<&str> {
         self.room_path.as_deref()?.strip_suffix("{room}")
@@ -125,14 +171,23 @@ impl RouteSpec {
             name,
             hosts: Vec::new(),
             path: any_path(),
+            normalize_path: false,
             matches: MatchSpec::default(),
+            strip_prefix: None,
+            rewrite: Vec::new(),
+            files: None,
             redirect: None,
             respond: None,
             upstreams: Vec::new(),
             balance: Balance::default(),
+            hash_key: None,
             room_query: None,
             room_path: None,
             sticky: None,
+            upgrades: Vec::new(),
+            body_bytes_max: None,
+            eject_status: Vec::new(),
+            eject_latency: None,
             request_headers: HeaderEdits::default(),
             response_headers: HeaderEdits::default(),
             compress: Vec::new(),
@@ -141,31 +196,6 @@ impl RouteSpec {
             body_idle_timeout: duration_ms::<60_000>(),
             tunnel_idle_timeout: duration_ms::<600_000>(),
         }
-    }
-}
-
-/// Conditions on a request, in addition to host and path. All of them must hold.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct MatchSpec {
-    /// One of these methods, in upper case. Empty: any.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub methods: Vec<String>,
-    /// The scheme that the client used.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub scheme: Option<Scheme>,
-    /// Required headers, matched case-insensitively.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub headers: BTreeMap<String, Pattern>,
-    /// Required query parameters, matched after decoding.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub query: BTreeMap<String, Pattern>,
-}
-
-impl MatchSpec {
-    /// Whether every request matches.
-    pub fn is_any(&self) -> bool {
-        *self == Self::default()
     }
 }
 

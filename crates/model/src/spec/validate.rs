@@ -2,12 +2,14 @@
 
 mod acme;
 mod certificates;
+mod conditions;
 mod floating_ips;
 mod media;
 mod nodes;
 mod policies;
 mod probes;
 mod redis;
+mod rewrites;
 mod routes;
 mod sites;
 mod timing;

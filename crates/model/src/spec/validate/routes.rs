@@ -1,14 +1,16 @@
 //! Routes.
 
 use super::upstreams::is_host_name;
-use super::{DAY, Findings, HOUR, MINUTE, MS, ROUTE_HOSTS_MAX, ROUTES_MAX, SECOND, key, unique};
+use super::{
+    DAY, Findings, HOUR, MINUTE, MS, ROUTE_HOSTS_MAX, ROUTES_MAX, SECOND, conditions, key, rewrites, unique,
+};
 use crate::ids::UpstreamName;
 use crate::spec::template::is_token_byte;
-use crate::spec::{ClusterSpec, MatchSpec, RouteSpec, Sticky};
+use crate::spec::{Balance, ClusterSpec, PathGlob, RouteSpec, Sticky};
 use std::collections::BTreeSet;
 
 /// Maximum number of match conditions, or of header changes, in a route.
-const EDITS_MAX: usize = 100;
+pub(super) const EDITS_MAX: usize = 100;
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("route", spec.routes.len(), 0..=ROUTES_MAX);
@@ -28,18 +30,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 
 fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>, findings: &mut Findings) {
     let key = |field: &str| key("route", index, &route.name, field);
-    for host in &route.hosts {
-        if !is_host_pattern(host) {
-            findings.add(
-                key("hosts"),
-                format!("`{}` is not a host name", host.escape_debug()),
-                "write a name or an address without a port, `*.example.org` for all subdomains, or `*` for any host",
-            );
-        }
-    }
-    if route.hosts.len() > ROUTE_HOSTS_MAX {
-        findings.add(key("hosts"), format!("more than {ROUTE_HOSTS_MAX} hosts"), "split the route");
-    }
+    check_hosts(&key("hosts"), &route.hosts, findings);
     if let Err(problem) = path_pattern(&route.path) {
         findings.add(
             key("path"),
@@ -63,12 +54,18 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
             );
         }
     }
-    check_match(&key("match"), &route.matches, findings);
+    conditions::check(&key("match"), &route.matches, findings);
+    check_path_handling(&key, route, findings);
+    check_forwarding(&key, route, findings);
     check_direct_response(&key, route, findings);
     for (field, edits) in
         [("request_headers", &route.request_headers), ("response_headers", &route.response_headers)]
     {
-        let count = edits.remove.len() + edits.set.len() + edits.add.len();
+        let count = edits.remove.len()
+            + edits.set.len()
+            + edits.add.len()
+            + edits.default.len()
+            + edits.replace.len();
         if count > EDITS_MAX {
             findings.add(
                 key(field),
@@ -121,39 +118,72 @@ fn check_room_path(key: &str, route: &RouteSpec, findings: &mut Findings) {
     }
 }
 
-/// Checks the match conditions of a route.
-fn check_match(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
-    let is_token = |text: &String| (1..=64).contains(&text.len()) && text.bytes().all(is_token_byte);
-    for method in
-        wanted.methods.iter().filter(|method| !is_token(method) || **method != method.to_ascii_uppercase())
-    {
-        findings.add(
-            format!("{key}.methods"),
-            format!("`{}` is not a method", method.escape_debug()),
-            "write the method in upper case, as in `GET` or `POST`",
-        );
-    }
-    for name in wanted.headers.keys().filter(|name| !is_token(name)) {
-        findings.add(
-            format!("{key}.headers"),
-            format!("`{}` is not the name of a header", name.escape_debug()),
-            "write 1 to 64 letters, digits or `-`, as in `User-Agent`",
-        );
-    }
-    for name in wanted.query.keys().filter(|name| !(1..=64).contains(&name.len())) {
-        findings.add(
-            format!("{key}.query"),
-            format!("`{}` is not the name of a query parameter", name.escape_debug()),
-            "write 1 to 64 bytes, decoded",
-        );
-    }
-    let count = wanted.methods.len() + wanted.headers.len() + wanted.query.len();
-    if count > EDITS_MAX {
+/// Whether a text can name a method, a header or a protocol.
+pub(super) fn is_token(text: &str) -> bool {
+    (1..=64).contains(&text.len()) && text.bytes().all(is_token_byte)
+}
+
+pub(super) fn check_hosts(key: &str, hosts: &[String], findings: &mut Findings) {
+    for host in hosts.iter().filter(|host| !is_host_pattern(host)) {
         findings.add(
             key,
-            format!("it has {count} conditions, at most {EDITS_MAX} are allowed"),
-            "split the route",
+            format!("`{}` is not a host name", host.escape_debug()),
+            "write a name or an address without a port, `*.example.org` for all subdomains, or `*` for any host",
         );
+    }
+    if hosts.len() > ROUTE_HOSTS_MAX {
+        findings.add(key, format!("more than {ROUTE_HOSTS_MAX} hosts"), "split the route");
+    }
+}
+
+/// Checks the keys that change or serve a path.
+fn check_path_handling(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
+    if route.normalize_path
+        && path_pattern(&route.path).is_ok()
+        && let Err(problem) = PathGlob::try_from(route.path.clone())
+    {
+        let problem = format!("`{}`: {problem}", route.path);
+        findings.add(key("path"), problem, "write the path in its plain form, or remove `normalize_path`");
+    }
+    if let Some(prefix) = &route.strip_prefix {
+        rewrites::check_prefix(&key("strip_prefix"), prefix, findings);
+    }
+    rewrites::check_rewrites(&key("rewrite"), &route.rewrite, findings);
+    let Some(files) = &route.files else { return };
+    rewrites::check_files(&key("files"), files, findings);
+    let forwards = !route.upstreams.is_empty() || route.has_rooms() || route.sticky.is_some();
+    if forwards || route.redirect.is_some() || route.respond.is_some() {
+        findings.add(
+            key("files"),
+            "the route also has upstreams, a redirect or a fixed response",
+            "write a route for each; `match.file` selects the requests for which a file exists",
+        );
+    }
+}
+
+/// Checks the keys for the exchange with an upstream.
+fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
+    findings.count(&key("upgrades"), route.upgrades.len(), 0..=EDITS_MAX);
+    for protocol in &route.upgrades {
+        // RFC 9110 section 7.8.
+        let (name, version) = protocol.split_once('/').unwrap_or((protocol, "1"));
+        if !is_token(name) || !is_token(version) {
+            let problem = format!("`{}` is not the name of a protocol", protocol.escape_debug());
+            findings.add(key("upgrades"), problem, "write it as in `tcp` or `SPDY/3.1`, or `*` for any");
+        } else if name.eq_ignore_ascii_case("h2c") {
+            findings.add(
+                key("upgrades"),
+                "after an upgrade to `h2c`, a client's requests would bypass all routes",
+                "remove it; `protocol = \"h2c\"` at an [[upstream]] forwards requests by HTTP/2",
+            );
+        }
+    }
+    if route.hash_key.is_some() && route.balance != Balance::IpHash {
+        findings.add(key("hash_key"), "this `balance` hashes nothing", "remove one of the two keys");
+    }
+    findings.count(&key("eject_status"), route.eject_status.len(), 0..=EDITS_MAX);
+    if let Some(latency) = route.eject_latency {
+        findings.duration(key("eject_latency"), latency, MS..=HOUR);
     }
 }
 
@@ -241,6 +271,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 "write variables in braces, as in `https://{host}{uri}`",
             );
         }
+        warn_of_idle_keys(spec, &|field| key("route", index, &route.name, field), route, findings);
         let follows = |other: &&RouteSpec| {
             other.sticky == Some(Sticky::Websocket) && other.upstreams == route.upstreams
         };
@@ -268,6 +299,34 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
+/// Warns about keys that have no effect without another setting.
+fn warn_of_idle_keys(
+    spec: &ClusterSpec,
+    key: &impl Fn(&str) -> String,
+    route: &RouteSpec,
+    findings: &mut Findings,
+) {
+    let is_served = |port: u16| {
+        spec.floating_ips.iter().any(|ip| ip.ports.contains(&port))
+            || spec
+                .nodes
+                .iter()
+                .flat_map(|node| node.http.iter().chain(&node.https))
+                .any(|at| at.port() == port)
+    };
+    // A trusted proxy may report any port.
+    for port in
+        route.matches.ports.iter().filter(|port| !is_served(**port) && spec.proxy.trusted_proxies.is_empty())
+    {
+        let remedy = "add it to `ports` of the [[floating_ip]], and for HTTPS to `tls_ports` too";
+        findings.add(key("match.ports"), format!("no node listens at port {port}"), remedy);
+    }
+    if spec.health.eject_after == 0 && (!route.eject_status.is_empty() || route.eject_latency.is_some()) {
+        let field = if route.eject_status.is_empty() { "eject_latency" } else { "eject_status" };
+        findings.add(key(field), "ejection is disabled", "set `eject_after` under [health]");
+    }
+}
+
 /// Whether every request of the later route matches the earlier one.
 fn covers(earlier: &RouteSpec, later: &RouteSpec) -> bool {
     let any = |route: &RouteSpec| route.hosts.is_empty() || route.hosts.iter().any(|host| host == "*");
@@ -276,5 +335,6 @@ fn covers(earlier: &RouteSpec, later: &RouteSpec) -> bool {
         Some(beginning) => later.path.starts_with(beginning),
         None => later.path == earlier.path,
     };
-    hosts && path && earlier.matches.is_any()
+    let spellings = earlier.normalize_path || !later.normalize_path || earlier.path == "/*";
+    hosts && path && spellings && earlier.matches.is_any()
 }

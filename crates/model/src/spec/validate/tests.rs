@@ -1,6 +1,7 @@
 //! One test for each finding: the sample specification, changed in one place, has exactly that finding.
 
 mod redis;
+mod rewrites;
 mod routes;
 
 use super::{Finding, check, introduced, warnings};

@@ -1,4 +1,3 @@
-
 use super::*;
 use crate::tls::certificates::tests::written;
 use std::fs;

@@ -1,0 +1,73 @@
+//! The match conditions of a route.
+
+use super::Findings;
+use super::rewrites::{check_rewrites, check_root, check_try_files};
+use super::routes::{EDITS_MAX, check_hosts, is_token};
+use crate::spec::MatchSpec;
+
+/// Maximum nesting of `not` and `all`.
+const DEPTH_MAX: usize = 8;
+
+pub(super) fn check(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
+    let count = check_table(key, wanted, 0, findings);
+    if count > EDITS_MAX {
+        findings.add(
+            key,
+            format!("it has {count} conditions, at most {EDITS_MAX} are allowed"),
+            "split the route",
+        );
+    }
+}
+
+/// Checks one table and those within it. Returns the number of their conditions.
+fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findings) -> usize {
+    for method in
+        wanted.methods.iter().filter(|method| !is_token(method) || **method != method.to_ascii_uppercase())
+    {
+        findings.add(
+            format!("{key}.methods"),
+            format!("`{}` is not a method", method.escape_debug()),
+            "write the method in upper case, as in `GET` or `POST`",
+        );
+    }
+    let headers = wanted.headers.keys().map(|name| ("headers", name));
+    let headers = headers.chain(wanted.header_regex.keys().map(|name| ("header_regex", name)));
+    for (field, name) in headers.filter(|(_, name)| !is_token(name)) {
+        findings.add(
+            format!("{key}.{field}"),
+            format!("`{}` is not the name of a header", name.escape_debug()),
+            "write 1 to 64 letters, digits or `-`, as in `User-Agent`",
+        );
+    }
+    for name in wanted.query.keys().filter(|name| !(1..=64).contains(&name.len())) {
+        findings.add(
+            format!("{key}.query"),
+            format!("`{}` is not the name of a query parameter", name.escape_debug()),
+            "write 1 to 64 bytes, decoded",
+        );
+    }
+    for port in &wanted.ports {
+        findings.number(format!("{key}.ports"), (*port).into(), 1..=65_535);
+    }
+    check_hosts(&format!("{key}.hosts"), &wanted.hosts, findings);
+    check_rewrites(&format!("{key}.after_rewrite"), &wanted.after_rewrite, findings);
+    if let Some(file) = &wanted.file {
+        check_root(&format!("{key}.file.root"), &file.root, findings);
+        check_try_files(&format!("{key}.file.try_files"), &file.try_files, 1, findings);
+    }
+    let mut count = wanted.methods.len() + wanted.headers.len() + wanted.query.len();
+    count += wanted.header_regex.len() + wanted.paths.len();
+    for (field, tables) in [("not", &wanted.not), ("all", &wanted.all)] {
+        for (index, table) in tables.iter().enumerate() {
+            let key = format!("{key}.{field}[{}]", index + 1);
+            if depth == DEPTH_MAX {
+                findings.add(key, format!("it is nested more than {DEPTH_MAX} deep"), "split the route");
+            } else if table.is_any() {
+                findings.add(key, "it has no condition", "write one, as in `{ paths = [\"/api/*\"] }`");
+            } else {
+                count += 1 + check_table(&key, table, depth + 1, findings);
+            }
+        }
+    }
+    count
+}
