@@ -37,13 +37,18 @@ pub(crate) struct Record {
     host: String,
     /// Hash of the path.
     path_key: String,
-    route: RouteName,
+    /// `None` if the request was rejected before a route was found.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    route: Option<RouteName>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) upstream: Option<UpstreamName>,
     pub(crate) status: u16,
     pub(crate) duration_us: u64,
     pub(crate) bytes_in: u64,
     pub(crate) bytes_out: u64,
+    /// The reason for which the request failed or the response is incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
 }
 
 impl Record {
@@ -54,9 +59,23 @@ impl Record {
         host: &str,
         path: &str,
         cluster: &ClusterName,
-        route: &RouteName,
+        route: Option<&RouteName>,
     ) -> Self {
         let key = twinsite_model::RoomKey::of(cluster, path).0;
+        Self {
+            method: method.to_string(),
+            host: host.chars().take(255).collect(),
+            path_key: format!(
+                "{:012x}",
+                key[..6].iter().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte))
+            ),
+            route: route.cloned(),
+            ..Self::unparsed(origin, version)
+        }
+    }
+
+    /// Creates the entry of a request whose method, host and path are unknown.
+    pub(crate) fn unparsed(origin: Origin, version: Version) -> Self {
         Self {
             time_ms: wall_clock().0,
             client: origin.client,
@@ -66,13 +85,11 @@ impl Record {
                 Version::HTTP_10 => "1.0",
                 _ => "1.1",
             },
-            method: method.to_string(),
-            host: host.chars().take(255).collect(),
-            path_key: format!(
-                "{:012x}",
-                key[..6].iter().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte))
-            ),
-            route: route.clone(),
+            method: String::new(),
+            host: String::new(),
+            path_key: String::new(),
+            route: None,
+            error: None,
             upstream: None,
             status: 0,
             duration_us: 0,
@@ -176,7 +193,7 @@ mod tests {
             "meet.example.org",
             path,
             &cluster,
-            &"rooms".parse().unwrap(),
+            Some(&"rooms".parse().unwrap()),
         )
     }
 

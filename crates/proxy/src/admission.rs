@@ -165,18 +165,19 @@ impl Drop for AdmissionGuard {
 }
 
 /// Limits the rate of a warning.
-struct LogThrottle {
+#[derive(Debug)]
+pub(crate) struct LogThrottle {
     born: Instant,
     /// Earliest time of the next warning, in seconds since `born`.
     next: AtomicU64,
 }
 
 impl LogThrottle {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { born: Instant::now(), next: AtomicU64::new(0) }
     }
 
-    fn should_log(&self) -> bool {
+    pub(crate) fn should_log(&self) -> bool {
         let (now, next) = (self.born.elapsed().as_secs(), self.next.load(Ordering::Relaxed));
         let later = now + WARN_EVERY;
         now >= next && self.next.compare_exchange(next, later, Ordering::Relaxed, Ordering::Relaxed).is_ok()

@@ -4,7 +4,7 @@ use crate::access_log::{AccessLog, Record};
 use crate::compress::Encoder;
 use crate::group::CountGuard;
 use crate::http1::Http1Connection;
-use crate::http2::StreamTimeout;
+use crate::http2::StreamState;
 use crate::pool::{PoolReturn, StreamGuard};
 use crate::request_stats::{RequestSample, RequestStats};
 use crate::sticky::SidRecorder;
@@ -12,11 +12,12 @@ use crate::table::UpstreamGuard;
 use crate::timers::IdleTimeout;
 use crate::upload::{BodyError, Upload};
 use bytes::Bytes;
-use http::StatusCode;
+use http::{Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use std::error::Error as StdError;
+use std::fmt::Display;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -63,7 +64,24 @@ pub(crate) struct ResponseGuards {
     pub(crate) sid: Option<Box<SidRecorder>>,
     pub(crate) waiting: Arc<crate::client_io::ClientTimeouts>,
     /// With HTTP/2, the timeout for a client that stops reading.
-    pub(crate) stream: Option<Rc<StreamTimeout>>,
+    pub(crate) stream: Option<Rc<StreamState>>,
+}
+
+impl ResponseGuards {
+    /// Sends an interim response to the client.
+    pub(crate) fn send_interim(&self, cx: &Context<'_>, response: Response<()>) {
+        match &self.stream {
+            Some(stream) => stream.send_interim(response),
+            None => self.waiting.outbox.send_interim(cx, &response),
+        }
+    }
+
+    /// Adds the reason for a failure to the access log entry.
+    pub(crate) fn log_error(&mut self, error: &dyn Display) {
+        if let Some(logged) = self.counting.as_mut().and_then(|counting| counting.logged.as_mut()) {
+            logged.0.error = Some(error.to_string());
+        }
+    }
 }
 
 impl Drop for ResponseGuards {
@@ -96,7 +114,12 @@ struct Encoding {
 
 enum Source {
     Own(Full<Bytes>),
-    Upstream { from: UpstreamBody, silence: IdleTimeout },
+    Upstream {
+        from: UpstreamBody,
+        silence: IdleTimeout,
+    },
+    /// The upstream's body has failed. The error is held back until the earlier data has been written.
+    Failed(Option<ResponseBodyError>),
 }
 
 /// The source of an upstream's response body.
@@ -178,18 +201,40 @@ impl ResponseBody {
         match &mut self.source {
             Source::Own(full) => Pin::new(full).poll_frame(cx).map_err(|never| match never {}),
             Source::Upstream { from, silence } => {
-                let Poll::Ready(frame) = from.poll_frame(cx) else {
+                let frame = if let Poll::Ready(frame) = from.poll_frame(cx) {
+                    frame
+                } else {
                     ready!(silence.poll_expired(cx));
-                    return Poll::Ready(Some(Err(BodyError::Silent(silence.limit()).into())));
+                    Some(Err(BodyError::Silent(silence.limit()).into()))
                 };
                 silence.reset();
-                if let Some(Ok(frame)) = &frame {
-                    self.attached.sid.take_if(|sid| frame.data_ref().is_some_and(|data| sid.read(data)));
+                match frame {
+                    Some(Err(error)) => return self.fail(cx, error),
+                    Some(Ok(ref frame)) => {
+                        self.attached.sid.take_if(|sid| frame.data_ref().is_some_and(|data| sid.read(data)));
+                    }
+                    None => {}
                 }
                 from.give_back_at_end();
                 Poll::Ready(frame)
             }
+            Source::Failed(error) => {
+                ready!(self.attached.waiting.outbox.poll_flushed());
+                Poll::Ready(error.take().map(Err))
+            }
         }
+    }
+
+    /// Holds an error back. The pause makes the encoder flush, and hyper too, which discards its buffer on an error.
+    #[cold]
+    fn fail<T>(&mut self, cx: &Context<'_>, error: ResponseBodyError) -> Poll<T> {
+        self.attached.log_error(&error);
+        self.source = Source::Failed(Some(error));
+        if self.attached.stream.is_none() {
+            self.attached.waiting.outbox.request_flush(cx);
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 
     /// Polls the source and compresses its data. Flushes when the source is pending, so that the client never
@@ -267,6 +312,7 @@ impl Body for ResponseBody {
         match &self.source {
             Source::Own(full) => full.is_end_stream(),
             Source::Upstream { from, .. } => from.is_end_stream(),
+            Source::Failed(_) => false,
         }
     }
 
@@ -277,6 +323,7 @@ impl Body for ResponseBody {
         match &self.source {
             Source::Own(full) => full.size_hint(),
             Source::Upstream { from, .. } => from.size_hint(),
+            Source::Failed(_) => SizeHint::default(),
         }
     }
 }

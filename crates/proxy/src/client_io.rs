@@ -1,6 +1,7 @@
 //! A client connection that reads and writes only while the lease is held.
 
 use crate::group::{CloseMode, Group, Phase};
+use crate::http1_client_io::Outbox;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,6 +31,8 @@ pub(crate) struct ClientTimeouts {
     /// How long writes may block, in milliseconds. The request's route sets it, and it is at least `stall_min`.
     stall: AtomicU64,
     stall_min: Duration,
+    /// Output that bypasses hyper. It is kept here, so that a connection needs only one shared allocation.
+    pub(crate) outbox: Outbox,
 }
 
 /// Vectored writes up to this size are coalesced, because one buffer is cheaper for the kernel than several.
@@ -52,6 +55,7 @@ impl ClientTimeouts {
             stalled_since: AtomicU64::new(FLOWING),
             stall: AtomicU64::new(idle.as_millis() as u64),
             stall_min,
+            outbox: Outbox::default(),
         }
     }
 

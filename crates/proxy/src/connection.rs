@@ -1,19 +1,23 @@
 //! One client connection, from its first byte to its end.
 
 use crate::admission::Admission;
+use crate::client_body::ClientBody;
 use crate::client_io::{ClientIo, ClientTimeouts};
 use crate::context::{ConnectionGuard, Context, Core};
 use crate::forward::answer;
 use crate::group::{CloseMode, Group, LAST_BYTES, Phase, cut_off, is_closed};
 use crate::handshake::{NegotiatedConnection, handshake};
 use crate::headers;
-use crate::http2::{self, FloodGuard, StreamExecutor, answer_if_admitted};
+use crate::http1_client_io::Http1ClientIo;
+use crate::http2::Http2Server;
 use crate::overload_response::send_overload_response;
 use crate::poll_on_wake::poll_on_wake;
-use http::HeaderValue;
-use hyper::server::conn::{http1, http2 as hyper_http2};
+use crate::rejections;
+use http::{HeaderValue, Request};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -92,21 +96,11 @@ async fn serve_http(
     });
     let admission = Arc::clone(&core.admission);
     if is_http2 {
-        // The request starts only in the task of its stream, which has its own timeout.
-        let service =
-            service_fn(move |request| answer_if_admitted(Rc::clone(&core), Rc::clone(&context), request));
         waiting.set_framed();
-        let connection = hyper_http2::Builder::new(StreamExecutor)
-            .timer(TokioTimer::new())
-            .max_concurrent_streams(http2::STREAMS_MAX)
-            .max_pending_accept_reset_streams(http2::RESETS_MAX)
-            .max_header_list_size(limits.head_bytes_max)
-            .keep_alive_interval(http2::PING_EVERY)
-            .keep_alive_timeout(http2::PONG_TIMEOUT)
-            .serve_connection(TokioIo::new(FloodGuard::new(edge)), service);
+        let connection = Http2Server::new(core, context, edge, limits.head_bytes_max);
         drive(
             connection,
-            hyper_http2::Connection::graceful_shutdown,
+            Http2Server::graceful_shutdown,
             ShutdownPolicy::WhenDraining,
             &waiting,
             &admission,
@@ -114,14 +108,15 @@ async fn serve_http(
         )
         .await;
     } else {
-        let service = service_fn(move |request| answer(&core, &context, request));
+        let service =
+            service_fn(|request: Request<Incoming>| answer(&core, &context, request.map(ClientBody::Http1)));
         let connection = http1::Builder::new()
             // The watchdog distinguishes a slow head from an idle connection, and needs no timer per request.
             .header_read_timeout(None)
             .max_buf_size((limits.head_bytes_max as usize).max(8 * 1024))
-            .serve_connection(TokioIo::new(edge), service)
+            .serve_connection(TokioIo::new(Http1ClientIo::new(edge, Arc::clone(&waiting))), service)
             .with_upgrades();
-        drive(
+        let ended = drive(
             connection,
             http1::UpgradeableConnection::graceful_shutdown,
             ShutdownPolicy::WhenClosed,
@@ -130,6 +125,9 @@ async fn serve_http(
             &mut phases,
         )
         .await;
+        if let Some(Err(error)) = ended {
+            rejections::record_http1(&core, &context, &error);
+        }
     }
 }
 
@@ -151,6 +149,7 @@ enum Event {
 }
 
 /// Drives a connection until it ends, its group closes, or it times out. `leave` starts a graceful shutdown.
+/// Returns the connection's result if it ended by itself.
 async fn drive<C: Future>(
     connection: C,
     leave: impl Fn(Pin<&mut C>),
@@ -158,7 +157,7 @@ async fn drive<C: Future>(
     waiting: &ClientTimeouts,
     admission: &Admission,
     phases: &mut watch::Receiver<Phase>,
-) {
+) -> Option<C::Output> {
     tokio::pin!(connection);
     loop {
         let event = {
@@ -171,7 +170,7 @@ async fn drive<C: Future>(
             });
             tokio::select! {
                 biased;
-                _ = connection.as_mut() => break, // the client already knows of any error
+                ended = connection.as_mut() => return Some(ended),
                 event = poll_on_wake(event) => event,
             }
         };
@@ -205,6 +204,7 @@ async fn drive<C: Future>(
             }
         }
     }
+    None
 }
 
 /// Gives a connection a short time to end gracefully, unless it is cut off first.

@@ -1,5 +1,6 @@
 //! Responses that the node generates itself.
 
+use crate::http1::ProtocolViolation;
 use crate::match_input::MatchInput;
 use crate::options::ProxyOptions;
 use crate::table::DirectResponse;
@@ -40,14 +41,23 @@ pub(crate) enum RequestError {
     Unreachable,
     #[error("the upstream did not answer in time")]
     Late,
-    #[error("the upstream's response is malformed")]
-    BadAnswer,
+    #[error("the upstream's response was rejected: {0}")]
+    BadAnswer(ProtocolViolation),
+    #[error("the request target does not begin with a slash")]
+    MalformedTarget,
+    #[error("the chunked request body is malformed")]
+    MalformedBody,
+    #[error("the only supported transfer coding is chunked; use Content-Encoding for compression")]
+    UnknownCoding,
 }
 
 impl RequestError {
     pub(crate) const fn status(&self) -> StatusCode {
         match self {
-            Self::NoHost | Self::Unanswerable => StatusCode::BAD_REQUEST,
+            Self::NoHost | Self::Unanswerable | Self::MalformedTarget | Self::MalformedBody => {
+                StatusCode::BAD_REQUEST
+            }
+            Self::UnknownCoding => StatusCode::NOT_IMPLEMENTED,
             Self::Method => StatusCode::METHOD_NOT_ALLOWED,
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::HeadTooLarge => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
@@ -57,7 +67,7 @@ impl RequestError {
             Self::NoUpstream | Self::RoomUnavailable | Self::RoomRefused | Self::TooManyNewRooms => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
-            Self::Unreachable | Self::BadAnswer => StatusCode::BAD_GATEWAY,
+            Self::Unreachable | Self::BadAnswer(_) => StatusCode::BAD_GATEWAY,
             Self::Late => StatusCode::GATEWAY_TIMEOUT,
         }
     }
@@ -76,7 +86,17 @@ impl RequestError {
 
     /// Whether the connection must close, because the framing of its next bytes is unreliable.
     const fn closes(&self) -> bool {
-        matches!(self, Self::NoHost | Self::Method | Self::HeadTooLarge | Self::TooLarge | Self::Unfinished)
+        matches!(
+            self,
+            Self::NoHost
+                | Self::Method
+                | Self::HeadTooLarge
+                | Self::TooLarge
+                | Self::Unfinished
+                | Self::MalformedTarget
+                | Self::MalformedBody
+                | Self::UnknownCoding
+        )
     }
 
     pub(crate) fn answer(&self) -> Response<Bytes> {

@@ -5,18 +5,21 @@ use crate::body::{ResponseBody, ResponseGuards, UpstreamBody};
 use crate::direct_response::RequestError;
 use crate::finish::{ResponseFinalizer, error_response};
 use crate::headers;
-use crate::http1::{self, Http1Connection, UpstreamError};
+use crate::http1::{self, Http1Connection, ProtocolViolation, UpstreamError};
 use crate::placement::RoomLookup;
 use crate::pool::{Connection, Http2Sender, Sender};
 use crate::request_stats::RequestSample;
 use crate::sticky::Affinity;
 use crate::table::{Route, RoutingTable, Upstream};
 use crate::tunnel::Tunnel;
-use crate::upload::{BodyError, RequestBody, Upload};
+use crate::upgrade::UpgradeKind;
+use crate::upload::{RequestBody, Upload};
 use crate::upstream_headers::UpstreamHeaders;
 use http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use hyper::upgrade::OnUpgrade;
+use std::error::Error;
+use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -39,8 +42,9 @@ pub(crate) struct UpstreamRequest {
     /// `None` if there is no body, or if it is being sent.
     pub(crate) body: Option<RequestBody>,
     pub(crate) has_body: bool,
-    /// Set for a WebSocket upgrade.
+    /// Set for an upgrade, until the tunnel takes it.
     pub(crate) client: Option<OnUpgrade>,
+    pub(crate) upgrade: Option<UpgradeKind>,
     pub(crate) room: Option<RoomKey>,
     pub(crate) affinity: Option<Box<Affinity>>,
     /// The client's address as a header value.
@@ -103,6 +107,8 @@ impl Exchange {
         {
             answered = Box::pin(self.exchange(&newer)).await;
         }
+        // Interim responses must be written before hyper gets the final one.
+        poll_fn(|_| self.attached.waiting.outbox.poll_flushed()).await;
         let Self { route, attached, finish, .. } = *self;
         let response = match answered {
             Ok(UpstreamResponse { response, from }) => {
@@ -251,9 +257,21 @@ impl Exchange {
             let connection = if fresh {
                 let purpose =
                     if self.request.client.is_some() { Purpose::Upgrade } else { Purpose::Requests };
-                Box::pin(pool.fresh(&upstream.target, purpose, route.connect_timeout)).await
+                Box::pin(pool.fresh(
+                    &upstream.target,
+                    purpose,
+                    route.connect_timeout,
+                    self.table.limits.head_bytes_max,
+                ))
+                .await
             } else {
-                pool.connection(&upstream.target, route.connect_timeout, asked_at).await
+                pool.connection(
+                    &upstream.target,
+                    route.connect_timeout,
+                    self.table.limits.head_bytes_max,
+                    asked_at,
+                )
+                .await
             };
             let Connection { sender, reused } = match connection {
                 Ok(connection) => connection,
@@ -281,16 +299,19 @@ impl Exchange {
                 }
                 // The upstream may have closed the pooled connection at the same moment.
                 UpstreamError::Lost(_) if reused && self.is_repeatable() => {}
-                UpstreamError::Body(error) => return Err(AttemptError::Client(fault_of_body(&error))),
-                UpstreamError::Unfinished => return Err(AttemptError::Client(RequestError::Unfinished)),
+                UpstreamError::Body(problem) => return Err(AttemptError::Client(problem)),
                 UpstreamError::Late(_) => return Err(AttemptError::Lost(RequestError::Late)),
-                error @ (UpstreamError::Lost(_) | UpstreamError::Malformed(_)) => {
+                UpstreamError::Malformed(violation) => {
+                    pool.failed(&upstream.target);
+                    return Err(AttemptError::Lost(reject_response(upstream, violation)));
+                }
+                UpstreamError::Lost(error) => {
                     tracing::debug!(upstream = %upstream.name, %error, "no answer from upstream");
                     pool.failed(&upstream.target);
                     // The kernel accepts connections for a dying process, and then resets them. An orderly close is not
                     // retried, because a request that crashes its upstream would crash the next one too.
-                    let is_reset = matches!(&error, UpstreamError::Lost(error)
-                        if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe));
+                    let is_reset =
+                        matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe);
                     let may_retry = is_reset && self.is_repeatable() && self.request.room.is_none();
                     return Err(if may_retry {
                         AttemptError::Unreached
@@ -318,7 +339,16 @@ impl Exchange {
         let body = self.request.body.take();
         let UpstreamRequest { method, target, headers, .. } = &self.request;
         let head = http1::RequestHead { method, target, headers };
-        let response = connection.ask(&head, body, asked_at, route.response_timeout).await?;
+        let this = &*self;
+        let on_interim = move |cx: &std::task::Context<'_>, response| {
+            // HTTP/1.0 has no interim responses (RFC 9110 section 15.2).
+            if this.finish.version != Version::HTTP_10 {
+                this.attached.send_interim(cx, response);
+            }
+        };
+        let response = connection
+            .ask(&head, body, asked_at, route.response_timeout, self.table.limits.head_bytes_max, on_interim)
+            .await?;
         let max = self.table.limits.idle_per_upstream_max;
         let returning = self.finish.core.pool.returning(Arc::clone(&upstream.target), max);
         Ok(UpstreamResponse { response, from: UpstreamBody::Http1(Some((connection, returning))) })
@@ -353,10 +383,16 @@ impl Exchange {
             return Err(UpstreamError::Unsent(self.request.has_body.then(|| unsent.into_body())));
         }
         // An error in the client's body surfaces as a stream reset.
-        if upload.is_at_fault() {
-            return Err(UpstreamError::Unfinished);
+        if let Some(problem) = upload.fault() {
+            return Err(UpstreamError::Body(problem));
         }
-        Err(UpstreamError::Lost(io::Error::other(error.into_error())))
+        let error = error.into_error();
+        let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
+        if cause.is_some_and(|cause| cause.is_library() && cause.reason() == Some(h2::Reason::PROTOCOL_ERROR))
+        {
+            return Err(ProtocolViolation::Http2.into());
+        }
+        Err(UpstreamError::Lost(io::Error::other(error)))
     }
 
     /// Builds the HTTP/2 request, with the host in `:authority` and no connection headers (RFC 9113 sections
@@ -400,13 +436,14 @@ impl Exchange {
         }
         let UpstreamResponse { mut response, from } = answered;
         let agreed = response.headers().get(header::UPGRADE);
-        let is_agreed = agreed.is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
-        let (UpstreamBody::Http1(Some((connection, _))), true) = (from, is_agreed) else {
-            return Err(RequestError::BadAnswer);
+        let kind = self.request.upgrade.filter(|kind| agreed.is_some_and(|to| self.has_requested(*kind, to)));
+        let (UpstreamBody::Http1(Some((connection, _))), Some(kind), Some(client)) =
+            (from, kind, self.request.client.take())
+        else {
+            return Err(reject_response(upstream, ProtocolViolation::Upgrade));
         };
-        let client = self.request.client.take().ok_or(RequestError::BadAnswer)?;
         // Register the tunnel before checking the room, so that no move is missed between the two.
-        let tunnel = Tunnel::new(core, context, upstream, self.request.room, route.tunnel_idle_timeout);
+        let tunnel = Tunnel::new(core, context, upstream, self.request.room, route.tunnel_idle_timeout, kind);
         if let Some(room) = self.request.room
             && !self.request.has_body
             && core.rooms.remembered(room).is_some_and(|place| place != upstream.name)
@@ -414,16 +451,27 @@ impl Exchange {
             self.request.client = Some(client);
             return Ok(UpstreamResult::RoomMoved(room));
         }
-        tokio::task::spawn_local(tunnel.run(client, connection.into_parts()));
+        tokio::task::spawn_local(tunnel.run(client, connection));
         headers::prepare_response(response.headers_mut(), true);
         Ok(UpstreamResult::Answered(UpstreamResponse { response, from: UpstreamBody::Http1(None) }))
     }
+
+    /// Whether the request asked for an upgrade to this protocol.
+    fn has_requested(&self, kind: UpgradeKind, protocol: &HeaderValue) -> bool {
+        let is = |requested: &[u8]| protocol.as_bytes().eq_ignore_ascii_case(requested);
+        match kind {
+            UpgradeKind::WebSocket => is(b"websocket"),
+            UpgradeKind::Opaque => {
+                self.request.headers.to_map().get(header::UPGRADE).is_some_and(|sent| is(sent.as_bytes()))
+            }
+        }
+    }
 }
 
-/// Maps an error in the client's body to a request error.
-const fn fault_of_body(error: &BodyError) -> RequestError {
-    match error {
-        BodyError::TooLarge(_) => RequestError::TooLarge,
-        BodyError::Silent(_) | BodyError::Broken(_) => RequestError::Unfinished,
+/// Logs why an upstream's response is rejected, and returns the error for the client.
+fn reject_response(upstream: &Upstream, violation: ProtocolViolation) -> RequestError {
+    if upstream.load.rejection_log.should_log() {
+        tracing::warn!(upstream = %upstream.name, reason = %violation, "upstream response rejected; the client gets 502");
     }
+    RequestError::BadAnswer(violation)
 }

@@ -1,6 +1,7 @@
 //! Completes a response: headers, compression, counters and the access log.
 
 use crate::body::{ResponseBody, ResponseGuards};
+use crate::client_body::ClientBody;
 use crate::compress::EncodingPreference;
 use crate::context::{Context, Core};
 use crate::direct_response::RequestError;
@@ -9,11 +10,11 @@ use crate::headers;
 use crate::table::RoutingTable;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::Body;
-use hyper::body::Incoming;
 use std::rc::Rc;
 
 /// Builds the plain-text response for an error.
-pub(crate) fn error_response(problem: &RequestError, attached: ResponseGuards) -> Response<ResponseBody> {
+pub(crate) fn error_response(problem: &RequestError, mut attached: ResponseGuards) -> Response<ResponseBody> {
+    attached.log_error(problem);
     problem.answer().map(|bytes| ResponseBody::own(bytes, attached))
 }
 
@@ -21,7 +22,7 @@ pub(crate) fn error_response(problem: &RequestError, attached: ResponseGuards) -
 pub(crate) struct ResponseFinalizer {
     pub(crate) core: Rc<Core>,
     pub(crate) context: Rc<Context>,
-    pub(crate) is_http2: bool,
+    pub(crate) version: Version,
     /// Whether the client requested the trace headers.
     pub(crate) is_traced: bool,
     /// The index of the route, and the evaluated values for its response header edits.
@@ -34,13 +35,13 @@ impl ResponseFinalizer {
         core: &Rc<Core>,
         context: &Rc<Context>,
         table: &RoutingTable,
-        request: &Request<Incoming>,
+        request: &Request<ClientBody>,
     ) -> Self {
         let is_traced = table.limits.trace_headers
             && request.headers().get(headers::TRACE).is_some_and(|value| value == "1");
-        let is_http2 = request.version() == Version::HTTP_2;
+        let version = request.version();
         let (core, context) = (Rc::clone(core), Rc::clone(context));
-        Self { core, context, is_http2, is_traced, edits: None, encoding_preference: None }
+        Self { core, context, version, is_traced, edits: None, encoding_preference: None }
     }
 
     pub(crate) fn finish(
@@ -62,7 +63,7 @@ impl ResponseFinalizer {
             }
         }
         self.core.count(status);
-        if self.is_http2 {
+        if self.version == Version::HTTP_2 {
             // HTTP/2 signals closing at the connection level.
             response.headers_mut().remove(header::CONNECTION);
         } else if (self.context.group.is_leaving() || self.core.admission.is_nearly_full()) && !switches {

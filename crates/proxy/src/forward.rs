@@ -3,6 +3,7 @@
 use crate::access_log::Record;
 use crate::body::{RequestAccounting, ResponseBody, ResponseGuards};
 use crate::client_address::Origin;
+use crate::client_body::ClientBody;
 use crate::compress::EncodingPreference;
 use crate::context::{Context, Core};
 use crate::direct_response::{self, RequestError, WHO_PATH};
@@ -13,14 +14,16 @@ use crate::headers;
 use crate::host::Host;
 use crate::http2::current_stream;
 use crate::match_input::MatchInput;
+use crate::request_checks;
 use crate::sticky::Affinity;
 use crate::table::{Route, RoutingTable};
+use crate::upgrade::UpgradeKind;
 use crate::upload::RequestBody;
 use crate::upstream_headers::{ForwardedInfo, UpstreamHeaders};
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Response};
-use hyper::body::{Body, Incoming};
+use hyper::body::Body;
 use std::cell::OnceCell;
 use std::future::Future;
 use std::rc::Rc;
@@ -44,7 +47,7 @@ enum Dispatch {
 pub(crate) fn answer(
     core: &Rc<Core>,
     context: &Rc<Context>,
-    request: Request<Incoming>,
+    request: Request<ClientBody>,
 ) -> impl Future<Output = Result<Response<ResponseBody>, LeaseExpired>> + use<> {
     let begun = context.group.holds().then(|| begin(core, context, request));
     async move {
@@ -58,7 +61,7 @@ pub(crate) fn answer(
     }
 }
 
-fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<Incoming>) -> Dispatch {
+fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -> Dispatch {
     let began = Instant::now();
     context.waiting.busy(began);
     let table = core.table();
@@ -110,25 +113,23 @@ struct Router<'a> {
 impl Router<'_> {
     fn route(
         &self,
-        request: Request<Incoming>,
+        mut request: Request<ClientBody>,
         began: Instant,
         attached: &mut ResponseGuards,
         finish: &mut ResponseFinalizer,
     ) -> Result<RoutingResult, RequestError> {
-        if headers::size(request.headers()) > self.table.limits.head_bytes_max as usize {
-            return Err(RequestError::HeadTooLarge);
-        }
-        let host = Host::of(&request).ok_or(RequestError::NoHost)?;
-        if request.method() == Method::CONNECT {
-            return Err(RequestError::Method);
-        }
+        let checked = request_checks::check(&mut request, self.table.limits.head_bytes_max);
         let connection = self.context.client.ip();
         let trusted = &self.table.limits.trusted_proxies;
         let Context { port, scheme, .. } = *self.context;
         let origin = Origin::of(connection, port, scheme, request.headers(), trusted);
+        let host = checked.map_err(|problem| self.log_unrouted(&request, origin, problem))?;
         let (method, uri, headers) = (request.method(), request.uri(), request.headers());
         let facts = MatchInput { host: &host, method, uri, headers, origin, connection, id: OnceCell::new() };
-        let place = self.table.route(&facts).ok_or(RequestError::NoRoute)?;
+        let place = self
+            .table
+            .route(&facts)
+            .ok_or_else(|| self.log_unrouted(&request, origin, RequestError::NoRoute))?;
         let route = &self.table.routes[place];
         attached.counting = Some(RequestAccounting {
             tally: Arc::clone(&route.tally),
@@ -141,7 +142,7 @@ impl Router<'_> {
                 let cluster = &self.core.options.cluster;
                 let version = request.version();
                 let record =
-                    Record::new(origin, version, method, host.name(), uri.path(), cluster, &route.name);
+                    Record::new(origin, version, method, host.name(), uri.path(), cluster, Some(&route.name));
                 Box::new((record, log.clone()))
             }),
         });
@@ -159,16 +160,15 @@ impl Router<'_> {
         let room = route.rooms.room(cluster, uri);
         let affinity =
             route.sticky.map(|mode| Box::new(Affinity::of(mode, cluster, origin.scheme, uri, headers)));
-        let websocket = request.method() == Method::GET && headers::wants_websocket(request.headers());
-        let mut request = request;
-        let client = websocket.then(|| hyper::upgrade::on(&mut request));
+        let upgrade = UpgradeKind::of(&request, &route.upgrades);
+        let client = upgrade.map(|_| hyper::upgrade::on(&mut request));
         let (head, body) = request.into_parts();
         let forwarded = ForwardedInfo {
             origin,
             address: address.clone(),
             host: host.header_override(),
             version: head.version,
-            websocket,
+            upgrade,
         };
         let max = self.table.limits.body_bytes_max;
         let body = (!body.is_end_stream()).then(|| RequestBody::new(body, max, route.body_idle_timeout));
@@ -188,6 +188,7 @@ impl Router<'_> {
                 body,
                 has_body,
                 client,
+                upgrade,
                 room,
                 affinity,
                 address,
@@ -195,12 +196,34 @@ impl Router<'_> {
         ))
     }
 
+    /// Writes the access log entry of a request that reaches no route, and returns its error.
+    #[cold]
+    fn log_unrouted(
+        &self,
+        request: &Request<ClientBody>,
+        origin: Origin,
+        problem: RequestError,
+    ) -> RequestError {
+        if let Some(log) = &self.core.access_log {
+            let (host, cluster) = (Host::of(request), &self.core.options.cluster);
+            let (name, path) = (host.as_ref().map_or("", Host::name), request.uri().path());
+            let mut record =
+                Record::new(origin, request.version(), request.method(), name, path, cluster, None);
+            (record.status, record.error) = (problem.status().as_u16(), Some(problem.to_string()));
+            if request.method() != Method::HEAD {
+                record.bytes_out = problem.answer().body().len() as u64;
+            }
+            log.write(&record);
+        }
+        problem
+    }
+
     /// Sets the route's timeouts and rejects an oversized body. Returns the client's address as a header value.
     fn prepare(
         &self,
         route: &Route,
         origin: Origin,
-        request: &Request<Incoming>,
+        request: &Request<ClientBody>,
         attached: &ResponseGuards,
     ) -> Result<HeaderValue, RequestError> {
         self.context.waiting.set_stall(route.body_idle_timeout);

@@ -91,9 +91,13 @@ pub(crate) fn address(address: IpAddr) -> HeaderValue {
 }
 
 /// Prepares an upstream's response headers for the client.
-pub(crate) fn prepare_response(headers: &mut HeaderMap, websocket: bool) {
-    let upgrade = headers.get(header::UPGRADE).cloned().filter(|_| websocket);
+pub(crate) fn prepare_response(headers: &mut HeaderMap, is_upgrade: bool) {
+    let upgrade = headers.get(header::UPGRADE).cloned().filter(|_| is_upgrade);
+    let trailers: Vec<_> = headers.get_all(header::TRAILER).iter().cloned().collect();
     strip_hop_by_hop(headers);
+    for announced in trailers {
+        headers.append(header::TRAILER, announced);
+    }
     for name in [NODE, TOKEN] {
         headers.remove(name);
     }

@@ -14,6 +14,7 @@ pub(crate) struct Host {
 
 impl Host {
     /// Takes the host from an absolute target, or else from the single `Host` header (RFC 9112 section 3.2).
+    /// An HTTP/2 request without `:authority`, as proxies send it, has only that header.
     /// Returns `None` if the host is missing, invalid or ambiguous.
     pub(crate) fn of<B>(request: &Request<B>) -> Option<Self> {
         let mut headers = request.headers().get_all(header::HOST).iter();
@@ -21,8 +22,10 @@ impl Host {
         if second.is_some() {
             return None;
         }
-        if request.version() == Version::HTTP_2 {
-            return Self::of_pseudo_header(request.uri().authority()?, named);
+        if request.version() == Version::HTTP_2
+            && let Some(authority) = request.uri().authority()
+        {
+            return Self::of_pseudo_header(authority, named);
         }
         if named.is_none() && request.version() != Version::HTTP_10 {
             return None;

@@ -37,7 +37,7 @@ use tokio::time::Instant;
 use twinsite_connector::Stream;
 
 /// Maximum number of interim responses (RFC 9110 section 15.2). No legitimate upstream sends many.
-const INTERIM_MAX: u32 = 16;
+const INTERIM_MAX: u8 = 16;
 
 /// A connection to an upstream.
 pub(crate) struct Http1Connection {
@@ -62,9 +62,7 @@ pub(crate) enum UpstreamError {
     Unsent(Option<RequestBody>),
     /// An error in the client's body ended the request.
     #[error("{0}")]
-    Body(#[from] crate::upload::BodyError),
-    #[error("the rest of the body did not come")]
-    Unfinished,
+    Body(crate::direct_response::RequestError),
     #[error("timed out after {0:?}")]
     Late(Duration),
     #[error("{0}")]
@@ -96,27 +94,35 @@ impl Http1Connection {
     /// Sends a request and waits for the response head.
     ///
     /// `limit` counts from `begun`, and only while waiting for the upstream. An upload may take longer as
-    /// long as it makes progress.
-    pub(crate) fn ask<'a>(
+    /// long as it makes progress. `on_interim` receives the interim responses.
+    pub(crate) fn ask<'a, F: Fn(&Context<'_>, Response<()>)>(
         &'a mut self,
         request: &RequestHead<'_>,
         body: Option<RequestBody>,
         begun: Instant,
         limit: Duration,
-    ) -> impl Future<Output = Result<Response<()>, UpstreamError>> + use<'a> {
+        head_bytes_max: u32,
+        on_interim: F,
+    ) -> impl Future<Output = Result<Response<()>, UpstreamError>> + use<'a, F> {
         self.sending.begin(request, body);
         self.limit = limit;
         let asked_for_head = *request.method == http::Method::HEAD;
         let mut interim = 0;
         poll_fn(move |cx| {
             loop {
-                if let Some((length, head)) = self.read_head(asked_for_head)? {
+                if let Some((length, head)) = self.read_head(asked_for_head, head_bytes_max)? {
                     drop(self.read.split_to(length));
                     let status = head.response.status();
                     if status.is_informational() && status != http::StatusCode::SWITCHING_PROTOCOLS {
                         interim += 1;
                         if interim > INTERIM_MAX {
-                            return Poll::Ready(Err(ProtocolViolation::Head.into()));
+                            return Poll::Ready(Err(ProtocolViolation::TooManyInterim.into()));
+                        }
+                        // The proxy answers `Expect` itself.
+                        if status != http::StatusCode::CONTINUE {
+                            let mut response = head.response;
+                            response.headers_mut().remove(http::header::CONTENT_LENGTH);
+                            on_interim(cx, response);
                         }
                         continue;
                     }
@@ -126,7 +132,7 @@ impl Http1Connection {
                 // An upstream that does not read the whole request may still have responded.
                 match self.sending.poll(cx, &mut self.stream) {
                     Poll::Ready(Err(sending::SendError::Body(error))) => {
-                        return Poll::Ready(Err(error.into()));
+                        return Poll::Ready(Err(UpstreamError::Body((&error).into())));
                     }
                     Poll::Ready(Err(sending::SendError::Unsent)) => {
                         return Poll::Ready(Err(UpstreamError::Unsent(self.sending.take_back())));
@@ -143,8 +149,16 @@ impl Http1Connection {
         })
     }
 
-    fn read_head(&self, asked_for_head: bool) -> Result<Option<(usize, head::Head)>, ProtocolViolation> {
-        if self.read.is_empty() { Ok(None) } else { head::read(&self.read, asked_for_head) }
+    fn read_head(
+        &self,
+        asked_for_head: bool,
+        bytes_max: u32,
+    ) -> Result<Option<(usize, head::Head)>, ProtocolViolation> {
+        if self.read.is_empty() {
+            Ok(None)
+        } else {
+            head::read(&self.read, asked_for_head, bytes_max as usize)
+        }
     }
 
     /// Reads more bytes. End of stream is an error.
@@ -194,7 +208,7 @@ impl Http1Connection {
     }
 
     /// Sends the rest of a request after an early response. Some servers respond with success first and keep reading.
-    pub(crate) async fn finish_sending(mut self: Box<Self>) {
+    pub(crate) async fn finish_sending(&mut self) {
         let begun = Instant::now();
         poll_fn(|cx| {
             if self.sending.poll(cx, &mut self.stream).is_ready() {
@@ -211,9 +225,11 @@ impl Http1Connection {
         !self.sending.is_over()
     }
 
-    /// Returns the stream of an upgraded connection, and the bytes already read from it.
-    pub(crate) fn into_parts(self: Box<Self>) -> (Stream, Bytes) {
-        (self.stream, self.read)
+    /// Returns the stream of an upgraded connection, and the bytes already read from it. The new protocol
+    /// begins after the request body, so that is sent first. Returns `None` if it cannot be sent.
+    pub(crate) async fn into_upgraded(mut self: Box<Self>) -> Option<(Stream, Bytes)> {
+        self.finish_sending().await;
+        self.sending.is_done().then_some((self.stream, self.read))
     }
 }
 
@@ -248,7 +264,7 @@ mod tests {
         let (target, passed) =
             (PathAndQuery::from_static("/x?y"), UpstreamHeaders::Edited(headers(&[("host", "a")])));
         let request = RequestHead { method: &method, target: &target, headers: &passed };
-        connection.ask(&request, None, Instant::now(), limit).await
+        connection.ask(&request, None, Instant::now(), limit, 1024, |_, _| ()).await
     }
 
     async fn body(connection: &mut Http1Connection) -> Vec<u8> {
@@ -301,7 +317,7 @@ mod tests {
             (&b"HTTP/1.1 200 OK\r\n"[..], false),
             (b"", false),
             (b"SSH-2.0-OpenSSH\r\n", true),
-            (&b"HTTP/1.1 100 Continue\r\n\r\n".repeat(INTERIM_MAX as usize + 1), true),
+            (&b"HTTP/1.1 100 Continue\r\n\r\n".repeat(usize::from(INTERIM_MAX) + 1), true),
         ] {
             let (mut connection, mut there) = connected().await;
             there.write_all(response).await.unwrap();

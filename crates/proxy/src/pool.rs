@@ -125,16 +125,22 @@ impl Pool {
         &self,
         target: &Arc<ConnectTarget>,
         timeout: Duration,
+        head_bytes_max: u32,
         now: Instant,
     ) -> Result<Connection, ConnectError> {
         if let Some(sender) = self.take_pooled(target, now) {
             return Ok(Connection { sender, reused: true });
         }
         // Boxed only when needed. Inline, this state would be moved with every request.
-        Box::pin(self.make(target, timeout)).await
+        Box::pin(self.make(target, timeout, head_bytes_max)).await
     }
 
-    async fn make(&self, target: &Arc<ConnectTarget>, timeout: Duration) -> Result<Connection, ConnectError> {
+    async fn make(
+        &self,
+        target: &Arc<ConnectTarget>,
+        timeout: Duration,
+        head_bytes_max: u32,
+    ) -> Result<Connection, ConnectError> {
         if self.connector.may_speak_http2(target) {
             // One connection is opened for all waiting requests.
             let making = Rc::clone(self.making.borrow_mut().entry(Arc::clone(target)).or_default());
@@ -146,9 +152,9 @@ impl Pool {
                 return Ok(Connection { sender, reused: true });
             }
             let left = timeout.saturating_sub(begun.elapsed());
-            return self.fresh(target, Purpose::Requests, left).await;
+            return self.fresh(target, Purpose::Requests, left, head_bytes_max).await;
         }
-        self.fresh(target, Purpose::Requests, timeout).await
+        self.fresh(target, Purpose::Requests, timeout, head_bytes_max).await
     }
 
     /// Opens a new connection.
@@ -157,6 +163,7 @@ impl Pool {
         target: &Arc<ConnectTarget>,
         purpose: Purpose,
         timeout: Duration,
+        head_bytes_max: u32,
     ) -> Result<Connection, ConnectError> {
         let (stream, spoken) = self.connector.connect(target, purpose, timeout).await?;
         let sender = match spoken {
@@ -165,6 +172,7 @@ impl Pool {
                 let mut builder = http2::Builder::new(LocalExecutor);
                 builder
                     .timer(TokioTimer::new())
+                    .max_header_list_size(head_bytes_max)
                     .keep_alive_interval(PING_EVERY)
                     .keep_alive_timeout(PONG_TIMEOUT);
                 let shaken = builder.handshake(TokioIo::new(stream)).await;
@@ -230,9 +238,9 @@ impl Pool {
 
 impl PoolReturn {
     /// Returns the connection to the pool if it is reusable.
-    pub(crate) fn give_back(self, connection: Box<Http1Connection>) {
+    pub(crate) fn give_back(self, mut connection: Box<Http1Connection>) {
         if connection.is_sending() {
-            tokio::task::spawn_local(connection.finish_sending());
+            tokio::task::spawn_local(async move { connection.finish_sending().await });
             return;
         }
         if !connection.is_reusable() {
@@ -273,11 +281,11 @@ mod tests {
                 }
             });
             let pool = Pool::new(DialMap::default());
-            let made = pool.connection(&target, SOON, Instant::now()).await.unwrap();
+            let made = pool.connection(&target, SOON, 1024, Instant::now()).await.unwrap();
             assert!(!made.reused);
             give_back(&pool, &target, made.sender);
             assert!(pool.take_pooled(&other, Instant::now()).is_none());
-            let kept = pool.connection(&target, SOON, Instant::now()).await.unwrap();
+            let kept = pool.connection(&target, SOON, 1024, Instant::now()).await.unwrap();
             assert!(kept.reused && pool.idle.borrow()[&target].is_empty());
             give_back(&pool, &target, kept.sender);
             for entry in pool.idle.borrow_mut().values_mut().flatten() {

@@ -1,5 +1,6 @@
 //! The routing table: all data that requests need, computed once per change of the replicated state.
 
+use crate::admission::LogThrottle;
 use crate::edits::Edits;
 use crate::loss::LossDetector;
 use crate::match_input::MatchInput;
@@ -75,6 +76,8 @@ pub(crate) struct UpstreamLoad {
     pub(crate) slow_start_state: SlowStart,
     /// Whether the upstream was unhealthy in the previous table.
     pub(crate) was_unhealthy: AtomicBool,
+    /// Limits the warnings about rejected responses.
+    pub(crate) rejection_log: LogThrottle,
 }
 
 impl Default for UpstreamLoad {
@@ -87,6 +90,7 @@ impl Default for UpstreamLoad {
             outlier_detector: OutlierDetector::default(),
             slow_start_state: SlowStart::default(),
             was_unhealthy: AtomicBool::new(false),
+            rejection_log: LogThrottle::new(),
         }
     }
 }
@@ -155,6 +159,8 @@ pub(crate) struct Route {
     pub(crate) is_uneven: bool,
     pub(crate) rooms: RoomSelector,
     pub(crate) sticky: Option<Sticky>,
+    /// The protocols besides WebSocket to which a request may upgrade.
+    pub(crate) upgrades: Vec<String>,
     pub(crate) connect_timeout: Duration,
     pub(crate) response_timeout: Duration,
     pub(crate) body_idle_timeout: Duration,
@@ -360,6 +366,7 @@ impl Route {
             is_uneven,
             rooms: RoomSelector::of(spec),
             sticky: spec.sticky,
+            upgrades: spec.upgrades.clone(),
             connect_timeout: spec.connect_timeout.0,
             response_timeout: spec.response_timeout.0,
             body_idle_timeout: spec.body_idle_timeout.0,

@@ -1,15 +1,18 @@
-//! WebSocket tunnels. A tunnel copies bytes in both directions until one side closes, both are idle, or this
-//! node must close it.
+//! Tunnels for WebSockets and other upgrades. A tunnel copies bytes in both directions until one side closes,
+//! both are idle, or this node must close it.
 
 use crate::client_stream::ClientStream;
 use crate::context::{ConnectionGuard, Context, Core};
 use crate::frames::{FrameBoundary, GOING_AWAY, SERVICE_RESTART};
 use crate::group::{CloseMode, CountGuard, CounterKind, Phase, cut_off};
+use crate::http1::Http1Connection;
+use crate::http1_client_io::Http1ClientIo;
 use crate::live_rooms::{CloseReason, CloseSignal, LiveRoom};
 use crate::poll_on_wake::poll_on_wake;
 use crate::read_ahead::read_and;
 use crate::table::{Upstream, UpstreamGuard, UpstreamLoad};
 use crate::timers::coarse_now;
+use crate::upgrade::UpgradeKind;
 use bytes::Bytes;
 use hyper::upgrade::{OnUpgrade, Parts};
 use hyper_util::rt::TokioIo;
@@ -88,6 +91,7 @@ enum Event {
 
 /// A tunnel that is about to start. It is counted from its creation, so that it is never untracked.
 pub(crate) struct Tunnel {
+    kind: UpgradeKind,
     idle: Duration,
     phases: watch::Receiver<Phase>,
     given_up: watch::Receiver<bool>,
@@ -106,8 +110,10 @@ impl Tunnel {
         upstream: &Upstream,
         room: Option<RoomKey>,
         idle: Duration,
+        kind: UpgradeKind,
     ) -> Self {
         Self {
+            kind,
             idle,
             phases: context.group.phases(),
             given_up: upstream.load.given_up.subscribe(),
@@ -120,9 +126,13 @@ impl Tunnel {
     }
 
     /// Copies bytes until the tunnel ends.
-    pub(crate) fn run(mut self, client: OnUpgrade, upstream: (Stream, Bytes)) -> impl Future<Output = ()> {
+    #[allow(clippy::manual_async_fn, reason = "see the comment inside")]
+    pub(crate) fn run(
+        mut self,
+        client: OnUpgrade,
+        upstream: Box<Http1Connection>,
+    ) -> impl Future<Output = ()> {
         // An `async fn` would store its arguments twice, for as long as the tunnel is open.
-        let upstream = Box::new(upstream);
         async move {
             let Some(mut copy) = Box::pin(self.connect(client, upstream)).await else { return };
             let ended = self.relay(&mut copy).await;
@@ -132,23 +142,24 @@ impl Tunnel {
     }
 
     /// Waits for the upgrade of the client's connection.
-    async fn connect(&mut self, client: OnUpgrade, upstream: Box<(Stream, Bytes)>) -> Option<Relay> {
-        let client = tokio::select! {
+    async fn connect(&mut self, client: OnUpgrade, upstream: Box<Http1Connection>) -> Option<Relay> {
+        let upgraded = async { Some((upstream.into_upgraded().await?, client.await.ok()?)) };
+        let ((upstream, from_upstream), client) = tokio::select! {
             biased;
-            client = client => client.ok()?,
+            both = upgraded => both?,
             () = cut_off(&mut self.phases) => return None,
         };
-        let Ok(Parts { io, read_buf: from_client, .. }) = client.downcast::<TokioIo<ClientStream>>() else {
-            tracing::error!("WebSocket upgrade on an unknown connection type");
+        let Ok(Parts { io, read_buf, .. }) = client.downcast::<TokioIo<Http1ClientIo>>() else {
+            tracing::error!("upgrade on an unknown connection type");
             return None;
         };
-        let (upstream, from_upstream) = *upstream;
+        let (client, from_client) = io.into_inner().into_parts(read_buf);
         Some(Relay {
-            client: io.into_inner(),
+            client,
             upstream,
             to_upstream: Direction::new(from_client),
             to_client: Direction::new(from_upstream),
-            boundary: FrameBoundary::default(),
+            boundary: (self.kind == UpgradeKind::WebSocket).then(FrameBoundary::default),
             active: coarse_now(),
             holding_back: false,
             upwards_first: true,
@@ -160,7 +171,7 @@ impl Tunnel {
     /// Copies bytes, and then sends the close frame that the reason for the end requires.
     async fn relay(&mut self, copy: &mut Relay) -> EndReason {
         let ended = self.carry(copy).await;
-        if let Some(goodbye) = ended.close_frame() {
+        if let Some(goodbye) = ended.close_frame().filter(|_| self.kind == UpgradeKind::WebSocket) {
             tokio::select! {
                 biased;
                 () = cut_off(&mut self.phases) => {}
@@ -248,8 +259,8 @@ struct Relay {
     upstream: Stream,
     to_upstream: Direction,
     to_client: Direction,
-    /// The client's position in the frame stream.
-    boundary: FrameBoundary,
+    /// The client's position in the frame stream; `None` for other protocols than WebSocket.
+    boundary: Option<FrameBoundary>,
     /// Time of the last data from either side, by [`coarse_now`].
     active: Duration,
     /// Stop reading from the upstream once the client is at a frame boundary.
@@ -295,9 +306,14 @@ impl Relay {
     fn poll_down(&mut self, cx: &mut Waker<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
         let (boundary, holding_back) = (&mut self.boundary, self.holding_back);
         self.to_client.poll(cx, &mut self.upstream, &mut self.client, moved, |bytes| {
+            let Some(boundary) = boundary else { return true };
             boundary.take(bytes);
             !holding_back || !boundary.is_between_frames()
         })
+    }
+
+    fn is_between_frames(&self) -> bool {
+        self.boundary.as_ref().is_some_and(FrameBoundary::is_between_frames) && self.to_client.is_empty()
     }
 
     /// Sends this close frame at a frame boundary, so that the client reconnects. Then waits briefly for the
@@ -305,14 +321,12 @@ impl Relay {
     async fn send_close_frame(&mut self, close: [u8; 4]) {
         self.holding_back = true;
         let between = poll_fn(|cx| {
-            if self.boundary.is_between_frames() && self.to_client.is_empty() {
+            if self.is_between_frames() {
                 return Poll::Ready(true);
             }
             match self.poll(cx) {
                 Poll::Ready(_) => Poll::Ready(false),
-                Poll::Pending if self.boundary.is_between_frames() && self.to_client.is_empty() => {
-                    Poll::Ready(true)
-                }
+                Poll::Pending if self.is_between_frames() => Poll::Ready(true),
                 Poll::Pending => Poll::Pending,
             }
         });

@@ -1,10 +1,11 @@
 //! The request body that is sent to an upstream, with a size limit and an idle timeout.
 
+use crate::client_body::ClientBody;
+use crate::direct_response::RequestError;
 use crate::timers::IdleTimeout;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use hyper::body::Incoming;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -18,8 +19,20 @@ pub(crate) enum BodyError {
     TooLarge(u64),
     #[error("nothing came for {0:?}")]
     Silent(Duration),
+    #[error("a chunk is malformed")]
+    Malformed,
     #[error(transparent)]
-    Broken(#[from] hyper::Error),
+    Broken(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl From<&BodyError> for RequestError {
+    fn from(error: &BodyError) -> Self {
+        match error {
+            BodyError::TooLarge(_) => Self::TooLarge,
+            BodyError::Malformed => Self::MalformedBody,
+            BodyError::Silent(_) | BodyError::Broken(_) => Self::Unfinished,
+        }
+    }
 }
 
 /// The side that a request in flight is waiting for.
@@ -41,12 +54,13 @@ pub(crate) struct Upload(Rc<Progress>);
 struct Progress {
     turn: Cell<UploadState>,
     bytes: Cell<u64>,
+    fault: OnceCell<RequestError>,
 }
 
 impl Upload {
-    /// Whether the request failed because of its own body.
-    pub(crate) fn is_at_fault(&self) -> bool {
-        matches!(self.0.turn.get(), UploadState::Fault)
+    /// Returns the error if the request failed because of its own body.
+    pub(crate) fn fault(&self) -> Option<RequestError> {
+        self.0.fault.get().cloned()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -81,7 +95,7 @@ impl Upload {
 #[derive(Debug)]
 pub(crate) struct RequestBody {
     /// `None` after the end of the body.
-    inner: Option<Incoming>,
+    inner: Option<ClientBody>,
     /// Data that was read but not sent.
     returned: Bytes,
     left: u64,
@@ -92,15 +106,18 @@ pub(crate) struct RequestBody {
 
 impl RequestBody {
     /// A `max` of zero means no limit.
-    pub(crate) fn new(inner: Incoming, max: u64, silence: Duration) -> Self {
+    pub(crate) fn new(inner: ClientBody, max: u64, silence: Duration) -> Self {
         let left = if max == 0 { u64::MAX } else { max };
         Self { inner: Some(inner), left, max, silence: IdleTimeout::new(silence), ..Self::none() }
     }
 
     /// Creates an empty body.
     pub(crate) fn none() -> Self {
-        let progress =
-            Progress { turn: Cell::new(UploadState::Upstreams(Instant::now())), bytes: Cell::new(0) };
+        let progress = Progress {
+            turn: Cell::new(UploadState::Upstreams(Instant::now())),
+            bytes: Cell::new(0),
+            fault: OnceCell::new(),
+        };
         let silence = IdleTimeout::new(Duration::ZERO);
         Self {
             inner: None,
@@ -124,6 +141,13 @@ impl RequestBody {
     fn turn(&self, turn: UploadState) {
         self.upload.0.turn.set(turn);
     }
+
+    /// Records an error of the body, and returns it.
+    fn fail(&self, error: BodyError) -> BodyError {
+        self.turn(UploadState::Fault);
+        self.upload.0.fault.get_or_init(|| (&error).into());
+        error
+    }
 }
 
 impl Body for RequestBody {
@@ -142,12 +166,11 @@ impl Body for RequestBody {
         let Poll::Ready(frame) = Pin::new(inner).poll_frame(cx) else {
             this.turn(UploadState::Clients);
             ready!(this.silence.poll_expired(cx));
-            this.turn(UploadState::Fault);
-            return Poll::Ready(Some(Err(BodyError::Silent(this.silence.limit()))));
+            return Poll::Ready(Some(Err(this.fail(BodyError::Silent(this.silence.limit())))));
         };
         this.turn(UploadState::Upstreams(Instant::now()));
         this.silence.reset();
-        let frame = frame.transpose().inspect_err(|_| this.turn(UploadState::Fault))?;
+        let frame = frame.transpose().map_err(|error| this.fail(error))?;
         let Some(frame) = frame else {
             this.inner = None;
             return Poll::Ready(None);
@@ -156,20 +179,17 @@ impl Body for RequestBody {
         this.upload.0.bytes.set(this.upload.bytes() + size);
         match this.left.checked_sub(size) {
             Some(left) => this.left = left,
-            None => {
-                this.turn(UploadState::Fault);
-                return Poll::Ready(Some(Err(BodyError::TooLarge(this.max))));
-            }
+            None => return Poll::Ready(Some(Err(this.fail(BodyError::TooLarge(this.max))))),
         }
         Poll::Ready(Some(Ok(frame)))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.returned.is_empty() && self.inner.as_ref().is_none_or(Incoming::is_end_stream)
+        self.returned.is_empty() && self.inner.as_ref().is_none_or(ClientBody::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        let hint = self.inner.as_ref().map_or_else(|| SizeHint::with_exact(0), Incoming::size_hint);
+        let hint = self.inner.as_ref().map_or_else(|| SizeHint::with_exact(0), ClientBody::size_hint);
         let exact = hint.exact().map(|left| SizeHint::with_exact(left + self.returned.len() as u64));
         exact.unwrap_or(hint)
     }

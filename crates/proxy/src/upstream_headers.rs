@@ -9,6 +9,7 @@ use crate::headers::{
     self, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP, named_in_connection,
 };
 use crate::match_input::scheme_name;
+use crate::upgrade::UpgradeKind;
 use http::Version;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
@@ -30,8 +31,8 @@ pub(crate) struct ForwardedInfo {
     pub(crate) host: Option<HeaderValue>,
     /// The client's HTTP version.
     pub(crate) version: Version,
-    /// Whether the request is a WebSocket upgrade.
-    pub(crate) websocket: bool,
+    /// The upgrade to request, if any.
+    pub(crate) upgrade: Option<UpgradeKind>,
 }
 
 /// Classifies a request header by its source.
@@ -57,9 +58,20 @@ fn source_of(name: &HeaderName) -> HeaderSource {
         "x-forwarded-port" => HeaderSource::ForwardedPort,
         "content-length" | "expect" | "forwarded" | "x-forwarded-for" | "x-forwarded-proto" | "x-real-ip"
         | "x-twinsite-trace" => HeaderSource::Ours,
-        name if headers::is_hop_by_hop(name) => HeaderSource::Ours,
+        name if headers::is_hop_by_hop(name) || imitates_forwarding_header(name) => HeaderSource::Ours,
         _ => HeaderSource::Clients,
     }
+}
+
+/// Whether a name is that of a forwarding header with underscores for dashes. CGI and WSGI servers merge the two.
+fn imitates_forwarding_header(name: &str) -> bool {
+    let begins_with = |prefix: &str| {
+        let dashed = name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
+        dashed.take(prefix.len()).eq(prefix.bytes())
+    };
+    name.starts_with('x')
+        && name.contains('_')
+        && (begins_with("x-forwarded-") || (name.len() == "x-real-ip".len() && begins_with("x-real-ip")))
 }
 
 impl UpstreamHeaders {
@@ -125,9 +137,12 @@ impl ForwardedInfo {
         if takes_trailers {
             give(&header::TE, &HeaderValue::from_static("trailers"));
         }
-        if self.websocket {
+        if let Some(kind) = self.upgrade {
             give(&header::CONNECTION, &HeaderValue::from_static("upgrade"));
-            give(&header::UPGRADE, &HeaderValue::from_static("websocket"));
+            match headers.get(header::UPGRADE).filter(|_| kind == UpgradeKind::Opaque) {
+                Some(protocol) => give(&header::UPGRADE, protocol),
+                None => give(&header::UPGRADE, &HeaderValue::from_static("websocket")),
+            }
         }
         give(&FORWARDED_FOR, &self.address);
         give(&REAL_IP, &self.address);
@@ -176,7 +191,7 @@ mod tests {
         let scheme = if is_trusted { Scheme::Https } else { Scheme::Http };
         let client = "192.0.2.7".parse().unwrap();
         let origin = Origin { client, port: 8080, is_trusted, scheme };
-        ForwardedInfo { origin, address: headers::address(client), host: None, version, websocket: false }
+        ForwardedInfo { origin, address: headers::address(client), host: None, version, upgrade: None }
     }
 
     fn passed(pairs: &[(&'static str, &'static str)], forwarded: ForwardedInfo) -> HeaderMap {
@@ -276,7 +291,10 @@ mod tests {
 
     #[test]
     fn a_websocket_request_gets_upgrade_headers() {
-        let forwarded = ForwardedInfo { websocket: true, ..forwarded_info(false, Version::HTTP_11) };
+        let forwarded = ForwardedInfo {
+            upgrade: Some(UpgradeKind::WebSocket),
+            ..forwarded_info(false, Version::HTTP_11)
+        };
         let map = passed(
             &[("host", "x"), ("connection", "keep-alive, Upgrade"), ("upgrade", "WebSocket")],
             forwarded,

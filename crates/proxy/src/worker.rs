@@ -109,6 +109,7 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
     let name_header =
         HeaderValue::from_str(options.name.as_str()).unwrap_or_else(|_| HeaderValue::from_static("unnamed")); // names are letters, digits and dashes
     let class = |class: &'static str| metrics::counter!("twinsite_proxy_answers_total", "class" => class);
+    crate::rejections::register();
     let core = Rc::new(Core {
         number,
         access_log,

@@ -42,8 +42,20 @@ pub(super) enum BodyItem {
 pub(crate) enum ProtocolViolation {
     #[error("the response head is not valid HTTP/1.1")]
     Head,
-    #[error("the response head is too large")]
+    #[error("a header line is folded or has an invalid name")]
+    HeaderName,
+    #[error("a header value contains a control character")]
+    HeaderValue,
+    #[error("the response head is larger than proxy.head_bytes_max")]
     HeadTooLarge,
+    #[error("the response has too many headers")]
+    TooManyHeaders,
+    #[error("too many interim responses came before it")]
+    TooManyInterim,
+    #[error("it switches to a protocol that the client did not request")]
+    Upgrade,
+    #[error("it is not valid HTTP/2, or its head is larger than proxy.head_bytes_max")]
+    Http2,
     #[error("the response length is ambiguous or invalid")]
     Length,
     #[error("a response chunk is malformed")]

@@ -28,7 +28,7 @@ type ParsedResponse = (StatusCode, HeaderMap, Vec<u8>);
 fn ours(sent: &[u8]) -> Option<ParsedResponse> {
     let mut read = Bytes::copy_from_slice(sent);
     let head = loop {
-        let (length, head) = head::read(&read, false).ok()??;
+        let (length, head) = head::read(&read, false, 64 * 1024).ok()??;
         drop(read.split_to(length));
         let status = head.response.status();
         if status == StatusCode::SWITCHING_PROTOCOLS || !status.is_informational() {

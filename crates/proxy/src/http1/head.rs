@@ -9,10 +9,10 @@ use httparse::{ParserConfig, Status};
 use hyper::ext::ReasonPhrase;
 use std::mem::MaybeUninit;
 
+/// Number of headers that are parsed without an allocation.
+const HEADERS_USUAL: usize = 100;
 /// Maximum number of headers.
-const HEADERS_MAX: usize = 100;
-/// Maximum size of the head in bytes.
-const BYTES_MAX: usize = 64 * 1024;
+const HEADERS_MAX: usize = 1_000;
 
 /// A response head without its hop-by-hop headers.
 #[derive(Debug)]
@@ -26,14 +26,34 @@ pub(super) struct Head {
 /// Parses a complete head and returns it with its length; `None` if it is incomplete.
 ///
 /// `asked_for_head` marks a HEAD request, whose response states a length but has no body.
-pub(super) fn read(read: &Bytes, asked_for_head: bool) -> Result<Option<(usize, Head)>, ProtocolViolation> {
-    let mut lines = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+pub(super) fn read(
+    read: &Bytes,
+    asked_for_head: bool,
+    bytes_max: usize,
+) -> Result<Option<(usize, Head)>, ProtocolViolation> {
+    match parse(read, asked_for_head, bytes_max, &mut [const { MaybeUninit::uninit() }; HEADERS_USUAL]) {
+        Err(ProtocolViolation::TooManyHeaders) => {
+            parse(read, asked_for_head, bytes_max, &mut vec![MaybeUninit::uninit(); HEADERS_MAX])
+        }
+        parsed => parsed,
+    }
+}
+
+fn parse<'a>(
+    read: &'a Bytes,
+    asked_for_head: bool,
+    bytes_max: usize,
+    lines: &mut [MaybeUninit<httparse::Header<'a>>],
+) -> Result<Option<(usize, Head)>, ProtocolViolation> {
     let mut parsed = httparse::Response::new(&mut []);
-    let parsing = ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, read, &mut lines);
+    let parsing = ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, read, lines);
     let length = match parsing {
-        Ok(Status::Complete(length)) if length <= BYTES_MAX => length,
-        Ok(Status::Partial) if read.len() < BYTES_MAX => return Ok(None),
-        Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(ProtocolViolation::HeadTooLarge),
+        Ok(Status::Complete(length)) if length <= bytes_max => length,
+        Ok(Status::Partial) if read.len() < bytes_max => return Ok(None),
+        Ok(_) => return Err(ProtocolViolation::HeadTooLarge),
+        Err(httparse::Error::TooManyHeaders) => return Err(ProtocolViolation::TooManyHeaders),
+        Err(httparse::Error::HeaderName) => return Err(ProtocolViolation::HeaderName),
+        Err(httparse::Error::HeaderValue) => return Err(ProtocolViolation::HeaderValue),
         Err(_) => return Err(ProtocolViolation::Head),
     };
     let status =
@@ -102,6 +122,8 @@ impl FramingHeaders {
                 self.keeps_alive |= says("keep-alive");
                 self.named.extend(named_in(value));
             }
+            // hyper sends only the trailers that this header announces.
+            "trailer" => return true,
             "x-twinsite-node" | "x-twinsite-token" => {}
             name => return !is_hop_by_hop(name),
         }
@@ -145,8 +167,10 @@ fn content_length(value: &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
+    const BYTES_MAX: usize = 64 * 1024;
+
     fn head(text: &str) -> Result<Option<(usize, Head)>, ProtocolViolation> {
-        read(&Bytes::copy_from_slice(text.as_bytes()), false)
+        read(&Bytes::copy_from_slice(text.as_bytes()), false, BYTES_MAX)
     }
 
     fn whole(text: &str) -> Head {
@@ -211,16 +235,16 @@ mod tests {
         for end in 1..text.len() {
             assert!(matches!(head(&text[..end]), Ok(None)), "{end}");
         }
-        for wrong in
-            ["HTTP/2 200 OK\r\n", "hello\r\n", "HTTP/1.1 099 OK\r\n\r\n", "HTTP/1.1 200 OK\r\nA B: 1\r\n\r\n"]
-        {
+        for wrong in ["HTTP/2 200 OK\r\n", "hello\r\n", "HTTP/1.1 099 OK\r\n\r\n"] {
             assert!(matches!(head(wrong), Err(ProtocolViolation::Head)), "{wrong}");
         }
         let many = "A: 1\r\n".repeat(HEADERS_MAX + 1);
         let long = format!("A: {}\r\n", "x".repeat(BYTES_MAX));
-        for large in [many, long] {
+        for (large, violation) in
+            [(many, ProtocolViolation::TooManyHeaders), (long, ProtocolViolation::HeadTooLarge)]
+        {
             let text = format!("HTTP/1.1 200 OK\r\n{large}");
-            assert!(matches!(head(&text), Err(ProtocolViolation::HeadTooLarge)));
+            assert_eq!(head(&text).err(), Some(violation));
         }
     }
 }

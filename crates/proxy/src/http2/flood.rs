@@ -3,8 +3,11 @@
 //!
 //! A connection that exceeds its budget is closed (CVE-2019-9512, -9514, -9515, -9518; CVE-2023-44487; CVE-2024-27316).
 
+use super::resets::ResetScanner;
+use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -110,15 +113,26 @@ const fn cost(kind: u8, flags: u8, length: u32) -> u32 {
     }
 }
 
+/// Events in a connection's traffic. The reader of a field clears it.
+#[derive(Debug, Default)]
+pub(super) struct TrafficReport {
+    /// Whether the client has sent a byte.
+    pub(super) has_read: Cell<bool>,
+    /// Number of streams that h2 has reset as malformed.
+    pub(super) rejections: Cell<u32>,
+}
+
 /// A connection with flood protection.
 pub(crate) struct FloodGuard<T> {
     inner: T,
     follower: FrameBudget,
+    resets: ResetScanner,
+    report: Rc<TrafficReport>,
 }
 
 impl<T> FloodGuard<T> {
-    pub(crate) fn new(inner: T) -> Self {
-        Self { inner, follower: FrameBudget::new() }
+    pub(super) fn new(inner: T, report: Rc<TrafficReport>) -> Self {
+        Self { inner, follower: FrameBudget::new(), resets: ResetScanner::default(), report }
     }
 }
 
@@ -131,6 +145,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for FloodGuard<T> {
         let before = buf.filled().len();
         let this = &mut *self;
         ready!(Pin::new(&mut this.inner).poll_read(cx, buf))?;
+        this.report.has_read.set(true);
         if let Err(error) = this.follower.take(&buf.filled()[before..]) {
             metrics::counter!("twinsite_proxy_floods_total").increment(1);
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, error)));
@@ -140,9 +155,19 @@ impl<T: AsyncRead + Unpin> AsyncRead for FloodGuard<T> {
 }
 
 impl<T: AsyncWrite + Unpin> FloodGuard<T> {
-    fn count(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    fn count(
+        &mut self,
+        bufs: &[io::IoSlice<'_>],
+        written: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = &written {
             self.follower.wrote(*bytes);
+            let mut left = *bytes;
+            for buf in bufs {
+                let part = &buf[..left.min(buf.len())];
+                left -= part.len();
+                self.report.rejections.set(self.report.rejections.get() + self.resets.scan(part));
+            }
         }
         written
     }
@@ -151,7 +176,7 @@ impl<T: AsyncWrite + Unpin> FloodGuard<T> {
 impl<T: AsyncWrite + Unpin> AsyncWrite for FloodGuard<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.inner).poll_write(cx, buf);
-        self.count(written)
+        self.count(&[io::IoSlice::new(buf)], written)
     }
 
     fn poll_write_vectored(
@@ -160,7 +185,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for FloodGuard<T> {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.inner).poll_write_vectored(cx, bufs);
-        self.count(written)
+        self.count(bufs, written)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -3,6 +3,7 @@
 //! An HTTP/2 client can close the window of one stream and keep the connection alive. The body would never be
 //! polled again, and its upstream would wait indefinitely.
 
+use http::Response;
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -11,15 +12,16 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// The stall timeout of one stream.
+/// The state that a stream's task shares with its request: the stall timeout, and interim responses.
 #[derive(Debug, Default)]
-pub(crate) struct StreamTimeout {
+pub(crate) struct StreamState {
     /// Time at which the last body frame was produced, if the body has not been polled since.
     waiting_since: Cell<Option<Instant>>,
     limit: Cell<Duration>,
+    interim: RefCell<Vec<Response<()>>>,
 }
 
-impl StreamTimeout {
+impl StreamState {
     /// Sets how long the client may stop reading.
     pub(crate) fn set_limit(&self, limit: Duration) {
         self.limit.set(limit);
@@ -35,24 +37,33 @@ impl StreamTimeout {
         self.waiting_since.set(None);
     }
 
+    /// Queues an interim response. The stream's task sends it when the current poll returns.
+    pub(crate) fn send_interim(&self, response: Response<()>) {
+        self.interim.borrow_mut().push(response);
+    }
+
+    pub(super) fn take_interim(&self) -> Vec<Response<()>> {
+        self.interim.take()
+    }
+
     fn deadline(&self) -> Option<Instant> {
         Some(self.waiting_since.get()? + self.limit.get())
     }
 }
 
 thread_local! {
-    static CURRENT: RefCell<Option<Rc<StreamTimeout>>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Rc<StreamState>>> = const { RefCell::new(None) };
 }
 
-/// Returns the timeout of the stream that is being polled. `None` on HTTP/1.1, where the connection has the timeout.
-pub(crate) fn current_stream() -> Option<Rc<StreamTimeout>> {
+/// Returns the state of the stream that is being polled. `None` on HTTP/1.1, where the connection has the timeout.
+pub(crate) fn current_stream() -> Option<Rc<StreamState>> {
     CURRENT.with_borrow(Clone::clone)
 }
 
 /// Runs a future until it ends or its client stalls for too long. Dropping the unfinished future resets its stream.
 pub(super) async fn with_stall_timeout<F: Future>(future: F) {
     let mut future = pin!(future);
-    let (stream_timeout, mut timer) = (Rc::<StreamTimeout>::default(), None::<Pin<Box<Sleep>>>);
+    let (stream_timeout, mut timer) = (Rc::<StreamState>::default(), None::<Pin<Box<Sleep>>>);
     let answered = poll_fn(|cx| {
         CURRENT.set(Some(Rc::clone(&stream_timeout)));
         let polled = future.as_mut().poll(cx);

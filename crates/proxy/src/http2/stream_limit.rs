@@ -2,12 +2,12 @@
 
 use crate::admission::AdmissionGuard;
 use crate::body::ResponseBody;
+use crate::client_body::ClientBody;
 use crate::context::{Context, Core};
 use crate::forward::{LeaseExpired, answer};
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
-use hyper::body::Incoming;
 use std::error::Error;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ pub(crate) struct AdmittedBody {
 pub(crate) async fn answer_if_admitted(
     core: Rc<Core>,
     context: Rc<Context>,
-    request: Request<Incoming>,
+    request: Request<ClientBody>,
 ) -> Result<Response<AdmittedBody>, LeaseExpired> {
     let taken = core.admission.stream();
     if taken.is_some() {

@@ -183,6 +183,7 @@ pub(crate) struct TestProxy {
     pub(crate) authority: Arc<FakeLease>,
     pub(crate) book: Arc<FakeRoomStore>,
     state: State,
+    log: tempfile::NamedTempFile,
 }
 
 impl TestProxy {
@@ -197,7 +198,9 @@ impl TestProxy {
     ) -> Self {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let book = Arc::new(FakeRoomStore::default());
-        let proxy = Proxy::start(options(free), Arc::clone(&book) as Arc<dyn RoomDirectory>).unwrap();
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let options = ProxyOptions { access_log: Some(log.path().to_owned()), ..options(free) };
+        let proxy = Proxy::start(options, Arc::clone(&book) as Arc<dyn RoomDirectory>).unwrap();
         let mut spec = spec::from_toml(&toml(upstreams)).unwrap();
         change(&mut spec);
         let mut state = State { spec: Some(Arc::new(spec)), ..State::default() };
@@ -217,7 +220,14 @@ impl TestProxy {
                 acceptor.accept_floating(stream, Arc::clone(&held) as Arc<dyn LeaseCheck>);
             }
         });
-        Self { proxy, own: free, floating, authority, book, state }
+        Self { proxy, own: free, floating, authority, book, state, log }
+    }
+
+    /// Waits for this many lines in the access log, and returns them.
+    pub(crate) async fn access_log(&self, count: usize) -> Vec<serde_json::Value> {
+        let text = || std::fs::read_to_string(self.log.path()).unwrap();
+        until("lines in the access log", || text().matches('\n').count() == count).await;
+        text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     /// Modifies the specification or the replicated state, and publishes a new table.

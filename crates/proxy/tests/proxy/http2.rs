@@ -15,15 +15,15 @@ use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use twinsite_model::spec::HumanDuration;
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const SETTINGS: u8 = 4;
+pub(crate) const HEADERS: u8 = 1;
+pub(crate) const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 
 type Sender = SendRequest<Full<Bytes>>;
 
-async fn connected(bench: &mut TestProxy, certificate: &Certificate) -> TlsStream<TcpStream> {
+pub(crate) async fn connected(bench: &mut TestProxy, certificate: &Certificate) -> TlsStream<TcpStream> {
     bench.enable_tls(&[certificate]).await;
     let config = certificate.trusted(&[b"h2", b"http/1.1"]);
     let stream = tls_handshake(bench.floating, &config, HOST).await.unwrap();
@@ -31,7 +31,7 @@ async fn connected(bench: &mut TestProxy, certificate: &Certificate) -> TlsStrea
     stream
 }
 
-async fn client(bench: &mut TestProxy, certificate: &Certificate) -> Sender {
+pub(crate) async fn client(bench: &mut TestProxy, certificate: &Certificate) -> Sender {
     let stream = connected(bench, certificate).await;
     let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (sender, connection) = shaken.unwrap();
@@ -39,7 +39,7 @@ async fn client(bench: &mut TestProxy, certificate: &Certificate) -> Sender {
     sender
 }
 
-fn request(method: Method, path: &str, body: &'static str) -> Request<Full<Bytes>> {
+pub(crate) fn request(method: Method, path: &str, body: &'static str) -> Request<Full<Bytes>> {
     let uri = format!("https://{HOST}{path}");
     let builder = Request::builder().method(method).uri(uri).version(Version::HTTP_2);
     builder
@@ -138,7 +138,7 @@ async fn a_drain_shuts_a_connection_down_gracefully() {
     until("nothing is open any more", || bench.proxy.load().connections == 0).await;
 }
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }

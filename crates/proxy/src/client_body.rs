@@ -1,0 +1,77 @@
+//! A request body as it arrives from a client, by HTTP/1.1 or HTTP/2.
+
+use crate::upload::BodyError;
+use bytes::Bytes;
+use h2::RecvStream;
+use http::{Request, header};
+use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
+use std::error::Error;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+/// The body of a client's request.
+#[derive(Debug)]
+pub(crate) enum ClientBody {
+    Http1(Incoming),
+    Http2 {
+        stream: RecvStream,
+        /// Number of bytes still to come, if the request states its length. h2 enforces it.
+        left: Option<u64>,
+    },
+}
+
+impl ClientBody {
+    /// Wraps the body of an HTTP/2 request.
+    pub(crate) fn wrap_http2(request: Request<RecvStream>) -> Request<Self> {
+        let length = request.headers().get(header::CONTENT_LENGTH);
+        let left = length.and_then(|length| length.to_str().ok()?.parse().ok());
+        request.map(|stream| Self::Http2 { stream, left })
+    }
+}
+
+/// Separates invalid chunks from a connection that ended early.
+fn classify(error: hyper::Error) -> BodyError {
+    match error.source().and_then(|source| source.downcast_ref::<io::Error>()).map(io::Error::kind) {
+        Some(io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData) => BodyError::Malformed,
+        _ => BodyError::Broken(Box::new(error)),
+    }
+}
+
+impl Body for ClientBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let (stream, left) = match self.get_mut() {
+            Self::Http1(body) => return Pin::new(body).poll_frame(cx).map_err(classify),
+            Self::Http2 { stream, left } => (stream, left),
+        };
+        let broken = |error: h2::Error| BodyError::Broken(Box::new(error));
+        let Some(data) = ready!(stream.poll_data(cx)).transpose().map_err(broken)? else {
+            let trailers = ready!(stream.poll_trailers(cx)).map_err(broken)?;
+            return Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))));
+        };
+        drop(stream.flow_control().release_capacity(data.len())); // the next poll reports a broken stream
+        *left = left.map(|left| left.saturating_sub(data.len() as u64));
+        Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Http1(body) => body.is_end_stream(),
+            Self::Http2 { stream, .. } => stream.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Http1(body) => body.size_hint(),
+            Self::Http2 { left, .. } => left.map_or_else(SizeHint::default, SizeHint::with_exact),
+        }
+    }
+}

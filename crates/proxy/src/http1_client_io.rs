@@ -1,0 +1,146 @@
+//! The stream on which hyper serves HTTP/1.1. It adds what hyper lacks: lenient request targets, interim
+//! responses, and notice of a completed flush.
+
+use crate::client_io::ClientTimeouts;
+use crate::client_stream::ClientStream;
+use crate::target_encoder::TargetEncoder;
+use bytes::{Buf, Bytes};
+use http::Response;
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Bytes that a request sends past hyper, after all that hyper has buffered.
+///
+/// The request and the stream run in one task. The lock is taken only if something was queued.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    is_pending: AtomicBool,
+    bytes: Mutex<Vec<u8>>,
+}
+
+impl Outbox {
+    /// Queues an interim response.
+    pub(crate) fn send_interim(&self, cx: &Context<'_>, response: &Response<()>) {
+        let mut bytes = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let status = response.status();
+        let reason = status.canonical_reason().unwrap_or_default();
+        bytes.extend(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).bytes());
+        for (name, value) in response.headers() {
+            bytes.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
+        }
+        bytes.extend(b"\r\n");
+        self.request_flush(cx);
+    }
+
+    /// Makes [`Self::poll_flushed`] wait until all earlier output has reached the socket.
+    pub(crate) fn request_flush(&self, cx: &Context<'_>) {
+        self.is_pending.store(true, Ordering::Relaxed);
+        cx.waker().wake_by_ref();
+    }
+
+    /// Ready once the output has reached the socket. The stream wakes the task then.
+    pub(crate) fn poll_flushed(&self) -> Poll<()> {
+        if self.is_pending.load(Ordering::Relaxed) { Poll::Pending } else { Poll::Ready(()) }
+    }
+}
+
+/// A client's stream while it carries HTTP/1.1.
+pub(crate) struct Http1ClientIo {
+    stream: ClientStream,
+    shared: Arc<ClientTimeouts>,
+    encoder: TargetEncoder,
+    /// Input that has grown by encoding and that hyper has not read yet.
+    unread: Bytes,
+    /// Output from the outbox that has not been written yet.
+    unwritten: Bytes,
+}
+
+impl Http1ClientIo {
+    pub(crate) fn new(stream: ClientStream, shared: Arc<ClientTimeouts>) -> Self {
+        Self {
+            stream,
+            shared,
+            encoder: TargetEncoder::default(),
+            unread: Bytes::new(),
+            unwritten: Bytes::new(),
+        }
+    }
+
+    /// Returns the stream of an upgraded connection and its unread input, which begins with `buffered`.
+    pub(crate) fn into_parts(self, buffered: Bytes) -> (ClientStream, Bytes) {
+        let unread = if self.unread.is_empty() { buffered } else { [buffered, self.unread].concat().into() };
+        (self.stream, unread)
+    }
+
+    fn poll_unwritten(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.unwritten.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.unwritten))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => self.unwritten.advance(count),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncRead for Http1ClientIo {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.unread.is_empty() {
+            let before = buf.filled().len();
+            ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
+            let Some(encoded) = this.encoder.encode(&buf.filled()[before..]) else {
+                return Poll::Ready(Ok(()));
+            };
+            this.unread = encoded.into();
+            buf.set_filled(before);
+        }
+        buf.put_slice(&this.unread.split_to(this.unread.len().min(buf.remaining())));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Http1ClientIo {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_unwritten(cx))?;
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_unwritten(cx))?;
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    /// Writes the outbox. hyper flushes only with an empty buffer, so the bytes never land inside a message.
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.shared.outbox.poll_flushed().is_ready() {
+            return Pin::new(&mut this.stream).poll_flush(cx);
+        }
+        ready!(this.poll_unwritten(cx))?;
+        let queued =
+            std::mem::take(&mut *this.shared.outbox.bytes.lock().unwrap_or_else(PoisonError::into_inner));
+        this.unwritten = queued.into();
+        ready!(this.poll_unwritten(cx))?;
+        ready!(Pin::new(&mut this.stream).poll_flush(cx))?;
+        this.shared.outbox.is_pending.store(false, Ordering::Relaxed);
+        cx.waker().wake_by_ref();
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
