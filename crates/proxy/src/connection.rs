@@ -149,7 +149,7 @@ enum Event {
 }
 
 /// Drives a connection until it ends, its group closes, or it times out. `leave` starts a graceful shutdown.
-/// Returns the connection's result if it ended by itself.
+/// Returns the connection's result unless a timeout or its group ended it.
 async fn drive<C: Future>(
     connection: C,
     leave: impl Fn(Pin<&mut C>),

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Bytes that a request sends past hyper, after all that hyper has buffered.
 ///
-/// The request and the stream run in one task. The lock is taken only if something was queued.
+/// The request and the stream run in one task. The lock is taken only after a flush was requested.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     is_pending: AtomicBool,

@@ -1,6 +1,7 @@
 //! HTTP/2 (RFC 9113): per-connection limits, and protection against clients that cause work at no cost to themselves.
 
 mod flood;
+mod keep_alive;
 mod resets;
 mod response;
 mod server;
@@ -11,16 +12,11 @@ pub(crate) use server::Http2Server;
 pub(crate) use stall_timeout::{StreamState, current_stream};
 
 use std::future::Future;
-use std::time::Duration;
 
 /// Maximum number of concurrent requests per connection. Browsers use a few dozen.
 pub(crate) const STREAMS_MAX: u32 = 128;
 /// Limit on streams that a client opened and reset before they were accepted (CVE-2023-44487).
 pub(crate) const RESETS_MAX: usize = 32;
-/// Silence after which a client is pinged. It is a multiple of [`PONG_TIMEOUT`].
-pub(crate) const PING_EVERY: Duration = Duration::from_secs(30);
-/// Timeout for the response to a ping; see [`PING_EVERY`].
-pub(crate) const PONG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Spawns HTTP/2's background tasks on the current core.
 #[derive(Clone)]

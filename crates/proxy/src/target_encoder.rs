@@ -20,7 +20,7 @@ enum Position {
     /// The rest of a chunk, with its CRLF.
     Chunk(u64),
     Trailer,
-    /// Bytes that may belong to another protocol. Nothing changes from here on.
+    /// Bytes that may belong to another protocol. All further bytes pass unchanged.
     Opaque,
 }
 

@@ -126,7 +126,7 @@ impl Tunnel {
     }
 
     /// Copies bytes until the tunnel ends.
-    #[allow(clippy::manual_async_fn, reason = "see the comment inside")]
+    #[allow(clippy::manual_async_fn, reason = "the future must not store its arguments twice")]
     pub(crate) fn run(
         mut self,
         client: OnUpgrade,

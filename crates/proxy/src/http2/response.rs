@@ -26,7 +26,7 @@ pub(super) async fn respond(
 ) -> Option<()> {
     let (state, is_head) = (current_stream()?, request.method() == Method::HEAD);
     let (mut body, mut stream) = {
-        let mut answer = pin!(answer_if_admitted(core, context, ClientBody::wrap_http2(request)));
+        let mut answer = pin!(answer_if_admitted(&core, &context, ClientBody::wrap_http2(request)));
         let answered = poll_fn(|cx| {
             let polled = answer.as_mut().poll(cx);
             for mut interim in state.take_interim() {

@@ -3,9 +3,10 @@
 //! It uses h2 directly. hyper's server cannot send interim responses, and discards queued data when a body fails.
 
 use super::flood::{FloodGuard, TrafficReport};
+use super::keep_alive::{KeepAlive, KeepAliveAction};
 use super::response::respond;
 use super::stall_timeout::with_stall_timeout;
-use super::{PING_EVERY, PONG_TIMEOUT, RESETS_MAX, STREAMS_MAX};
+use super::{RESETS_MAX, STREAMS_MAX};
 use crate::client_stream::ClientStream;
 use crate::context::{Context, Core};
 use crate::rejections;
@@ -16,8 +17,6 @@ use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{self, Poll, ready};
-use std::time::Duration;
-use tokio::time::{Instant, Sleep, sleep};
 
 /// Receive window of a stream and of the connection. The protocol's 64 KiB would slow uploads down.
 const WINDOW_BYTES: u32 = 1024 * 1024;
@@ -34,10 +33,7 @@ pub(crate) struct Http2Server {
     traffic: Rc<TrafficReport>,
     /// Whether a graceful shutdown has been requested and has not begun.
     must_leave: bool,
-    /// Fires once per [`PONG_TIMEOUT`].
-    timer: Pin<Box<Sleep>>,
-    /// Time without a byte from the client.
-    silence: Duration,
+    keep_alive: KeepAlive,
 }
 
 enum ServerState {
@@ -56,8 +52,8 @@ impl Http2Server {
             .max_pending_accept_reset_streams(RESETS_MAX)
             .max_header_list_size(head_bytes_max)
             .handshake(FloodGuard::new(io, Rc::clone(&traffic)));
-        let (state, timer) = (ServerState::Handshake(Box::new(handshake)), Box::pin(sleep(PONG_TIMEOUT)));
-        Self { core, context, state, traffic, must_leave: false, timer, silence: Duration::ZERO }
+        let state = ServerState::Handshake(Box::new(handshake));
+        Self { core, context, state, traffic, must_leave: false, keep_alive: KeepAlive::new() }
     }
 
     /// Sends GOAWAY at the next poll. Open streams finish.
@@ -79,18 +75,15 @@ impl Http2Server {
         if std::mem::take(&mut self.must_leave) {
             connection.graceful_shutdown();
         }
-        while self.timer.as_mut().poll(cx).is_ready() {
-            self.timer.as_mut().reset(Instant::now() + PONG_TIMEOUT);
-            self.silence =
-                if self.traffic.has_read.take() { Duration::ZERO } else { self.silence + PONG_TIMEOUT };
-            if self.silence > PING_EVERY {
-                connection.abrupt_shutdown(Reason::NO_ERROR);
-            } else if self.silence == PING_EVERY
-                && let Some(pings) = pings
-            {
-                // h2 sends a ping only after the previous pong has been collected.
-                drop(pings.poll_pong(cx));
-                drop(pings.send_ping(Ping::opaque()));
+        while let Poll::Ready(action) = self.keep_alive.poll(cx, &self.traffic.has_read) {
+            match (action, &mut *pings) {
+                (KeepAliveAction::Ping, Some(pings)) => {
+                    // h2 sends a ping only after the previous pong has been collected.
+                    drop(pings.poll_pong(cx));
+                    drop(pings.send_ping(Ping::opaque()));
+                }
+                (KeepAliveAction::Ping, None) => {}
+                (KeepAliveAction::Close, _) => connection.abrupt_shutdown(Reason::NO_ERROR),
             }
         }
         while let Some((request, reply)) = ready!(connection.poll_accept(cx)).transpose()? {

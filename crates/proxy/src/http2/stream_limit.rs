@@ -21,16 +21,20 @@ pub(crate) struct AdmittedBody {
 }
 
 /// Handles one request if a permit is available, and otherwise responds with 503.
-pub(crate) async fn answer_if_admitted(
-    core: Rc<Core>,
-    context: Rc<Context>,
+/// The request is consumed at once, so that the stream's task does not store it a second time.
+pub(crate) fn answer_if_admitted(
+    core: &Rc<Core>,
+    context: &Rc<Context>,
     request: Request<ClientBody>,
-) -> Result<Response<AdmittedBody>, LeaseExpired> {
-    let taken = core.admission.stream();
-    if taken.is_some() {
-        let response = answer(&core, &context, request).await?;
-        return Ok(response.map(|body| AdmittedBody { body: Some(body), _taken: taken }));
+) -> impl Future<Output = Result<Response<AdmittedBody>, LeaseExpired>> {
+    let admitted = core.admission.stream().map(|permit| (permit, answer(core, context, request)));
+    async move {
+        let Some((permit, answer)) = admitted else { return refusal(core, context) };
+        Ok(answer.await?.map(|body| AdmittedBody { body: Some(body), _taken: Some(permit) }))
     }
+}
+
+fn refusal(core: &Core, context: &Context) -> Result<Response<AdmittedBody>, LeaseExpired> {
     if !context.group.holds() {
         return Err(LeaseExpired);
     }

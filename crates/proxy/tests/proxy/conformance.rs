@@ -1,15 +1,17 @@
 //! Unusual requests and responses, judged by the RFCs and by other proxies.
 
-use crate::bench::{SOON, TestProxy, ask, get, read_until, scripted, upstream};
+use crate::bench::{SOON, TestProxy, ask, get, name, read_until, scripted, upstream};
 use crate::dying_upstreams::proxy_for;
-use crate::http2::{HEADERS, PREFACE, SETTINGS, connected, frame};
+use crate::http2::{HEADERS, PREFACE, SETTINGS, client, connected, frame, request};
 use crate::tls::{Certificate, HOST, tls_handshake};
-use http::Request;
+use http::{Method, Request};
+use http_body_util::BodyExt;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use twinsite_model::spec::UpstreamProtocol;
 
 async fn echoing() -> TestProxy {
     TestProxy::new(&[("one", upstream("one").await)]).await
@@ -203,4 +205,56 @@ async fn response_trailers_reach_a_client_that_accepts_them() {
     let bench = proxy_for(format!("{head}2\r\nok\r\n0\r\nX-Sum: 7\r\n\r\n")).await;
     let answer = ask(bench.own, &get("/web/").replace("Host", "TE: trailers\r\nHost")).await;
     assert!(answer.ends_with("ok\r\n0\r\nx-sum: 7\r\n\r\n"), "{answer}");
+}
+
+#[tokio::test]
+async fn the_head_limit_applies_to_http2_upstreams() {
+    let one = scripted(|stream| async move {
+        let Ok(mut connection) = h2::server::handshake(stream).await else { return };
+        while let Some(Ok((_, mut reply))) = connection.accept().await {
+            let response = http::Response::builder().header("x-long", "x".repeat(30_000));
+            drop(reply.send_response(response.body(()).unwrap(), true));
+        }
+    })
+    .await;
+    for (limit, wanted) in [(65_536, "HTTP/1.1 200 "), (20_000, "larger than proxy.head_bytes_max")] {
+        let bench = TestProxy::with(&[("one", one)], |spec| {
+            (spec.upstreams[0].protocol, spec.proxy.head_bytes_max) = (UpstreamProtocol::H2c, limit);
+        })
+        .await;
+        let answer = ask(bench.own, &get("/web/")).await;
+        assert!(answer.contains(wanted), "{answer:.300}");
+    }
+}
+
+#[tokio::test]
+async fn rejected_responses_cause_one_warning() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    tracing_subscriber::fmt().with_writer(Arc::new(log.reopen().unwrap())).init();
+    let mut bench = proxy_for("HTTP/1.1 200 OK\r\nnonsense\r\n\r\n").await;
+    bench.change(|spec, _| spec.upstreams[0].name = name("garbled"));
+    for _ in 0..3 {
+        assert!(ask(bench.own, &get("/web/")).await.starts_with("HTTP/1.1 502 "));
+    }
+    let text = std::fs::read_to_string(log.path()).unwrap();
+    let warnings = text.lines().filter(|line| line.contains("garbled") && line.contains("invalid name"));
+    assert_eq!(warnings.count(), 1, "{text}");
+}
+
+#[tokio::test]
+async fn an_http2_head_request_gets_the_length_without_the_body() {
+    let mut bench = echoing().await;
+    let mut sender = client(&mut bench, &Certificate::new("meet", HOST)).await;
+    let response = sender.send_request(request(Method::HEAD, "/nowhere", "")).await.unwrap();
+    assert_ne!(response.headers()["content-length"], "0");
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "");
+}
+
+#[tokio::test]
+async fn http2_carries_response_trailers() {
+    let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let mut bench = proxy_for(format!("{head}2\r\nok\r\n0\r\nGrpc-Status: 0\r\n\r\n")).await;
+    let mut sender = client(&mut bench, &Certificate::new("meet", HOST)).await;
+    let response = sender.send_request(request(Method::GET, "/web/", "")).await.unwrap();
+    assert_eq!(response.into_body().collect().await.unwrap().trailers().unwrap()["grpc-status"], "0");
 }
