@@ -222,10 +222,34 @@ pub fn read_node(path: &Path) -> Result<NodeConfig, FileError> {
 
 fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
     let mut node: NodeConfig =
-        parse_toml(text).map_err(|diagnostic| FileError::new(path.display(), diagnostic))?;
+        parse_toml(text).map_err(|diagnostic| FileError::new(path.display(), with_right_file(diagnostic)))?;
     let base = path.parent().unwrap_or(Path::new("."));
     absolutize(&mut node, base, service_manager::credentials().as_deref());
     Ok(node)
+}
+
+/// Points to `cluster.toml` if a key that is unknown in `node.toml` is one of the specification.
+fn with_right_file(mut diagnostic: twinsite_text::Diagnostic) -> twinsite_text::Diagnostic {
+    let key = diagnostic.key.as_ref().filter(|_| diagnostic.message.starts_with("unknown key"));
+    let schema = schemars::schema_for!(ClusterSpec);
+    let is_known = |key: &String| {
+        let table = |table, name| child_schema(schema.as_value(), table, name);
+        key.split('.').try_fold(schema.as_value(), table).is_some()
+    };
+    if key.is_some_and(is_known) {
+        "this key belongs in cluster.toml; move it there".clone_into(&mut diagnostic.message);
+    }
+    diagnostic
+}
+
+/// Returns the schema of a table's key.
+fn child_schema<'a>(
+    root: &'a serde_json::Value,
+    table: &'a serde_json::Value,
+    name: &str,
+) -> Option<&'a serde_json::Value> {
+    let referenced = table["$ref"].as_str().and_then(|pointer| root.pointer(pointer.strip_prefix('#')?));
+    referenced.unwrap_or(table)["properties"].get(name)
 }
 
 /// Reads a specification.
@@ -342,6 +366,15 @@ mod tests {
     use crate::config::*;
     use std::fs;
     use twinsite_fuzz::{corpus, mutated};
+
+    #[test]
+    fn a_key_of_the_specification_is_sent_to_its_file() {
+        let error = |text: &str| parse_node(Path::new("node.toml"), text).unwrap_err().to_string();
+        for text in ["[redis.sentinel]\nname = 'main'", "[acme]\naccept_terms = true"] {
+            assert!(error(text).contains("belongs in cluster.toml"), "{}", error(text));
+        }
+        assert!(error("[redis]\nlisten_at = 1").contains("did you mean `listen`"));
+    }
 
     #[test]
     fn a_secret_is_taken_from_the_credentials_if_it_is_among_them() {

@@ -102,11 +102,11 @@ impl Hosts {
         this
     }
 
-    fn namespace(&self, host: &str) -> String {
+    pub(super) fn namespace(&self, host: &str) -> String {
         format!("{}-{}", self.prefix, host.replace('.', "-"))
     }
 
-    fn of(&self, host: &str) -> PathBuf {
+    pub(super) fn of(&self, host: &str) -> PathBuf {
         self.folder.path().join(host)
     }
 

@@ -1,5 +1,7 @@
 //! Sets up a cluster of five hosts in network namespaces, with the verbatim commands of `HA_SETUP.md`.
 
+mod acme;
+mod dynamic;
 mod hosts;
 mod operate;
 
@@ -25,7 +27,7 @@ impl Hosts {
             self.run(host, start);
         }
         retry("an owner", SOON, || {
-            let output = self.shell(DESK, &ask.replace("status", "status --json"));
+            let output = self.shell(DESK, &format!("{} --json", ask.lines().next().unwrap()));
             let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             let is_owned = output.status.success() && status["floating_ips"][0]["owner"]["node"].is_string();
             is_owned.then_some(status).ok_or(format!("{output:?}"))

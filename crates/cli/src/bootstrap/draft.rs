@@ -1,9 +1,10 @@
 //! Generates a readable initial specification from the options of `init`.
 
+use super::service::MeetingService;
 use std::fmt::{Display, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
-use twinsite_model::spec::{ProviderKind, ServerName};
+use twinsite_model::spec::{ProviderKind, ServerName, is_public_host};
 use twinsite_model::{ClusterName, InterfaceName, Profile, SiteName};
 
 /// Default ports: peer traffic, the operator API, and the proxy on the node's own address.
@@ -52,6 +53,10 @@ pub(crate) struct SpecDraft {
     pub floating: Option<FloatingIpDraft>,
     /// URL of the Redis for room placement. Without one, placement is kept in the replicated state.
     pub redis: Option<String>,
+    /// The meeting service.
+    pub service: MeetingService,
+    /// Host names that get automatic certificates.
+    pub https: Vec<String>,
 }
 
 /// Settings of the floating IP.
@@ -103,6 +108,9 @@ pub(crate) enum DraftError {
     /// The Redis URL contains characters that a TOML string would need to escape.
     #[error("--redis: write a URL like redis://10.3.0.9:6379/0, without quotes, backslashes or spaces")]
     Redis,
+    /// No public authority issues certificates for this name.
+    #[error("--https {}: write a public host name like meet.example.org, without scheme, port or wildcard", twinsite_text::one_line(.0))]
+    HttpsHost(String),
 }
 
 impl SpecDraft {
@@ -139,6 +147,9 @@ impl SpecDraft {
         }
         if let Some(floating) = &self.floating {
             self.check_floating(floating)?;
+        }
+        if let Some(host) = self.https.iter().find(|host| !is_public_host(host) || host.starts_with('*')) {
+            return Err(DraftError::HttpsHost(host.clone()));
         }
         let is_plain = |url: &String| url.chars().all(|c| c.is_ascii_graphic() && c != '"' && c != '\\');
         if self.redis.as_ref().is_some_and(|url| !is_plain(url)) { Err(DraftError::Redis) } else { Ok(()) }
@@ -201,20 +212,19 @@ impl SpecDraft {
                 }
             }
         }
-        for group in &self.instances {
-            for (number, address) in group.members.iter().enumerate() {
-                let site = &group.site;
-                write!(
-                    text,
-                    "\n[[upstream]]\nname = \"{site}-meet-{}\"\nsite = \"{site}\"\naddress = \"{address}\"\n",
-                    number + 1
-                )?;
-            }
-        }
+        self.service.write_upstreams(text, &self.instances)?;
         if let Some(floating) = &self.floating {
             self.write_floating(text, floating)?;
         }
-        text.push_str(ROUTES);
+        if !self.https.is_empty() {
+            text.push_str("\n# Certificates from Let's Encrypt. The DNS records of these names must point to the floating IP.\n");
+            text.push_str("[acme]\naccept_terms = true\n");
+            for host in &self.https {
+                write!(text, "\n[[acme.certificate]]\nhosts = [\"{host}\"]\n")?;
+            }
+            text.push_str(HTTPS_REDIRECT);
+        }
+        text.push_str(&self.service.routes(&self.instances));
         match &self.redis {
             Some(url) => write!(text, "\n[sessions]\nstore = \"redis\"\nurl = \"{url}\"\n"),
             None => write!(text, "\n[sessions]\nstore = \"embedded\"\n"),
@@ -224,6 +234,8 @@ impl SpecDraft {
     fn write_floating(&self, text: &mut String, floating: &FloatingIpDraft) -> std::fmt::Result {
         let FloatingIpDraft { address, provider, interface, .. } = floating;
         let interface = interface.as_ref().map_or(LOOPBACK, InterfaceName::as_str);
+        let ports =
+            if self.https.is_empty() { "ports = [80]" } else { "ports = [80, 443]\ntls_ports = [443]" };
         let sites: Vec<_> = self.sites.iter().map(|group| format!("\"{}\"", group.site)).collect();
         write!(
             text,
@@ -231,7 +243,7 @@ impl SpecDraft {
              [[floating_ip]]\n\
              name = \"public\"\n\
              address = \"{address}\"\n\
-             ports = [80]\n\
+             {ports}\n\
              provider = \"{}\"\n\
              interface = \"{interface}\"\n\
              sites = [{}]\n",
@@ -244,26 +256,12 @@ impl SpecDraft {
 /// Default interface for an address that a provider routes.
 const LOOPBACK: &str = "lo";
 
-/// Routes and health probe for a meeting service.
-const ROUTES: &str = r#"
-# All participants of a room must reach the same instance. The query names the room.
+/// The first route of a cluster with HTTPS.
+const HTTPS_REDIRECT: &str = r#"
 [[route]]
-name = "signalling"
-path = "/socket.io/*"
-room_query = "roomId"
-sticky = "websocket"
-
-# A login during a meeting must reach the instance of that meeting.
-[[route]]
-name = "all"
-path = "/*"
-balance = "ip_hash"
-room_query = "roomId"
-sticky = "websocket"
-
-# Socket.IO answers this probe without the session store. The service's own /health fails when Redis does.
-[health]
-probe = "socket.io"
+name = "to-https"
+match.scheme = "http"
+redirect.to = "https://{host}{uri}"
 "#;
 
 #[cfg(test)]
@@ -290,6 +288,8 @@ mod tests {
                 servers: Vec::new(),
             }),
             redis: Some("redis://10.3.0.9:6379/0".to_owned()),
+            service: MeetingService::Edumeet3,
+            https: Vec::new(),
         }
     }
 
@@ -318,6 +318,39 @@ mod tests {
         let spec = spec::from_toml(&routed.to_toml().unwrap()).unwrap();
         assert_eq!(spec.nodes[3].provider_server.as_ref().unwrap().to_string(), "ns4.example");
         assert_eq!(spec::validate::warnings(&spec), []);
+    }
+
+    #[test]
+    fn one_option_sets_up_automatic_https() {
+        let https = SpecDraft { https: vec!["meet.example.org".to_owned()], ..draft() };
+        let spec = spec::from_toml(&https.to_toml().unwrap()).unwrap();
+        assert_eq!(spec::validate::warnings(&spec), []);
+        assert_eq!((spec.acme_certificates().len(), &spec.floating_ips[0].tls_ports[..]), (1, &[443][..]));
+        assert!(spec.routes[0].redirect.is_some());
+        for wrong in ["https://meet.example.org", "meet", "*.example.org", "a\".example.org"] {
+            let error = SpecDraft { https: vec![wrong.to_owned()], ..draft() }.to_toml().unwrap_err();
+            assert_eq!(error, DraftError::HttpsHost(wrong.to_owned()));
+        }
+    }
+
+    #[test]
+    fn each_component_of_edumeet_4_has_its_own_upstreams() {
+        let instances = vec![group("gra=10.1.0.1:8443,10.1.0.1:8445"), group("sbg=10.2.0.1:8443")];
+        let text = SpecDraft { service: MeetingService::Edumeet4, instances, ..draft() }.to_toml().unwrap();
+        let spec = spec::from_toml(&text).unwrap();
+        let addresses = |route: &str| {
+            let route = spec.routes.iter().find(|known| known.name.as_str() == route).unwrap();
+            route
+                .upstreams
+                .iter()
+                .map(|name| spec.upstream(name).unwrap().address.as_str())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(addresses("signalling"), ["10.1.0.1:8443", "10.1.0.1:8445", "10.2.0.1:8443"]);
+        assert_eq!(addresses("management"), ["10.1.0.1:3030", "10.2.0.1:3030"]);
+        assert_eq!(addresses("client"), ["10.1.0.1:8081", "10.2.0.1:8081"]);
+        let warnings = spec::validate::warnings(&spec);
+        assert!(warnings.iter().all(|warning| warning.key.ends_with("tls.verify")), "{warnings:?}");
     }
 
     #[test]

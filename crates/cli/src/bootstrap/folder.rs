@@ -43,6 +43,8 @@ pub(super) const HOST_KEY: &str = "credentials/node.key";
 /// A cluster folder.
 pub struct ClusterFolder {
     pub(super) root: PathBuf,
+    /// Whether a new `node.toml` has an `[[instance]]` for each upstream on its host.
+    pub(crate) lists_instances: bool,
 }
 
 /// Paths of the files generated in a cluster folder.
@@ -123,7 +125,7 @@ pub enum ClusterFolderError {
 impl ClusterFolder {
     /// Refers to the folder at this path, which need not exist.
     pub fn at(root: impl Into<PathBuf>) -> Self {
-        Self { root: root.into() }
+        Self { root: root.into(), lists_instances: true }
     }
 
     /// Returns the path of the specification.
@@ -184,7 +186,11 @@ impl ClusterFolder {
             write(&home.join("client.toml"), &client_toml(spec, "credentials/", "node")?, PLAIN)?;
             let config = home.join("node.toml");
             if !config.exists() {
-                write(&config, &node_toml(spec, node, Some(node.id) == bootstrap), PLAIN)?;
+                write(
+                    &config,
+                    &node_toml(spec, node, Some(node.id) == bootstrap, self.lists_instances),
+                    PLAIN,
+                )?;
             }
             hosts.push((node.clone(), home));
         }
@@ -379,7 +385,7 @@ fn client_toml(spec: &ClusterSpec, folder: &str, name: &str) -> Result<String, t
 }
 
 /// Returns the initial `node.toml` of a host.
-fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool) -> String {
+fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool, lists_instances: bool) -> String {
     let mut text = format!(
         "# {0}: local configuration of this host. Paths are relative to this file.\n\
          node = \"{0}\"\n\
@@ -393,7 +399,7 @@ fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool) -> String {
     text += &format!("cert = \"{HOST_CERTIFICATE}\"\nkey = \"{HOST_KEY}\"\n\n");
     text += &format!("[metrics]\nlisten = \"{}\"\n", SocketAddr::new(node.peer.ip(), METRICS_PORT));
     let is_here = |address: &str| address.parse().is_ok_and(|at: SocketAddr| at.ip() == node.peer.ip());
-    for upstream in spec.upstreams.iter().filter(|upstream| is_here(&upstream.address)) {
+    for upstream in spec.upstreams.iter().filter(|upstream| lists_instances && is_here(&upstream.address)) {
         let name = &upstream.name;
         text += &format!(
             "\n[[instance]]                     # a meeting instance on this host, and where it reads its announcedIp\n\

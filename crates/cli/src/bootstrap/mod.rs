@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `comments` | updates a `cluster.toml` and keeps its comments |
 //! | `draft` | generates the initial `cluster.toml` from a few options |
+//! | `service` | its upstreams, routes and probes for each meeting service |
 //! | `folder` | the cluster folder on the operator's machine |
 //! | `renewal` | renews certificates before they expire |
 //! | `invitation` | sends a host its files, once, in exchange for a token; the private key never leaves the host |
@@ -13,6 +14,7 @@ mod draft;
 mod folder;
 mod invitation;
 mod renewal;
+mod service;
 #[cfg(test)]
 mod tests;
 
@@ -21,3 +23,4 @@ pub(crate) use draft::{FloatingIpDraft, SiteValues, SpecDraft};
 pub(crate) use folder::{ClusterFolder, ClusterFolderError, GeneratedFiles, HOST_FILES, write_atomically};
 pub(crate) use invitation::{Invitation, InvitationError, InvitationToken, accept};
 pub(crate) use renewal::RenewedCertificate;
+pub(crate) use service::MeetingService;

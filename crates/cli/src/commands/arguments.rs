@@ -179,7 +179,8 @@ pub struct CheckArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite recover --config node.toml --lost gra-1 --lost gra-2 --lost wit-1
-  twinsite recover --config node.toml --lost gra-1 --lost gra-2 --lost wit-1 --attest-power-off gra-1,gra-2,wit-1
+  twinsite recover --config node.toml --lost gra-1 --lost gra-2 --lost wit-1 \\
+    --attest-power-off gra-1,gra-2,wit-1
 
 Stop the node first. It becomes the only member, in a new generation. Nodes of an older generation are
 rejected until they rejoin under a new id. Changes that only the lost nodes acknowledged are lost.")]

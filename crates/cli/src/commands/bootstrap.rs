@@ -4,8 +4,8 @@ use super::arguments::{ClientArguments, duration};
 use super::certificates::client_file;
 use super::connect::connect;
 use crate::bootstrap::{
-    ClusterFolder, FloatingIpDraft, GeneratedFiles, HOST_FILES, Invitation, InvitationToken, SiteValues,
-    SpecDraft, accept, update_text, write_atomically,
+    ClusterFolder, FloatingIpDraft, GeneratedFiles, HOST_FILES, Invitation, InvitationToken, MeetingService,
+    SiteValues, SpecDraft, accept, update_text, write_atomically,
 };
 use crate::client_file::client;
 use crate::error::{CliError, Exit};
@@ -30,8 +30,9 @@ const INVITATION_PORT: u16 = 7_109;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite init --site gra=10.1.0.1,10.1.0.2 --site sbg=10.2.0.1,10.2.0.2 --witness wit=10.3.0.1 \\
-    --instance gra=10.1.0.1:3443 --announce gra=192.0.2.10 --instance sbg=10.2.0.1:3443 --announce sbg=198.51.100.10 \\
-    --floating-ip 203.0.113.10 --interface eth0 --redis redis://10.3.0.9:6379/0
+    --instance gra=10.1.0.1:3443 --announce gra=192.0.2.10 \\
+    --instance sbg=10.2.0.1:3443 --announce sbg=198.51.100.10 \\
+    --floating-ip 203.0.113.10 --interface eth0 --https meet.example.org
   twinsite init --site gra=10.1.0.1 --site sbg=10.2.0.1 --witness wit=10.3.0.1 --floating-ip 198.51.100.7 \\
     --provider ovh --server gra=ns3000001.ip-203-0-113.eu --server sbg=ns3000002.ip-203-0-113.eu
   twinsite init --spec meet/cluster.toml             after editing the file
@@ -66,6 +67,12 @@ pub struct InitArguments {
     /// Provider's names for a site's servers, in the same order as in --site
     #[arg(long = "server", value_name = "SITE=NAME,...", requires = "floating_ip")]
     pub servers: Vec<SiteValues<ServerName>>,
+    /// Serve these host names by HTTPS, with certificates from Let's Encrypt; this accepts its terms of service
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',', requires = "floating_ip")]
+    pub https: Vec<String>,
+    /// Meeting service that the routes and probes are written for
+    #[arg(long, value_enum, default_value_t, requires = "instances")]
+    pub service: MeetingService,
     /// Redis that stores room placement [default: the cluster's replicated state]
     #[arg(long, value_name = "URL")]
     pub redis: Option<String>,
@@ -73,7 +80,7 @@ pub struct InitArguments {
     #[arg(long, value_enum, default_value_t = InitProfileArgument::Wan)]
     pub profile: InitProfileArgument,
     /// Use an existing specification instead of the options above
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service"])]
     pub spec: Option<PathBuf>,
     /// Your name, as recorded in the journal
     #[arg(long, default_value = "admin", value_name = "NAME")]
@@ -131,7 +138,7 @@ pub struct InviteArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite join 10.1.0.1:7109/mB1d...                the command that `twinsite invite` prints
-  twinsite join 10.1.0.1:7109/mB1d... --to /etc/twinsite && systemctl enable --now twinsite-guardian twinsite-node")]
+  twinsite join 10.1.0.1:7109/mB1d... && systemctl enable --now twinsite-guardian twinsite-node")]
 pub struct JoinArguments {
     /// Single-use token printed by `twinsite invite`
     #[arg(value_name = "TOKEN")]
@@ -203,13 +210,14 @@ pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
 
 /// `twinsite init`.
 pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
-    let folder = match (&arguments.out, &arguments.spec) {
+    let mut folder = match (&arguments.out, &arguments.spec) {
         (Some(out), _) => ClusterFolder::at(out),
         (None, Some(spec)) => {
             ClusterFolder::at(spec.parent().filter(|at| !at.as_os_str().is_empty()).unwrap_or(Path::new(".")))
         }
         (None, None) => ClusterFolder::at(arguments.cluster.as_str()),
     };
+    folder.lists_instances = arguments.service.instances_announce();
     let (file, text, is_new) = match &arguments.spec {
         Some(file) => (file.clone(), read_cluster_text(file)?, false),
         None => (
@@ -254,6 +262,8 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
         announced: arguments.announced.clone(),
         floating,
         redis: arguments.redis.clone(),
+        service: arguments.service,
+        https: arguments.https.clone(),
     }
 }
 
@@ -275,10 +285,16 @@ fn print_next_steps(file: &Path, spec: &ClusterSpec, founded: &GeneratedFiles) -
          \x20 twinsite check --config /etc/twinsite/node.toml\n\
          \x20 systemctl enable --now twinsite-guardian twinsite-node\n",
     )?;
-    output::line(&format!(
-        "and on this machine:\n\n  twinsite status --client {}",
-        shell_path(&founded.client)
-    ))
+    let client = shell_path(&founded.client);
+    output::line(&format!("and on this machine:\n\n  twinsite status --client {client}"))?;
+    if let Some(acme) = &spec.acme {
+        output::line(&format!(
+            "  twinsite certificate list --client {client}\n\n\
+             The cluster orders its HTTPS certificates at {}, and accepts that authority's terms of service.",
+            acme.directory
+        ))?;
+    }
+    Ok(())
 }
 
 /// `twinsite backup`.

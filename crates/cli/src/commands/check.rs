@@ -15,6 +15,7 @@ use twinsite_floating_ip::{HostFinding, packets_are_not_forwarded, preflight_che
 use twinsite_host::config::{self, HostConfig};
 use twinsite_host::identity::TlsCredentials;
 use twinsite_host::{certificate_status, live_credentials};
+use twinsite_model::spec::DnsProviderKind;
 use twinsite_model::spec::validate;
 use twinsite_model::timing::Inequality;
 use twinsite_model::{FloatingIpName, Profile, Timing};
@@ -49,7 +50,11 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     let credentials = live_credentials::load(&loaded)?;
     let mut found = check_certificate(&loaded, &credentials)?;
     let fits = found.problems.is_empty();
-    found.warnings.extend(validate::warnings(&loaded.spec).iter().map(ToString::to_string));
+    let unreachable = validate::unreachable_announcements(&loaded.spec);
+    for finding in validate::warnings(&loaded.spec) {
+        let list = if unreachable.contains(&finding) { &mut found.problems } else { &mut found.warnings };
+        list.push(finding.to_string());
+    }
     for (ip, HostFinding { forbids, what }) in check_floating_ips(&loaded) {
         let list = if forbids { &mut found.problems } else { &mut found.warnings };
         list.push(format!("floating IP `{ip}`: {what}"));
@@ -69,6 +74,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     }
     if loaded.me.kind.serves() {
         found.warnings.extend(Descriptors::raise().shortage(loaded.spec.proxy.connections_max));
+        found.problems.extend(acme_problems(&loaded));
         for certificate in check_certificates(&loaded.spec.certificates) {
             match certificate {
                 CertificateFinding::Unusable(what) => found.problems.push(what),
@@ -189,6 +195,26 @@ fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
         }
     });
     Ok(found)
+}
+
+/// Returns what this host lacks to order certificates.
+fn acme_problems(loaded: &HostConfig) -> Vec<String> {
+    let Some(acme) = &loaded.spec.acme else { return Vec::new() };
+    let missing = match acme.dns {
+        Some(DnsProviderKind::Ovh) if matches!(loaded.node.provider.ovh(), Ok(None)) => Some("ovh"),
+        Some(DnsProviderKind::Exec) if loaded.node.provider.dns().is_none() => Some("dns"),
+        _ => None,
+    };
+    let missing = missing.map(|table| {
+        format!("acme.dns: this host cannot change DNS records; add [provider.{table}] to node.toml")
+    });
+    let key_files =
+        acme.authorities().into_iter().filter_map(|authority| Some(authority.external_account?.key_file));
+    let unreadable = key_files.chain(acme.ca_file.clone()).filter_map(|path| {
+        let error = std::fs::File::open(&path).err()?;
+        Some(format!("[acme] names {}: {error}; put the file on every serving host", path.display()))
+    });
+    missing.into_iter().chain(unreadable).collect()
 }
 
 fn profile(name: &str) -> Result<Profile, CliError> {

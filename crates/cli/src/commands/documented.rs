@@ -68,3 +68,16 @@ fn every_documented_command_and_option_exists() {
     let mistakes: Vec<_> = lines.iter().filter_map(|line| mistake(&root, line)).collect();
     assert!(lines.len() > 300 && mistakes.is_empty(), "{} commands: {mistakes:#?}", lines.len());
 }
+
+/// Help is wrapped at 110 columns. A wrapped example would fail when it is pasted into a shell.
+#[test]
+fn no_example_is_longer_than_a_line_of_help() {
+    let mut commands = vec![CliArguments::command()];
+    while let Some(command) = commands.pop() {
+        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        for line in help.lines().filter(|line| line.starts_with("  ")) {
+            assert!(line.chars().count() <= 110, "{line}");
+        }
+        commands.extend(command.get_subcommands().cloned());
+    }
+}

@@ -93,7 +93,7 @@ pub struct RemoveArguments {
 /// `members replace`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite members replace gra-1 --folder meet --listen 10.1.0.9       the new host fetches its files from here
+  twinsite members replace gra-1 --folder meet --listen 10.1.0.9       the new host fetches its files
   twinsite members replace gra-1 --folder meet --address 10.1.0.7      the new host has another address
 
 Run it on the machine with the cluster folder. The new host needs the package and an empty

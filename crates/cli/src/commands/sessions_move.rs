@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_api::{ApiError, Client, v1};
+use twinsite_model::spec::RouteSpec;
+use twinsite_model::{ClusterSpec, UpstreamName};
 
 /// Polling interval for the list of rooms.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -42,7 +44,9 @@ pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliEr
     let (there, leaving): (Vec<_>, Vec<_>) =
         state.upstreams.iter().partition(|upstream| upstream.site == arguments.to.as_str());
     let is_well = |upstream: &&&v1::UpstreamState| upstream.verdict() == v1::Verdict::Healthy;
-    let targets: Vec<_> = there.iter().filter(is_well).map(|upstream| upstream.name.clone()).collect();
+    let spec: Option<ClusterSpec> = serde_json::from_str(&state.spec_json).ok();
+    let healthy = there.iter().filter(is_well).map(|upstream| upstream.name.clone());
+    let targets: Vec<_> = healthy.filter(|name| share_rooms(spec.as_ref(), [name, name])).collect();
     if targets.is_empty() {
         let why =
             format!("--to {}: the site has no healthy meeting instance that accepts rooms", arguments.to);
@@ -51,7 +55,7 @@ pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliEr
     let taking: Vec<_> = leaving.iter().copied().filter(|upstream| upstream.drain.is_none()).collect();
     set_drains(&client, &taking, Some(arguments.within.0)).await?;
     let leaving = leaving.into_iter().map(|upstream| upstream.name.clone()).collect();
-    let mut evacuation = Evacuation { client, leaving, targets, progress: ProgressLine::new() };
+    let mut evacuation = Evacuation { client, spec, leaving, targets, progress: ProgressLine::new() };
     let outcome = evacuation.execute(arguments).await?;
     evacuation.progress.end();
     print_summary(&outcome, arguments)
@@ -82,8 +86,20 @@ fn print_summary(outcome: &EvacuationSummary, arguments: &SessionsMoveArguments)
     Ok(if *left == 0 { Exit::Done } else { Exit::Refused })
 }
 
+/// Whether one route places rooms on both upstreams. Other upstreams may run another component of the service.
+fn share_rooms(spec: Option<&ClusterSpec>, upstreams: [&str; 2]) -> bool {
+    let Some(spec) = spec.filter(|spec| spec.routes.iter().any(RouteSpec::has_rooms)) else { return true };
+    let is_member = |member: &UpstreamName, name| spec.upstream(member).is_some_and(|it| it.stands_for(name));
+    spec.routes.iter().filter(|route| route.has_rooms()).any(|route| {
+        let has = |name| route.upstreams.iter().any(|member| is_member(member, name));
+        route.upstreams.is_empty() || upstreams.into_iter().all(has)
+    })
+}
+
 struct Evacuation {
     client: Client,
+    /// `None` if this program cannot read it.
+    spec: Option<ClusterSpec>,
     leaving: BTreeSet<String>,
     targets: Vec<String>,
     progress: ProgressLine,
@@ -153,8 +169,11 @@ impl Evacuation {
         }
         let mut moved = BTreeSet::new();
         for (number, (room, (from, people))) in rest.iter().enumerate() {
-            let emptiest = load.iter().min_by_key(|(_, people)| **people).map(|(name, _)| *name);
-            let Some(to) = emptiest else { break };
+            let fitting = load.iter().filter(|(to, _)| share_rooms(self.spec.as_ref(), [from, to]));
+            let Some(to) = fitting.min_by_key(|(_, people)| **people).map(|(name, _)| *name) else {
+                outcome.left += 1;
+                continue;
+            };
             self.progress.hint(&format!("moving room {} of {}", number + 1, rest.len()));
             match self.client.move_room(room, from, to).await {
                 Ok(_) => {
@@ -192,5 +211,24 @@ impl Evacuation {
         }
         (outcome.moved, outcome.lost) = (all - away.len(), away.len());
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_room_moves_only_to_an_upstream_of_its_route() {
+        let mut spec =
+            twinsite_model::spec::from_toml(include_str!("../../../../deploy/example/cluster.toml")).unwrap();
+        let [fixed, dynamic, other] = [0, 1, 2].map(|index| spec.upstreams[index].name.clone());
+        assert!(share_rooms(Some(&spec), [fixed.as_str(), other.as_str()]));
+        spec.upstreams[1].dynamic = true;
+        for route in &mut spec.routes {
+            route.upstreams = vec![fixed.clone(), dynamic.clone()];
+        }
+        assert!(share_rooms(Some(&spec), [fixed.as_str(), &format!("{dynamic}-10-1-0-7")]));
+        assert!(!share_rooms(Some(&spec), [fixed.as_str(), other.as_str()]));
     }
 }

@@ -5,6 +5,7 @@
 
 mod group;
 
+use super::pending_call::PendingCall;
 use super::servers::{RouteTargets, unnamed};
 use super::{RoutedApi, RoutedError, Routing};
 use crate::clock::boot_now;
@@ -18,6 +19,8 @@ use twinsite_model::{BootTime, ProviderCall};
 
 /// Version of the request and response format.
 const VERSION: u32 = 1;
+/// Time in which an accepted move may take effect. A repeated call might start it again.
+const ROUTED_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Configuration of the program.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +45,7 @@ impl ExecClient {
 
     /// Returns the API for one address.
     pub fn route(&self, to: RouteTargets) -> Arc<dyn RoutedApi> {
-        Arc::new(Route { config: Arc::clone(&self.0), to })
+        Arc::new(Route { config: Arc::clone(&self.0), to, accepted: PendingCall::default() })
     }
 
     /// Asks the program to add or remove one value of a TXT record. Exit code 0 means success.
@@ -112,6 +115,7 @@ struct ExecResponse {
 struct Route {
     config: Arc<ExecConfig>,
     to: RouteTargets,
+    accepted: PendingCall<()>,
 }
 
 impl Route {
@@ -164,7 +168,11 @@ impl Route {
     async fn read_routing(&self) -> Result<Routing, RoutedError> {
         let answer = self.call(&self.request("routing", self.config.timeout), None).await?;
         let to = answer.routed_to.and_then(|server| self.to.node_on(&server));
-        Ok(Routing { to, busy: answer.busy })
+        let is_moving = self.accepted.call().is_some_and(|call| to != Some(call.to));
+        if !is_moving {
+            self.accepted.clear();
+        }
+        Ok(Routing { to, busy: answer.busy || is_moving })
     }
 
     async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
@@ -184,7 +192,10 @@ impl Route {
         let answer = self.call(&question, Some(until)).await?;
         match (answer.refused, answer.accepted) {
             (Some(why), _) => Err(RoutedError::Refused(format!("{}: {why}", self.config.program.display()))),
-            (None, true) => Ok(()),
+            (None, true) => {
+                self.accepted.begin(call.to, (), ROUTED_TIMEOUT);
+                Ok(())
+            }
             (None, false) => {
                 let why = "the response contains neither `accepted` nor `refused`";
                 Err(RoutedError::Unanswered(format!("{}: {why}", self.config.program.display())))

@@ -7,11 +7,24 @@ use std::net::{IpAddr, SocketAddr};
 
 /// Maximum number of addresses of one dynamic upstream.
 pub const DYNAMIC_ADDRESSES_MAX: usize = 64;
+/// Number of hash digits in a replica's name.
+const HASH_DIGITS: usize = 12;
 
 /// The agreed addresses of each dynamic upstream.
 pub type ResolvedAddresses = BTreeMap<UpstreamName, BTreeSet<IpAddr>>;
 
 impl UpstreamSpec {
+    /// Whether a name is that of this upstream, or has the form of one of its replicas.
+    pub fn stands_for(&self, name: &str) -> bool {
+        let is_replica = |prefix: &str| {
+            name.strip_prefix(prefix).is_some_and(|rest| {
+                rest.starts_with('-') && rest.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+            })
+        };
+        let own = self.name.as_str();
+        own == name || (self.dynamic && (is_replica(own) || is_replica(hashed_prefix(&self.name))))
+    }
+
     /// Returns the upstream at one address of this dynamic one. Probes and TLS keep using the host name.
     fn replica(&self, address: IpAddr, spec: &ClusterSpec) -> Option<Self> {
         let (host, port) = self.address.rsplit_once(':')?;
@@ -33,10 +46,13 @@ impl UpstreamSpec {
 fn replica_name(upstream: &UpstreamName, address: IpAddr) -> Option<UpstreamName> {
     let name = format!("{upstream}-{}", address.to_string().replace(['.', ':'], "-"));
     UpstreamName::new(&name).ok().or_else(|| {
-        let hash = &blake3::hash(name.as_bytes()).to_hex()[..12];
-        let prefix: String = upstream.as_str().chars().take(NAME_LENGTH_MAX - hash.len() - 1).collect();
-        UpstreamName::new(format!("{prefix}-{hash}")).ok()
+        let hash = &blake3::hash(name.as_bytes()).to_hex()[..HASH_DIGITS];
+        UpstreamName::new(format!("{}-{hash}", hashed_prefix(upstream))).ok()
     })
+}
+
+fn hashed_prefix(upstream: &UpstreamName) -> &str {
+    upstream.as_str().get(..NAME_LENGTH_MAX - HASH_DIGITS - 1).unwrap_or(upstream.as_str())
 }
 
 impl ClusterSpec {

@@ -64,7 +64,13 @@ pub fn from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
     }
     let version: VersionOnly = parse_toml(text).map_err(SpecError::Syntax)?;
     check_version(version)?;
-    validated(parse_toml(text).map_err(SpecError::Syntax)?)
+    let spec = parse_toml(text).map_err(|mut diagnostic| {
+        if diagnostic.key.as_ref().is_some_and(|key| key.ends_with(".announced_ip")) {
+            diagnostic.message += "; a host name belongs in `announced_name` beside it";
+        }
+        SpecError::Syntax(diagnostic)
+    });
+    validated(spec?)
 }
 
 /// Reads and validates a specification in JSON, as the log keeps it.

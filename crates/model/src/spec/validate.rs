@@ -17,6 +17,7 @@ mod upstreams;
 
 pub use probes::probe_path;
 pub use routes::path_pattern;
+pub use sites::unreachable_announcements;
 pub use upstreams::{host_and_port, is_host_name};
 
 use super::{ClusterSpec, to_json};

@@ -20,7 +20,7 @@ use twinsite_machine::CpuIdleInhibitor;
 #[derive(Args)]
 pub struct AcceptArguments {
     /// Run only this part: exercises, scenarios, availability, stress, provider, rooms, logins, meetings,
-    /// kills, overload, freezes, flips, fuzz, simulation; all parts if omitted
+    /// https, kills, overload, freezes, flips, fuzz, simulation; all parts if omitted
     name: Option<String>,
     /// Freeze each holder of an address this many times, in the part `freezes`
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
@@ -115,6 +115,7 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         "rooms",
         "logins",
         "meetings",
+        "https",
         "kills",
         "overload",
         "freezes",
@@ -248,6 +249,9 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
             "meetings::",
             ("TWINSITE_ROUNDS", "20"),
         )],
+        "https" => {
+            vec![tests("renewals with takeovers, 21", E2E, "founding::acme::", ("TWINSITE_ROUNDS", "21"))]
+        }
         "kills" => vec![tests("kills, 200", E2E, "kills::", ("TWINSITE_KILLS", "200"))],
         "overload" => vec![tests(
             "10 times as many clients as there is room for, for 60 s",

@@ -161,3 +161,16 @@ async fn a_program_is_not_started_after_the_deadline() {
     assert!(matches!(api.route(&provider_call(2), boot_now()).await, Err(RoutedError::Refused(_))));
     assert!(!folder.path().join("began").exists());
 }
+
+#[tokio::test]
+async fn an_accepted_move_is_busy_until_it_takes_effect() {
+    let lines =
+        r#"echo "{\"version\":1,\"accepted\":true,\"routed_to\":\"$(cat to || echo left)\",\"busy\":false}""#;
+    let (folder, api) = script(lines, SOON);
+    assert_eq!(api.route(&provider_call(2), boot_now() + SOON).await, Ok(()));
+    assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(1)), busy: true }));
+    for (server, node) in [("right", 2), ("left", 1)] {
+        std::fs::write(folder.path().join("to"), server).unwrap();
+        assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(node)), busy: false }));
+    }
+}

@@ -73,6 +73,13 @@ pub(super) fn key(index: usize, server: &RedisServerSpec, field: &str) -> String
 }
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
+    if let Some(count @ 1..=2) = spec.redis.sentinel.as_ref().map(|sentinel| sentinel.addresses.len()) {
+        findings.add(
+            "redis.sentinel.addresses",
+            format!("with {count} of them, the Sentinels have no majority after the loss of one, so Redis does not fail over"),
+            "run three at three places, or let the cluster manage Redis with [[redis.server]]",
+        );
+    }
     let servers = &spec.redis.servers;
     let sites: BTreeSet<_> =
         servers.iter().filter_map(|server| Some(&spec.node_named(&server.node)?.site)).collect();

@@ -1,6 +1,6 @@
 //! Sites.
 
-use super::{Findings, SITES, is_host_name, key, unique, unusable};
+use super::{Finding, Findings, SITES, is_host_name, key, unique, unusable};
 use crate::spec::{AnnounceMode, ClusterSpec};
 use std::net::IpAddr;
 
@@ -66,6 +66,35 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
+fn is_private(address: IpAddr) -> bool {
+    match address {
+        // 100.64.0.0/10 is the space of carrier-grade NAT (RFC 6598).
+        IpAddr::V4(v4) => v4.is_private() || matches!(v4.octets(), [100, 64..128, ..]),
+        IpAddr::V6(v6) => v6.is_unique_local(),
+    }
+}
+
+/// Returns the announced addresses that no client can reach. They are among the warnings, because running
+/// clusters may have them. A cluster on one machine may announce a loopback address.
+pub fn unreachable_announcements(spec: &ClusterSpec) -> Vec<Finding> {
+    let is_on_one_machine = spec.nodes.iter().all(|node| node.peer.ip().is_loopback());
+    let mut findings = Findings::default();
+    for (index, site) in spec.sites.iter().enumerate() {
+        let (address, kind) = match site.announced_ip {
+            Some(address) if address.is_loopback() && !is_on_one_machine => (address, "loopback"),
+            Some(address @ IpAddr::V4(v4)) if v4.is_link_local() => (address, "link-local"),
+            Some(address @ IpAddr::V6(v6)) if v6.is_unicast_link_local() => (address, "link-local"),
+            _ => continue,
+        };
+        findings.add(
+            key("site", index, &site.name, "announced_ip"),
+            format!("{address} is a {kind} address, so no client gets audio or video"),
+            "write the site's public address",
+        );
+    }
+    findings.0
+}
+
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     let serving = || spec.sites.iter().enumerate().filter(|(_, site)| !site.witness);
     if serving().count() == 1 {
@@ -75,7 +104,15 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "add a second site with proxies and upstreams",
         );
     }
+    findings.0.extend(unreachable_announcements(spec));
     for (index, site) in serving() {
+        if let Some(address) = site.announced_ip.filter(|address| is_private(*address)) {
+            findings.add(
+                key("site", index, &site.name, "announced_ip"),
+                format!("{address} is private, so only clients within your network get audio and video"),
+                "write the site's public address, also behind NAT",
+            );
+        }
         if !spec.upstreams.iter().any(|upstream| upstream.site == site.name) {
             findings.add(
                 key("site", index, &site.name, "name"),
@@ -83,5 +120,35 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 "add an [[upstream]] with this site, or mark the site as a witness",
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{unreachable_announcements, warnings};
+    use crate::samples;
+    use crate::spec::from_toml;
+
+    #[test]
+    fn an_announced_address_that_clients_cannot_reach_is_reported() {
+        for (address, is_warned, is_unreachable) in [
+            ("192.0.2.10", false, false),
+            ("10.0.0.5", true, false),
+            ("100.64.0.5", true, false),
+            ("fd00::5", true, false),
+            ("127.0.0.1", true, true),
+            ("169.254.1.1", true, true),
+            ("fe80::1", true, true),
+        ] {
+            let spec = from_toml(&samples::SPEC.replacen("192.0.2.10", address, 1)).unwrap();
+            assert_eq!(
+                warnings(&spec).iter().any(|it| it.key.ends_with("announced_ip")),
+                is_warned,
+                "{address}"
+            );
+            assert_eq!(unreachable_announcements(&spec).len(), usize::from(is_unreachable), "{address}");
+        }
+        let named = from_toml(&samples::SPEC.replacen("192.0.2.10", "meet.example.org", 1));
+        assert!(named.unwrap_err().to_string().contains("announced_name"));
     }
 }

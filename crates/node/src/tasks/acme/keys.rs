@@ -14,8 +14,8 @@ use twinsite_acme::PrivateKey;
 use twinsite_model::NodeId;
 use twinsite_model::acme::KeyId;
 
-/// Timeout of one call to another node.
-pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of one call to another node. API clients wait 1.5 s for a call that includes it.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_millis(900);
 /// Interval between checks of all key files, and the minimum age of a key that is removed.
 const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
 

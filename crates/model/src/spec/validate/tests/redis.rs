@@ -57,3 +57,15 @@ fn times_have_bounds() {
     found("redis.timeout", "", |s| s.redis.timeout = ms(100));
     found("redis.serve_stale", "", |s| s.redis.serve_stale = Some(ms(100)));
 }
+
+#[test]
+fn two_sentinels_are_warned_of() {
+    let is_warned = |addresses: &str| {
+        let text =
+            format!("{}\n[redis.sentinel]\nname = 'main'\naddresses = [{addresses}]", crate::samples::SPEC);
+        let warnings = crate::spec::validate::warnings(&crate::spec::from_toml(&text).unwrap());
+        warnings.iter().any(|warning| warning.key == "redis.sentinel.addresses")
+    };
+    assert!(is_warned("'10.1.0.1:26379', '10.2.0.1:26379'"));
+    assert!(!is_warned("'10.1.0.1:26379', '10.2.0.1:26379', '10.3.0.1:26379'"));
+}

@@ -1,0 +1,181 @@
+//! The upstreams, routes and probes that `init` writes for each meeting service.
+
+use super::draft::SiteValues;
+use clap::ValueEnum;
+use std::fmt::Write;
+use std::net::SocketAddr;
+
+/// The meeting service behind the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+pub enum MeetingService {
+    /// edumeet 3 or multiparty-meeting: each instance serves pages, signalling and media
+    #[default]
+    #[value(name = "edumeet-3")]
+    Edumeet3,
+    /// edumeet 4: each instance is a room server, and the other components run on its host
+    #[value(name = "edumeet-4")]
+    Edumeet4,
+}
+
+/// A component of edumeet 4 beside the room server.
+struct Component {
+    name: &'static str,
+    /// The port on the room server's host.
+    port: u16,
+    /// Further keys of its upstreams.
+    upstream: &'static str,
+}
+
+const COMPONENTS: [Component; 4] = [
+    Component { name: "client", port: 8_081, upstream: "health = { path = \"/\" }\n" },
+    Component { name: "management", port: 3_030, upstream: "health = { probe = \"tcp\" }\n" },
+    Component {
+        name: "keycloak",
+        port: 8_444,
+        upstream: "protocol = \"https\"\ntls = { verify = false }\nhealth = { path = \"/kc/realms/master\" }\n",
+    },
+    Component { name: "tracker", port: 8_000, upstream: "health = { probe = \"tcp\" }\n" },
+];
+
+impl MeetingService {
+    /// Whether the instances receive media, and thus read their announced address from a node.
+    pub(crate) fn instances_announce(self) -> bool {
+        self == Self::Edumeet3
+    }
+
+    /// Writes the `[[upstream]]` entries.
+    pub(super) fn write_upstreams(
+        self,
+        text: &mut String,
+        sites: &[SiteValues<SocketAddr>],
+    ) -> std::fmt::Result {
+        let mut write = |kind: &str, site: &SiteValues<SocketAddr>, addresses: &[SocketAddr], keys: &str| {
+            upstream_names(kind, site, addresses.len()).zip(addresses).try_for_each(|(name, address)| {
+                let site = &site.site;
+                write!(
+                    text,
+                    "\n[[upstream]]\nname = \"{name}\"\nsite = \"{site}\"\naddress = \"{address}\"\n{keys}"
+                )
+            })
+        };
+        for site in sites {
+            match self {
+                Self::Edumeet3 => write("meet", site, &site.members, "")?,
+                Self::Edumeet4 => {
+                    write("room", site, &site.members, "")?;
+                    for component in &COMPONENTS {
+                        write(component.name, site, &on_each_host(site, component.port), component.upstream)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the routes and `[health]`.
+    pub(super) fn routes(self, sites: &[SiteValues<SocketAddr>]) -> String {
+        if self == Self::Edumeet3 {
+            return EDUMEET_3.to_owned();
+        }
+        let list = |kind: &str| {
+            let count = |site: &SiteValues<SocketAddr>| {
+                if kind == "room" { site.members.len() } else { on_each_host(site, 0).len() }
+            };
+            let names = sites.iter().flat_map(|site| upstream_names(kind, site, count(site)));
+            names.map(|name| format!("\"{name}\"")).collect::<Vec<_>>().join(", ")
+        };
+        let kinds = COMPONENTS.iter().map(|component| component.name).chain(["room"]);
+        kinds.fold(EDUMEET_4.to_owned(), |text, kind| text.replace(&format!("%{kind}%"), &list(kind)))
+    }
+}
+
+fn upstream_names<'a>(
+    kind: &'a str,
+    site: &'a SiteValues<SocketAddr>,
+    count: usize,
+) -> impl Iterator<Item = String> + 'a {
+    (1..=count).map(move |number| format!("{}-{kind}-{number}", site.site))
+}
+
+/// Returns a port on each host that has an instance.
+fn on_each_host(site: &SiteValues<SocketAddr>, port: u16) -> Vec<SocketAddr> {
+    let mut addresses = Vec::new();
+    for address in site.members.iter().map(|instance| SocketAddr::new(instance.ip(), port)) {
+        if !addresses.contains(&address) {
+            addresses.push(address);
+        }
+    }
+    addresses
+}
+
+const EDUMEET_3: &str = r#"
+# All participants of a room must reach the same instance. The query names the room.
+[[route]]
+name = "signalling"
+path = "/socket.io/*"
+room_query = "roomId"
+sticky = "websocket"
+
+# A login during a meeting must reach the instance of that meeting.
+[[route]]
+name = "all"
+path = "/*"
+balance = "ip_hash"
+room_query = "roomId"
+sticky = "websocket"
+
+# Socket.IO answers this probe without the session store. The service's own /health fails when Redis does.
+[health]
+probe = "socket.io"
+"#;
+
+const EDUMEET_4: &str = r#"
+# All participants of a room must reach the same room server. The query names the room.
+# Media does not pass the proxy: start each media node with --announcedIp and the `announced_ip` of its site.
+[[route]]
+name = "signalling"
+path = "/socket.io/*"
+upstreams = [%room%]
+room_query = "roomId"
+
+# The next components keep state in memory, so all requests go to the first healthy upstream at the owner's site.
+[[route]]
+name = "management"
+path = "/mgmt/*"
+strip_prefix = "/mgmt"
+upstreams = [%management%]
+balance = "first"
+
+[[route]]
+name = "management-root"
+path = "/mgmt"
+redirect.to = "/mgmt/"
+
+[[route]]
+name = "login"
+path = "/auth/*"
+upstreams = [%management%]
+balance = "first"
+
+[[route]]
+name = "keycloak"
+path = "/kc/*"
+upstreams = [%keycloak%]
+balance = "first"
+
+[[route]]
+name = "tracker"
+path = "/trackerURL*"
+upstreams = [%tracker%]
+balance = "first"
+
+[[route]]
+name = "client"
+path = "/*"
+upstreams = [%client%]
+
+# A room server responds only below /socket.io/. It leaves every other request open.
+[health]
+probe = "socket.io"
+path = "/socket.io/socket.io.min.js"
+"#;
