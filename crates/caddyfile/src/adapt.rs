@@ -8,12 +8,16 @@
 //! No setting is dropped silently. An unsupported setting is an error, and one run reports all errors. A
 //! supported setting with surprising behaviour is a [`AdaptWarning`].
 
+mod acme;
 mod address;
+mod balancing;
+mod branch;
 mod check;
 mod condition;
 mod diagnostics;
 mod directive;
 mod duration;
+mod files;
 mod headers;
 mod health;
 mod host;
@@ -26,7 +30,10 @@ mod order;
 mod path;
 mod probe;
 mod proxy;
+mod ranges;
 mod response;
+mod rewrite;
+mod rooms;
 mod route;
 mod site;
 mod template;
@@ -34,6 +41,7 @@ mod template;
 mod tests;
 mod tls;
 mod transport;
+mod unsupported;
 mod upstream;
 mod walk;
 
@@ -43,7 +51,8 @@ use crate::adapt_options::AdaptOptions;
 use crate::document::Document;
 use diagnostics::Diagnostics;
 use site::Sites;
-use twinsite_model::spec::{CertificateSpec, Cidr, HealthSpec, RouteSpec, UpstreamSpec};
+use std::collections::BTreeMap;
+use twinsite_model::spec::{AcmeSpec, CertificateSpec, Cidr, HealthSpec, RouteSpec, Scheme, UpstreamSpec};
 
 /// The cluster settings that a Caddyfile translates to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -56,6 +65,10 @@ pub struct AdaptedConfig {
     pub health: Option<HealthSpec>,
     /// The certificate files that the Caddyfile names.
     pub certificates: Vec<CertificateSpec>,
+    /// Automatic HTTPS, if Caddy orders a certificate.
+    pub acme: Option<AcmeSpec>,
+    /// The ports of sites, other than 80 and 443.
+    pub ports: BTreeMap<u16, Scheme>,
     /// Proxies that are trusted to report the client address.
     pub trusted_proxies: Vec<Cidr>,
     /// Limit on idle connections per upstream, if the Caddyfile sets one.
@@ -67,15 +80,17 @@ pub struct AdaptedConfig {
 /// Translates a document, or returns all errors that prevent the translation.
 pub fn adapt(document: &Document, adapt_options: &AdaptOptions) -> Result<AdaptedConfig, Vec<AdaptError>> {
     let mut notes = Diagnostics::default();
-    let options = options::read(&document.options, &mut notes);
+    let options = options::read(&document.options, adapt_options, &mut notes);
     let mut backends = proxy::Backends::default();
     let sites = Sites::read(document, &options, &mut backends, &mut notes);
     let mut health = backends.health.spec();
     let idle_per_upstream_max = backends.idle.map(|(idle, _)| idle);
     let upstreams = upstream::named(&backends.pool, adapt_options, &mut notes);
     let mut routes = walk::routes(&sites, &upstreams, adapt_options, &mut notes);
-    route::keep_logins_with_rooms(&mut routes);
-    let socket_io = route::socket_io_upstreams(&routes);
+    rooms::keep_polls_with_websockets(&mut routes, &mut notes);
+    rooms::keep_together_on_whole_sites(&mut routes, adapt_options, &mut notes);
+    rooms::keep_logins_with_rooms(&mut routes);
+    let socket_io = rooms::socket_io_upstreams(&routes);
     if upstreams.iter().any(|upstream| upstream.probe.is_active()) {
         health.get_or_insert_default();
     }
@@ -87,15 +102,18 @@ pub fn adapt(document: &Document, adapt_options: &AdaptOptions) -> Result<Adapte
     if let Some(health) = &mut health {
         probe::hoist(&mut upstreams, health);
     }
-    let adapted = AdaptedConfig {
+    let mut adapted = AdaptedConfig {
         upstreams,
         routes: routes.iter().map(|route| route.spec.clone()).collect(),
         health,
-        certificates: sites.certificates.iter().map(|(certificate, _)| certificate.clone()).collect(),
+        certificates: sites.certificates.list.iter().map(|(certificate, _)| certificate.clone()).collect(),
+        acme: sites.certificates.orders.spec(&mut notes),
+        ports: sites.ports.iter().map(|(port, (scheme, _))| (*port, *scheme)).collect(),
         trusted_proxies: options.trusted_proxies,
         idle_per_upstream_max,
         traps: Vec::new(),
     };
+    adapted.shorten_acme();
     if notes.errors.is_empty() {
         let places = check::SourceMap {
             routes: &routes,
@@ -104,6 +122,15 @@ pub fn adapt(document: &Document, adapt_options: &AdaptOptions) -> Result<Adapte
             health: &backends.health,
         };
         check::check(&adapted, &places, &mut notes);
+    }
+    let has_failed = !notes.errors.is_empty();
+    for variable in &document.unset_variables {
+        // An empty value may be intended, but it may also be the cause of the errors.
+        if has_failed {
+            notes.error::<()>(&variable.place, variable.problem(), variable.remedy());
+        } else {
+            notes.warn(&variable.place, variable.problem(), variable.remedy());
+        }
     }
     let (errors, traps) = notes.into_parts();
     if errors.is_empty() { Ok(AdaptedConfig { traps, ..adapted }) } else { Err(errors) }

@@ -14,4 +14,6 @@ pub struct AdaptOptions {
     pub site: Option<SiteName>,
     /// Keeps `ip_hash` on Socket.IO routes, although members of one room may then reach different instances.
     pub keep_ip_hash: bool,
+    /// Whether the cluster serves HTTPS from certificate files alone. Automatic HTTPS then stays off.
+    pub has_certificates: bool,
 }

@@ -1,6 +1,7 @@
 //! The syntax tree of a Caddyfile.
 
 use crate::location::SourceLocation;
+use crate::text::UnsetVariable;
 
 /// A whole file, with its imports expanded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -9,6 +10,8 @@ pub struct Document {
     pub options: Vec<Directive>,
     /// The sites, in source order.
     pub sites: Vec<Site>,
+    /// The variables that expanded to nothing.
+    pub unset_variables: Vec<UnsetVariable>,
 }
 
 /// A site block: its addresses and directives.

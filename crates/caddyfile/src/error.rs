@@ -1,6 +1,7 @@
 //! Syntax errors.
 
 use crate::location::SourceLocation;
+use crate::text::UnsetVariable;
 
 /// A syntax error with its source location.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -10,6 +11,8 @@ pub struct CaddyfileError {
     pub place: SourceLocation,
     /// The kind of error.
     pub problem: SyntaxErrorKind,
+    /// The variables that expanded to nothing, and may have caused the error.
+    pub unset_variables: Vec<UnsetVariable>,
 }
 
 /// The kinds of syntax error.
@@ -117,6 +120,6 @@ pub enum SyntaxErrorKind {
 
 impl SyntaxErrorKind {
     pub(crate) fn at(self, place: &SourceLocation) -> CaddyfileError {
-        CaddyfileError { place: place.clone(), problem: self }
+        CaddyfileError { place: place.clone(), problem: self, unset_variables: Vec::new() }
     }
 }

@@ -3,7 +3,8 @@
 use crate::SourceEnvironment;
 use crate::document::Word;
 use crate::error::{CaddyfileError, SyntaxErrorKind};
-use crate::{lexer, text};
+use crate::lexer;
+use crate::text::{self, UnsetVariable};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,11 +18,12 @@ pub(crate) struct Imports<'s> {
     surroundings: &'s dyn SourceEnvironment,
     snippets: BTreeMap<String, Vec<Word>>,
     imported: usize,
+    unset: &'s mut Vec<UnsetVariable>,
 }
 
 impl<'s> Imports<'s> {
-    pub(crate) fn new(surroundings: &'s dyn SourceEnvironment) -> Self {
-        Self { surroundings, snippets: BTreeMap::new(), imported: 0 }
+    pub(crate) fn new(surroundings: &'s dyn SourceEnvironment, unset: &'s mut Vec<UnsetVariable>) -> Self {
+        Self { surroundings, snippets: BTreeMap::new(), imported: 0, unset }
     }
 
     /// Defines a snippet for later imports.
@@ -69,13 +71,13 @@ impl<'s> Imports<'s> {
         Ok(words)
     }
 
-    fn files(&self, name: &Word) -> Result<Vec<Word>, CaddyfileError> {
+    fn files(&mut self, name: &Word) -> Result<Vec<Word>, CaddyfileError> {
         let files = self.surroundings.files(&name.text, &name.place.file);
         let files =
             files.map_err(|why| SyntaxErrorKind::Import { name: name.text.clone(), why }.at(&name.place))?;
         let mut words = Vec::new();
         for (file, content) in files {
-            let characters = text::characters(&Arc::from(file), &content, self.surroundings)?;
+            let characters = text::characters(&Arc::from(file), &content, self.surroundings, self.unset)?;
             words.extend(lexer::words(&characters)?);
         }
         Ok(words)

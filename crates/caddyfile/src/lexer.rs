@@ -182,7 +182,7 @@ mod tests {
     }
 
     fn cut(text: &str) -> Result<Vec<Word>, CaddyfileError> {
-        words(&characters(&Arc::from("Caddyfile"), text, &TestEnvironment)?)
+        words(&characters(&Arc::from("Caddyfile"), text, &TestEnvironment, &mut Vec::new())?)
     }
 
     /// Formats words as `line:column:text`. `"` marks a quoted word, and `>` the first word of a line.

@@ -18,7 +18,7 @@ pub use adapt_options::AdaptOptions;
 pub use document::{Directive, Document, Site, Word};
 pub use error::{CaddyfileError, SyntaxErrorKind};
 pub use location::SourceLocation;
-pub use text::BYTES_MAX;
+pub use text::{BYTES_MAX, UnsetVariable};
 
 use std::sync::Arc;
 
@@ -40,6 +40,12 @@ pub fn read(
     surroundings: &dyn SourceEnvironment,
 ) -> Result<Document, CaddyfileError> {
     let file: Arc<str> = Arc::from(name);
-    let words = lexer::words(&text::characters(&file, text, surroundings)?)?;
-    parse::Parser::new(surroundings).document(words)
+    let mut unset_variables = Vec::new();
+    let document = text::characters(&file, text, surroundings, &mut unset_variables)
+        .and_then(|characters| lexer::words(&characters))
+        .and_then(|words| parse::Parser::new(surroundings, &mut unset_variables).document(words));
+    match document {
+        Ok(document) => Ok(Document { unset_variables, ..document }),
+        Err(error) => Err(CaddyfileError { unset_variables, ..error }),
+    }
 }

@@ -4,6 +4,7 @@ use crate::SourceEnvironment;
 use crate::document::{Directive, Document, Site, Word};
 use crate::error::{CaddyfileError, SyntaxErrorKind};
 use crate::import::Imports;
+use crate::text::UnsetVariable;
 use std::collections::VecDeque;
 
 /// Maximum nesting depth of blocks.
@@ -16,8 +17,8 @@ pub(crate) struct Parser<'s> {
 }
 
 impl<'s> Parser<'s> {
-    pub(crate) fn new(surroundings: &'s dyn SourceEnvironment) -> Self {
-        Self { imports: Imports::new(surroundings), words: VecDeque::new() }
+    pub(crate) fn new(surroundings: &'s dyn SourceEnvironment, unset: &'s mut Vec<UnsetVariable>) -> Self {
+        Self { imports: Imports::new(surroundings, unset), words: VecDeque::new() }
     }
 
     /// Parses all words.

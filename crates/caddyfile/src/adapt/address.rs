@@ -5,16 +5,19 @@ use super::host;
 use crate::document::Word;
 use twinsite_model::spec::Scheme;
 
-/// A site address: scheme and host.
+/// A site address: scheme, host and port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Address {
     pub(super) scheme: Scheme,
     /// `None` matches any host.
     pub(super) host: Option<String>,
+    /// `None` for 80 and 443, which stand for the ordinary ports of the cluster.
+    pub(super) port: Option<u16>,
 }
 
 /// Parses a site address such as `example.com`, `http://example.com`, `*.example.com` or `:80`.
-pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Address> {
+/// `has_tls` tells whether the site has the directive `tls`.
+pub(super) fn read(word: &Word, has_tls: bool, notes: &mut Diagnostics) -> Option<Address> {
     let wrong = |what: &str, remedy: &str, notes: &mut Diagnostics| {
         notes.error(&word.place, format!("`{}`: {what}", shown(&word.text)), remedy)
     };
@@ -35,23 +38,25 @@ pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Address> {
         Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
         _ => (rest, None),
     };
-    let scheme = match (scheme, port) {
-        (Some(scheme), None) => scheme,
-        (None | Some(Scheme::Http), Some("80")) => Scheme::Http,
-        (None | Some(Scheme::Https), Some("443")) | (None, None) => Scheme::Https,
-        (Some(_), Some("80" | "443")) => {
+    let is_any = host.is_empty() || host == "*";
+    let (scheme, port) = match (scheme, port.map(str::parse::<u16>)) {
+        (Some(scheme), None) => (scheme, None),
+        (None | Some(Scheme::Http), Some(Ok(80))) => (Scheme::Http, None),
+        (None | Some(Scheme::Https), Some(Ok(443))) | (None, None) => (Scheme::Https, None),
+        (Some(_), Some(Ok(80 | 443))) => {
             return wrong("scheme and port conflict", "write one of them", notes);
         }
-        (_, Some(_)) => {
-            let remedy = "write only the host: the [[floating_ip]] in cluster.toml sets the ports";
-            return wrong("a site must use port 80 or 443", remedy, notes);
+        (_, Some(Ok(0) | Err(_))) => {
+            return wrong("the port is not a number from 1 to 65535", "write one port, as in `:8080`", notes);
         }
+        (None, Some(Ok(port))) if is_any && !has_tls => (Scheme::Http, Some(port)),
+        (scheme, Some(Ok(port))) => (scheme.unwrap_or(Scheme::Https), Some(port)),
     };
-    if host.is_empty() || host == "*" {
-        return Some(Address { scheme, host: None });
+    if is_any {
+        return Some(Address { scheme, host: None, port });
     }
     match host::read(host) {
-        Some(host) => Some(Address { scheme, host: Some(host) }),
+        Some(host) => Some(Address { scheme, host: Some(host), port }),
         None => {
             let remedy = "write `example.com`, `*.example.com` for all subdomains, or `[2001:db8::1]`";
             wrong("this is not a host", remedy, notes)

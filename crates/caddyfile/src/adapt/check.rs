@@ -39,9 +39,10 @@ impl SourceMap<'_> {
         match (list, index) {
             ("route", Some(index)) => self.routes.get(index).map(|route| &route.place),
             ("upstream", Some(index)) => self.pool.place(index),
-            ("certificate", Some(index)) => self.sites.certificates.get(index).map(|(_, place)| place),
+            ("certificate", Some(index)) => self.sites.certificates.list.get(index).map(|(_, place)| place),
             ("route" | "upstream" | "certificate", None) => first(),
             (key, _) if key.starts_with("health.") => self.health.place().or_else(first),
+            (key, _) if key.starts_with("acme") => self.sites.certificates.orders.place(),
             (key, _) if key.starts_with("proxy.") => first(),
             _ => None,
         }

@@ -1,9 +1,11 @@
 //! Request conditions that a single route can match on.
 
+use super::files::inherit_root;
 use super::host;
 use super::path::Paths;
 use std::collections::BTreeMap;
-use twinsite_model::spec::{MatchSpec, Pattern, Scheme};
+use std::path::Path;
+use twinsite_model::spec::{FileCondition, MatchSpec, Pattern, Scheme};
 
 /// A request must satisfy all fields. An empty field matches any request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,6 +19,11 @@ pub(super) struct Condition {
     /// Patterns by lower-case header name.
     pub(super) headers: BTreeMap<String, Pattern>,
     pub(super) query: BTreeMap<String, Pattern>,
+    pub(super) port: Option<u16>,
+    /// Conditions of which none may hold.
+    pub(super) excluded: Vec<Condition>,
+    /// Further conditions, which are compared only for equality. An empty `root` stands for that of the site.
+    pub(super) tables: Vec<MatchSpec>,
 }
 
 /// The intersection of two conditions.
@@ -26,11 +33,22 @@ pub(super) enum Intersection {
     Never,
     /// The condition that matches exactly the requests that match both.
     Is(Box<Condition>),
-    /// A route cannot express the intersection, because this header or parameter would need two patterns.
-    Unsayable(String),
 }
 
 impl Condition {
+    /// Returns the condition that a file exists.
+    pub(super) fn of_file(file: FileCondition) -> Self {
+        Self { tables: vec![MatchSpec { file: Some(file), ..MatchSpec::default() }], ..Self::default() }
+    }
+
+    /// Gives the site's root to each file condition that has none; `None` if one stays without.
+    pub(super) fn inherit_root(&mut self, site_root: Option<&Path>) -> Option<()> {
+        for file in self.tables.iter_mut().filter_map(|table| table.file.as_mut()) {
+            inherit_root(&mut file.root, site_root)?;
+        }
+        self.excluded.iter_mut().try_for_each(|excluded| excluded.inherit_root(site_root))
+    }
+
     /// Returns the intersection of two conditions.
     pub(super) fn and(&self, other: &Self) -> Intersection {
         let Some(hosts) =
@@ -46,15 +64,50 @@ impl Condition {
         if self.scheme.is_some() && other.scheme.is_some() && self.scheme != other.scheme {
             return Intersection::Never;
         }
-        let patterns = patterns(&self.headers, &other.headers)
-            .and_then(|headers| Ok((headers, patterns(&self.query, &other.query)?)));
-        match patterns {
-            Ok((headers, query)) => {
-                let scheme = self.scheme.or(other.scheme);
-                Intersection::Is(Box::new(Self { hosts, paths, methods, scheme, headers, query }))
-            }
-            Err(name) => Intersection::Unsayable(name),
+        let mut tables = union(&self.tables, &other.tables);
+        let headers = patterns(&self.headers, &other.headers, |headers| {
+            tables.push(MatchSpec { headers, ..MatchSpec::default() })
+        });
+        let query = patterns(&self.query, &other.query, |query| {
+            tables.push(MatchSpec { query, ..MatchSpec::default() })
+        });
+        let (scheme, port) = (self.scheme.or(other.scheme), self.port.or(other.port));
+        let mut both =
+            Self { hosts, paths, methods, scheme, headers, query, port, excluded: Vec::new(), tables };
+        if both.tables.iter().any(|table| both.decides(table) == Some(false)) {
+            return Intersection::Never;
         }
+        both.tables = both.tables.iter().filter(|table| both.decides(table).is_none()).cloned().collect();
+        let mut excluded = union(&self.excluded, &other.excluded);
+        excluded.retain(|excluded| both.and(excluded) != Intersection::Never);
+        both.excluded = excluded;
+        if both.excluded.iter().any(|excluded| excluded.covers(&both)) {
+            return Intersection::Never;
+        }
+        Intersection::Is(Box::new(both))
+    }
+
+    /// Returns whether a table of path patterns holds, if this condition allows only one path.
+    fn decides(&self, table: &MatchSpec) -> Option<bool> {
+        let path =
+            self.paths.exact().filter(|_| !table.paths.is_empty() && table.after_rewrite.is_empty())?;
+        Some(table.paths.iter().any(|glob| glob.matches(path)))
+    }
+
+    /// Whether every request that matches this condition also matches one of `earlier`.
+    pub(super) fn is_covered_by(&self, earlier: &[Self]) -> bool {
+        let is_covered = |condition: &Self| earlier.iter().any(|earlier| earlier.covers(condition));
+        // One condition may take exactly the requests that another excludes.
+        let has_complement = |one: &Self| {
+            let rest_is_covered = |excluded: &Self| match self.and(excluded) {
+                Intersection::Never => true,
+                Intersection::Is(rest) => is_covered(&rest),
+            };
+            !one.excluded.is_empty()
+                && Self { excluded: Vec::new(), ..one.clone() }.covers(self)
+                && one.excluded.iter().all(rest_is_covered)
+        };
+        is_covered(self) || earlier.iter().any(has_complement)
     }
 
     /// Whether every request that matches `other` also matches this condition.
@@ -71,6 +124,12 @@ impl Condition {
         hosts
             && methods
             && scheme
+            && (self.port.is_none() || self.port == other.port)
+            && self.excluded.iter().all(|excluded| other.excluded.contains(excluded))
+            && self
+                .tables
+                .iter()
+                .all(|table| other.tables.contains(table) || other.decides(table) == Some(true))
             && self.paths.covers(&other.paths)
             && all(&self.headers, &other.headers)
             && all(&self.query, &other.query)
@@ -78,14 +137,54 @@ impl Condition {
 
     /// Returns the route's match conditions other than host and path.
     pub(super) fn matches(&self) -> MatchSpec {
-        MatchSpec {
+        let mut matches = MatchSpec {
             methods: self.methods.clone(),
             scheme: self.scheme,
             headers: self.headers.clone(),
             query: self.query.clone(),
+            ports: self.port.into_iter().collect(),
+            not: self.excluded.iter().filter_map(Self::table).collect(),
             ..MatchSpec::default()
+        };
+        for table in &self.tables {
+            add_table(&mut matches, table.clone());
+        }
+        matches
+    }
+
+    /// Returns all conditions as one table; `None` if only a route's own `path` can express the path.
+    pub(super) fn table(&self) -> Option<MatchSpec> {
+        let mut table = MatchSpec { hosts: self.hosts.clone(), ..self.matches() };
+        // A table needs a condition.
+        if !self.paths.is_any() || table.is_any() {
+            add_table(&mut table, MatchSpec { paths: vec![self.paths.glob()?], ..MatchSpec::default() });
+        }
+        Some(table)
+    }
+}
+
+/// Moves each condition of `table` to its key in `matches`, or to `all` if that key is taken.
+fn add_table(matches: &mut MatchSpec, mut table: MatchSpec) {
+    fn fill<T: Default + PartialEq>(key: &mut T, value: &mut T) {
+        if *key == T::default() {
+            std::mem::swap(key, value);
         }
     }
+    if table.after_rewrite.is_empty() {
+        fill(&mut matches.paths, &mut table.paths);
+        fill(&mut matches.path_regex, &mut table.path_regex);
+        fill(&mut matches.header_regex, &mut table.header_regex);
+        fill(&mut matches.client_ips, &mut table.client_ips);
+        fill(&mut matches.remote_ips, &mut table.remote_ips);
+        fill(&mut matches.file, &mut table.file);
+    }
+    if !table.is_any() {
+        matches.all.push(table);
+    }
+}
+
+fn union<T: Clone + PartialEq>(one: &[T], other: &[T]) -> Vec<T> {
+    one.iter().chain(other.iter().filter(|item| !one.contains(item))).cloned().collect()
 }
 
 /// Intersects two lists, where an empty list matches any value. Returns `None` if they are disjoint.
@@ -108,22 +207,23 @@ fn intersect_lists<T: Clone + PartialEq>(
     }
 }
 
-/// Merges two sets of patterns. On a conflict, returns the key.
+/// Merges two sets of patterns. A second pattern for the same name goes to `conflict`.
 fn patterns(
     one: &BTreeMap<String, Pattern>,
     other: &BTreeMap<String, Pattern>,
-) -> Result<BTreeMap<String, Pattern>, String> {
+    mut conflict: impl FnMut(BTreeMap<String, Pattern>),
+) -> BTreeMap<String, Pattern> {
     let mut both = one.clone();
     for (name, theirs) in other {
         match both.get(name) {
             Some(own) if covers(theirs, own) => {}
-            Some(own) if !covers(own, theirs) => return Err(name.clone()),
+            Some(own) if !covers(own, theirs) => conflict(BTreeMap::from([(name.clone(), theirs.clone())])),
             _ => {
                 both.insert(name.clone(), theirs.clone());
             }
         }
     }
-    Ok(both)
+    both
 }
 
 fn covers(own: &Pattern, theirs: &Pattern) -> bool {
@@ -149,7 +249,8 @@ mod tests {
         assert!(Condition::default().covers(&get) && !get.covers(&Condition::default()));
         let both = header("a", "*").and(&header("a", "x"));
         assert_eq!(both, Intersection::Is(Box::new(header("a", "x"))));
-        assert_eq!(header("a", "x*").and(&header("a", "*y")), Intersection::Unsayable("a".to_owned()));
+        let Intersection::Is(two) = header("a", "x*").and(&header("a", "*y")) else { panic!() };
+        assert_eq!(two.matches().all, [header("a", "*y").matches()]);
         assert!(header("a", "x*").covers(&header("a", "xy")) && !header("a", "x").covers(&header("b", "x")));
     }
 }

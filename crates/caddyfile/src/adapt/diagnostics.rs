@@ -65,6 +65,16 @@ impl Diagnostics {
         }
     }
 
+    /// Records all that another collector holds.
+    pub(super) fn include(&mut self, other: &Self) {
+        for error in &other.errors {
+            self.error::<()>(&error.place, &error.what, &error.remedy);
+        }
+        for trap in &other.traps {
+            self.warn(&trap.place, &trap.what, &trap.remedy);
+        }
+    }
+
     /// Returns errors and warnings, sorted by file and position.
     pub(super) fn into_parts(mut self) -> (Vec<AdaptError>, Vec<AdaptWarning>) {
         let mut files = Vec::new();

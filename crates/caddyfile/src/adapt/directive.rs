@@ -1,14 +1,16 @@
 //! Parses the directives of a site into actions.
 
-use super::diagnostics::{Diagnostics, shown};
+use super::condition::Condition;
+use super::diagnostics::Diagnostics;
+use super::files::{self, FileServer};
 use super::headers::{HeaderChanges, HeaderSide};
 use super::matcher::{self, MatcherScope, NamedMatchers};
-use super::order;
 use super::proxy::{self, Backends, Rule};
-use super::response;
-use crate::document::Directive;
+use super::{line, order, response, rewrite, unsupported};
+use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
-use twinsite_model::spec::{Compression, RedirectSpec, RespondSpec};
+use std::path::PathBuf;
+use twinsite_model::spec::{Compression, RedirectSpec, RespondSpec, RewriteSpec, Template};
 
 /// Limit on directives per block, because each is compared with all others.
 const BLOCK_MAX: usize = 1_000;
@@ -16,10 +18,18 @@ const BLOCK_MAX: usize = 1_000;
 /// One directive.
 #[derive(Debug)]
 pub(super) struct Item<'d> {
+    /// The name under which Caddy sorts and groups it.
     pub(super) name: &'d str,
     pub(super) place: &'d SourceLocation,
     pub(super) to: MatcherScope,
     pub(super) what: DirectiveAction<'d>,
+}
+
+impl Item<'_> {
+    /// Whether it excludes the later directives of the same name in its block.
+    pub(super) fn is_exclusive(&self) -> bool {
+        matches!(self.name, "handle" | "rewrite" | "root")
+    }
 }
 
 /// The action of a directive.
@@ -27,10 +37,8 @@ pub(super) struct Item<'d> {
 pub(super) enum DirectiveAction<'d> {
     /// Modifies the request or response, then continues with the next directive.
     Change(Change),
-    /// Runs its block, and excludes its sibling `handle` blocks.
-    Handle(Vec<Item<'d>>),
-    /// Runs its block.
-    Route(Vec<Item<'d>>),
+    /// Runs a block of directives.
+    Block(Vec<Item<'d>>),
     /// Produces the response. Later directives do not run.
     Answer(Handler),
 }
@@ -41,6 +49,10 @@ pub(super) enum Change {
     Answer(HeaderChanges),
     Request(HeaderChanges),
     Encode(Vec<Compression>),
+    /// A rewrite. An empty `root` stands for that of the site.
+    Rewrite(RewriteSpec),
+    Root(PathBuf),
+    BodyLimit(u64),
 }
 
 /// The handler that produces the response.
@@ -48,6 +60,7 @@ pub(super) enum Change {
 pub(super) enum Handler {
     Redirect(RedirectSpec),
     Respond(RespondSpec),
+    Files(Box<FileServer>),
     Proxy(Box<Rule>),
 }
 
@@ -94,74 +107,106 @@ fn item<'d>(
     backends: &mut Backends,
     notes: &mut Diagnostics,
 ) -> Option<Item<'d>> {
-    let (name, place) = (directive.name.text.as_str(), &directive.name.place);
-    if !matches!(
-        name,
-        "header" | "redir" | "request_header" | "encode" | "handle" | "route" | "respond" | "reverse_proxy"
-    ) {
-        return unsupported(directive, notes);
+    use DirectiveAction::{Answer, Block};
+    let place = &directive.name.place;
+    let name = if directive.name.text == "handle_path" { "handle" } else { directive.name.text.as_str() };
+    if !order::ORDER.contains(&name) {
+        return unsupported::report(directive, notes);
     }
-    let (to, arguments) = matcher::token(&directive.arguments, named, notes)?;
-    let lines = directive.block.as_deref();
+    let (mut to, arguments) = match (name, directive.arguments.as_slice()) {
+        ("try_files", all) | ("root" | "rewrite", all @ [_]) => (MatcherScope::All, all),
+        (_, all) => matcher::token(all, named, notes)?,
+    };
     let what = match name {
-        "header" => {
-            changed(HeaderChanges::read(place, arguments, lines, HeaderSide::Answer, notes)?, Change::Answer)?
+        "redir" => Answer(Handler::Redirect(response::redirect(directive, arguments, notes)?)),
+        "respond" => Answer(Handler::Respond(response::respond(directive, arguments, notes)?)),
+        "error" => Answer(Handler::Respond(response::error(directive, arguments, notes)?)),
+        "reverse_proxy" => {
+            Answer(Handler::Proxy(Box::new(proxy::read(directive, arguments, backends, notes)?)))
         }
-        "request_header" => changed(
-            HeaderChanges::read(place, arguments, lines, HeaderSide::Request, notes)?,
-            Change::Request,
-        )?,
-        "encode" => DirectiveAction::Change(Change::Encode(response::encode(directive, arguments, notes)?)),
-        "redir" => {
-            DirectiveAction::Answer(Handler::Redirect(response::redirect(directive, arguments, notes)?))
-        }
-        "respond" => {
-            DirectiveAction::Answer(Handler::Respond(response::respond(directive, arguments, notes)?))
-        }
-        "reverse_proxy" => DirectiveAction::Answer(Handler::Proxy(Box::new(proxy::read(
-            directive, arguments, backends, notes,
-        )?))),
-        _ => {
-            let (Some(lines), []) = (lines, arguments) else {
-                let what = format!("`{name}` needs a block, and takes no argument except a matcher");
-                return notes.error(place, what, format!("write `{name} /path/* {{`, or `{name} {{`"));
-            };
-            if name == "handle" {
-                DirectiveAction::Handle(block(lines, named, Level::Handle, backends, notes))
-            } else {
-                DirectiveAction::Route(block(lines, named, Level::Route, backends, notes))
+        "file_server" => {
+            let server = FileServer::read(directive, arguments, notes)?;
+            if let Some(file) = server.condition() {
+                to = to.and(&Condition::of_file(file));
             }
+            Answer(Handler::Files(Box::new(server)))
         }
+        "try_files" => Block(try_files(directive, notes)?),
+        "handle" | "route" => {
+            let (Some(lines), []) = (directive.block.as_deref(), arguments) else {
+                let name = &directive.name.text;
+                let what = format!("`{name}` needs a block, and takes no argument except a matcher");
+                return notes.error(place, what, format!("write `{name} /path/* {{`"));
+            };
+            let level = if name == "handle" { Level::Handle } else { Level::Route };
+            let mut items = block(lines, named, level, backends, notes);
+            if directive.name.text == "handle_path" {
+                items.splice(..0, stripping(directive, notes));
+            }
+            Block(items)
+        }
+        _ => DirectiveAction::Change(change(directive, &to, arguments, notes)?),
     };
     Some(Item { name, place, to, what })
 }
 
-/// Returns `None` if no changes remain, because such a directive needs no routes of its own.
-fn changed<'d>(changes: HeaderChanges, of: impl Fn(HeaderChanges) -> Change) -> Option<DirectiveAction<'d>> {
-    (!changes.is_empty()).then(|| DirectiveAction::Change(of(changes)))
+/// Returns `None` also for a directive without effect, because it needs no routes of its own.
+fn change(
+    directive: &Directive,
+    to: &MatcherScope,
+    arguments: &[Word],
+    notes: &mut Diagnostics,
+) -> Option<Change> {
+    let (place, lines) = (&directive.name.place, directive.block.as_deref());
+    let mut headers =
+        |side| HeaderChanges::read(place, arguments, lines, side, notes).filter(|it| !it.is_empty());
+    match directive.name.text.as_str() {
+        "header" => headers(HeaderSide::Answer).map(Change::Answer),
+        "request_header" => headers(HeaderSide::Request).map(Change::Request),
+        "encode" => response::encode(directive, arguments, notes).map(Change::Encode),
+        "request_body" => response::request_body(directive, arguments, notes).map(Change::BodyLimit),
+        "rewrite" => rewrite::rewrite(directive, to, arguments, notes).map(Change::Rewrite),
+        "uri" => rewrite::uri(directive, arguments, notes).map(Change::Rewrite),
+        _ => match (arguments, lines) {
+            ([root], None) => files::root(root, notes).map(Change::Root),
+            _ => line::usage_error(directive, "root * /DIRECTORY", notes),
+        },
+    }
 }
 
-fn unsupported<T>(directive: &Directive, notes: &mut Diagnostics) -> Option<T> {
-    let name = directive.name.text.as_str();
-    let remedy = match name {
-        "file_server" | "root" | "try_files" | "php_fastcgi" | "templates" | "fs" | "acme_server" => {
-            "serve it from an upstream, and point `reverse_proxy` at that upstream".to_owned()
-        }
-        "rewrite" | "uri" | "handle_path" | "method" | "map" | "vars" | "copy_response" => {
-            "twinsite passes requests on unchanged: make the upstream accept them, and use `handle`".to_owned()
-        }
-        "basic_auth" | "basicauth" | "forward_auth" => "authenticate users in the upstream".to_owned(),
-        "abort" | "error" | "handle_errors" | "intercept" => {
-            "use `respond` with a status, as in `respond 404`".to_owned()
-        }
-        "bind" => "the [[floating_ip]], and `http` and `https` of each [[node]], set the addresses".to_owned(),
-        "request_body" => response::request_body(directive),
-        "tls" | "log" => "write it in the site's own block, outside of `handle` and `route`".to_owned(),
-        "tracing" | "metrics" | "log_skip" | "skip_log" | "log_name" | "log_append" => {
-            "remove it: each node has its own metrics and log".to_owned()
-        }
-        _ => "remove it; the supported directives are handle, route, header, request_header, encode, redir, respond, reverse_proxy, tls and log"
-            .to_owned(),
+/// Returns a rewrite that is a part of another directive.
+fn implied_rewrite(directive: &Directive, rewrite: RewriteSpec) -> Item<'_> {
+    let what = DirectiveAction::Change(Change::Rewrite(rewrite));
+    Item { name: "uri", place: &directive.name.place, to: MatcherScope::All, what }
+}
+
+/// Returns the rewrite with which `handle_path` begins, unless its prefix is empty.
+fn stripping<'d>(directive: &'d Directive, notes: &mut Diagnostics) -> Option<Item<'d>> {
+    let Some(path) = directive.arguments.first().filter(|path| path.text.starts_with('/')) else {
+        let remedy = "write `handle_path /path/* {`, or `handle @name {` with `uri strip_prefix /path` in it";
+        return notes.error(&directive.name.place, "`handle_path` needs a path", remedy);
     };
-    notes.error(&directive.name.place, format!("the directive `{}` is not supported", shown(name)), remedy)
+    let prefix = path.text.strip_suffix("/*").or_else(|| path.text.strip_suffix('*')).unwrap_or(&path.text);
+    let prefix = Some(prefix).filter(|prefix| !prefix.is_empty())?;
+    Some(implied_rewrite(directive, rewrite::strip_prefix(prefix, path, notes)?))
+}
+
+/// `try_files PATH... [=STATUS]`: a response for the case that no file exists, if there is a status, and a rewrite.
+fn try_files<'d>(directive: &'d Directive, notes: &mut Diagnostics) -> Option<Vec<Item<'d>>> {
+    let status_of = |word: &Word| word.text.strip_prefix('=')?.parse().ok();
+    let (paths, status) = match directive.arguments.as_slice() {
+        [] => return line::usage_error(directive, "try_files {path} /index.html", notes),
+        [paths @ .., last] if !paths.is_empty() && status_of(last).is_some() => (paths, status_of(last)),
+        paths => (paths, None),
+    };
+    let file = files::condition(paths, directive.block.as_deref().unwrap_or_default(), notes)?;
+    let missing = status.map(|status| Item {
+        name: "try_files",
+        place: &directive.name.place,
+        to: MatcherScope::All
+            .and(&Condition { excluded: vec![Condition::of_file(file.clone())], ..Condition::default() }),
+        what: DirectiveAction::Answer(Handler::Respond(RespondSpec { status, body: Template::default() })),
+    });
+    let rewrite = RewriteSpec { root: Some(file.root), try_files: file.try_files, ..RewriteSpec::default() };
+    Some(missing.into_iter().chain([implied_rewrite(directive, rewrite)]).collect())
 }

@@ -17,6 +17,11 @@ pub(super) fn of_line(
     of_word(word, allowed, notes)
 }
 
+/// Whether the only argument of a line is a duration of zero.
+pub(super) fn is_zero(line: &Directive) -> bool {
+    matches!(line.arguments.as_slice(), [word] if parse(&word.text) == Some(Duration::ZERO))
+}
+
 /// Parses a word as a duration in the `allowed` range.
 pub(super) fn of_word(
     word: &Word,

@@ -1,12 +1,14 @@
 //! Parses and combines header edits: `header`, `request_header`, `header_up` and `header_down`.
 
 use super::diagnostics::{Diagnostics, shown};
-use super::template;
+use super::{line, rewrite, template};
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
 use std::collections::BTreeMap;
 use std::mem;
-use twinsite_model::spec::{HeaderEdits, HeaderName, Template};
+use twinsite_model::spec::{
+    HeaderEdits, HeaderName, HeaderReplacement, RegexPattern, RewriteSpec, Template, Variable,
+};
 
 /// Selects request headers or response headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +25,9 @@ enum HeaderOp {
     /// Sets the value that twinsite sets anyway.
     LeftToTwinsite,
     Remove,
+    Replace(RegexPattern, Template),
+    /// Sets the header if the response lacks it.
+    Default(Template),
 }
 
 /// The header edits of one directive.
@@ -86,13 +91,13 @@ impl HeaderChanges {
         }
     }
 
-    /// `[+|-|>]FIELD [VALUE]`.
+    /// `[+|-|>|?]FIELD [VALUE]`, or `FIELD FIND REPLACEMENT`.
     pub(super) fn line(&mut self, field: &Word, values: &[Word], of: HeaderSide, notes: &mut Diagnostics) {
         let Some((name, what)) = self.change(field, values, of, notes) else { return };
         let is_same = |(other, done): &(HeaderName, HeaderOp)| {
             *other == name && mem::discriminant(done) == mem::discriminant(&what)
         };
-        if !matches!(what, HeaderOp::Remove) && self.list.iter().any(is_same) {
+        if !matches!(what, HeaderOp::Remove | HeaderOp::Replace(..)) && self.list.iter().any(is_same) {
             let problem = format!("`{}` is written twice", shown(&field.text));
             notes.error::<()>(&field.place, problem, "write it once: Caddy uses only the last one");
             return;
@@ -106,7 +111,33 @@ impl HeaderChanges {
             HeaderOp::Add(_) => 0,
             HeaderOp::Set(_) | HeaderOp::LeftToTwinsite => 1,
             HeaderOp::Remove => 2,
+            HeaderOp::Replace(..) => 3,
+            HeaderOp::Default(_) => 4,
         });
+    }
+
+    /// Keeps the meaning of the placeholders although a rewrite follows. A route evaluates them after all its rewrites.
+    pub(super) fn precede(&mut self, rewrite: &RewriteSpec, is_first: bool, notes: &mut Diagnostics) {
+        let mut is_lost = false;
+        for (_, what) in self.list.iter_mut().filter(|_| !self.is_deferred) {
+            let (HeaderOp::Add(value) | HeaderOp::Set(value) | HeaderOp::Replace(_, value)) = what else {
+                continue;
+            };
+            value.change_variables(|variable| match variable {
+                Variable::Uri if is_first => *variable = Variable::OriginalUri,
+                Variable::Path if is_first => *variable = Variable::OriginalPath,
+                Variable::Query if is_first => *variable = Variable::OriginalQuery,
+                Variable::Uri | Variable::Path => is_lost = true,
+                Variable::Query | Variable::Parameter(_) => is_lost |= rewrite::changes_query(rewrite),
+                _ => {}
+            });
+        }
+        if is_lost {
+            let what = "a later rewrite changes the value of a placeholder in this header";
+            let remedy =
+                "use `{http.request.orig_uri}`, or set the header after the last rewrite, in a `route` block";
+            notes.error::<()>(&self.place, what, remedy);
+        }
     }
 
     fn change(
@@ -120,13 +151,9 @@ impl HeaderChanges {
             Some((sign @ ("+" | "-" | "?" | ">"), name)) => (sign, name),
             _ => ("", field.text.as_str()),
         };
-        if sign == "?" {
-            let remedy = "remove `?` to always set the header, or set it in the upstream";
-            return notes.error(
-                &field.place,
-                "a default value for a response header is not supported",
-                remedy,
-            );
+        if sign == "?" && of == HeaderSide::Request {
+            let remedy = "write `@absent header !FIELD`, and `request_header @absent FIELD VALUE`";
+            return notes.error(&field.place, "Caddy has a default value only for a response header", remedy);
         }
         let name = header_name(name, field, notes)?;
         if sign == "-" {
@@ -150,12 +177,18 @@ impl HeaderChanges {
                     "write the value, or `-` before the name to remove it",
                 );
             }
-            [_, replacement, ..] => {
-                let what = "replacing a part of a header is not supported";
+            [find, replacement] if matches!(sign, "" | ">") => {
+                return Some((
+                    name,
+                    HeaderOp::Replace(line::regex(find, notes)?, template::read(replacement, notes)?),
+                ));
+            }
+            [.., last] => {
+                let remedy = "write the value in quotation marks if it has spaces";
                 return notes.error(
-                    &replacement.place,
-                    what,
-                    "write the whole value, in quotation marks if it has spaces",
+                    &last.place,
+                    format!("`{}` has too many values", shown(&field.text)),
+                    remedy,
                 );
             }
         };
@@ -173,7 +206,12 @@ impl HeaderChanges {
         if of == HeaderSide::Request && sign != "+" && is_ours(name.as_str(), &value.to_string()) {
             return Some((name, HeaderOp::LeftToTwinsite));
         }
-        Some((name, if sign == "+" { HeaderOp::Add(value) } else { HeaderOp::Set(value) }))
+        let what = match sign {
+            "+" => HeaderOp::Add(value),
+            "?" => HeaderOp::Default(value),
+            _ => HeaderOp::Set(value),
+        };
+        Some((name, what))
     }
 }
 
@@ -213,10 +251,11 @@ pub(super) fn in_response_order<'c>(
 }
 
 /// The net effect on one header: whether the incoming value is kept, and the added values.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Outcome<'c> {
     is_kept: bool,
     values: Vec<&'c Template>,
+    replacements: Vec<(&'c RegexPattern, &'c Template)>,
 }
 
 /// Combines the edits, in order, into the header edits of a route.
@@ -225,21 +264,36 @@ pub(super) fn combine<'c>(
     notes: &mut Diagnostics,
 ) -> Option<HeaderEdits> {
     let mut outcomes: BTreeMap<&HeaderName, Outcome<'c>> = BTreeMap::new();
+    let mut defaults = BTreeMap::new();
     let mut last = None;
+    let untouched = || Outcome { is_kept: true, ..Outcome::default() };
     for one in changes {
         last = Some(&one.place);
         for (name, what) in &one.list {
-            let outcome = outcomes.entry(name).or_insert(Outcome { is_kept: true, values: Vec::new() });
+            let outcome = outcomes.entry(name).or_insert_with(untouched);
             match what {
                 HeaderOp::Add(value) => outcome.values.push(value),
-                HeaderOp::Set(value) => *outcome = Outcome { is_kept: false, values: vec![value] },
-                HeaderOp::LeftToTwinsite => *outcome = Outcome { is_kept: true, values: Vec::new() },
-                HeaderOp::Remove => *outcome = Outcome { is_kept: false, values: Vec::new() },
+                HeaderOp::Set(value) => *outcome = Outcome { values: vec![value], ..Outcome::default() },
+                HeaderOp::LeftToTwinsite => *outcome = untouched(),
+                HeaderOp::Remove => {
+                    *outcome = Outcome::default();
+                    // Caddy defers a default, so only a deferred removal comes after it.
+                    if one.is_deferred {
+                        defaults.remove(name);
+                    }
+                }
+                HeaderOp::Replace(find, replacement) => outcome.replacements.push((find, replacement)),
+                HeaderOp::Default(value) => drop(defaults.insert(name.clone(), value.clone())),
             }
         }
     }
-    let mut edits = HeaderEdits::default();
+    let mut edits = HeaderEdits { default: defaults, ..HeaderEdits::default() };
     for (name, outcome) in outcomes {
+        edits.replace.extend(outcome.replacements.into_iter().map(|(regex, replace)| HeaderReplacement {
+            name: name.clone(),
+            regex: regex.clone(),
+            replace: replace.clone(),
+        }));
         match (outcome.is_kept, outcome.values.as_slice()) {
             (true, []) => {}
             (true, [value]) => {

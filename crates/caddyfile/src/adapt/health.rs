@@ -22,6 +22,11 @@ pub(super) struct ParsedHealth {
 }
 
 impl ParsedHealth {
+    /// Whether failed requests count.
+    pub(super) const fn counts_failures(&self) -> bool {
+        self.eject_for.is_some() || self.eject_after.is_some()
+    }
+
     /// Parses a line if it is a health setting, and returns whether it was.
     pub(super) fn line(&mut self, line: &Directive, notes: &mut Diagnostics) -> bool {
         const MS: Duration = Duration::from_millis(1);

@@ -2,6 +2,8 @@
 
 use super::diagnostics::{Diagnostics, shown};
 use crate::document::{Directive, Word};
+use std::path::PathBuf;
+use twinsite_model::spec::RegexPattern;
 
 /// Returns the only argument of a line without a block. `form` is the correct syntax, for the error message.
 pub(super) fn one<'d>(line: &'d Directive, form: &str, notes: &mut Diagnostics) -> Option<&'d Word> {
@@ -44,4 +46,23 @@ pub(super) fn number(line: &Directive, form: &str, notes: &mut Diagnostics) -> O
 /// Records an error for an unsupported word of the given kind.
 pub(super) fn unknown<T>(kind: &str, word: &Word, remedy: &str, notes: &mut Diagnostics) -> Option<T> {
     notes.error(&word.place, format!("the {kind} `{}` is not supported", shown(&word.text)), remedy)
+}
+
+/// Parses a word as an absolute path.
+pub(super) fn absolute_path(word: &Word, notes: &mut Diagnostics) -> Option<PathBuf> {
+    if !word.text.starts_with('/') {
+        let what = format!("`{}` is relative to each node process's working directory", shown(&word.text));
+        return notes.error(&word.place, what, "write the absolute path, valid on every node");
+    }
+    Some(PathBuf::from(&word.text))
+}
+
+/// Parses a word as a regular expression.
+pub(super) fn regex(word: &Word, notes: &mut Diagnostics) -> Option<RegexPattern> {
+    RegexPattern::try_from(word.text.clone())
+        .map_err(|error| {
+            let remedy = "use RE2's syntax, with ranges such as `[a-z]` in place of `\\p` classes";
+            notes.error::<()>(&word.place, format!("`{}`: {error}", shown(&word.text)), remedy)
+        })
+        .ok()
 }

@@ -1,9 +1,10 @@
 //! Global options.
 
+use super::acme::IssuerSettings;
 use super::diagnostics::{Diagnostics, shown};
-use super::line;
+use super::{line, ranges};
+use crate::adapt_options::AdaptOptions;
 use crate::document::{Directive, Word};
-use std::net::IpAddr;
 use twinsite_model::spec::Cidr;
 
 /// The global options that affect the translation.
@@ -12,14 +13,21 @@ pub(super) struct Options {
     pub(super) trusted_proxies: Vec<Cidr>,
     /// Whether HTTP clients are redirected to HTTPS.
     pub(super) redirects: bool,
+    /// Whether Caddy orders certificates.
+    pub(super) orders_certificates: bool,
+    /// Whether the cluster has certificate files, which take the place of ordered ones.
+    pub(super) has_certificates: bool,
+    pub(super) issuer: IssuerSettings,
 }
 
-/// Caddy's `private_ranges`.
-const PRIVATE: [&str; 6] =
-    ["192.168.0.0/16", "172.16.0.0/12", "10.0.0.0/8", "127.0.0.0/8", "fd00::/8", "::1/128"];
-
-pub(super) fn read(options: &[Directive], notes: &mut Diagnostics) -> Options {
-    let mut read = Options { trusted_proxies: Vec::new(), redirects: true };
+pub(super) fn read(options: &[Directive], adapt_options: &AdaptOptions, notes: &mut Diagnostics) -> Options {
+    let mut read = Options {
+        trusted_proxies: Vec::new(),
+        redirects: true,
+        orders_certificates: true,
+        has_certificates: adapt_options.has_certificates,
+        issuer: IssuerSettings::default(),
+    };
     for option in options {
         read.option(option, notes);
     }
@@ -32,12 +40,17 @@ impl Options {
         let name = option.name.text.as_str();
         match name {
             "email" | "acme_ca" | "acme_ca_root" | "acme_eab" | "acme_dns" | "cert_issuer"
-            | "local_certs" | "skip_install_trust" | "key_type" | "ocsp_stapling" | "ocsp_interval"
-            | "renew_interval" | "on_demand_tls" | "cert_lifetime" => {
-                let what = format!(
-                    "`{name}` has no meaning here: twinsite does not obtain certificates automatically yet"
+            | "local_certs" | "key_type" | "preferred_chains" => {
+                self.issuer.line(option, notes);
+            }
+            "skip_install_trust" | "ocsp_stapling" | "ocsp_interval" | "renew_interval" | "on_demand_tls"
+            | "cert_lifetime" => {
+                let what = format!("`{name}` has no meaning here");
+                notes.warn(
+                    place,
+                    what,
+                    "remove it; [acme] in cluster.toml has the settings of automatic HTTPS",
                 );
-                notes.warn(place, what, "name the certificate files in a [[certificate]]");
             }
             "debug"
             | "admin"
@@ -55,8 +68,10 @@ impl Options {
             "auto_https" => {
                 let word = line::one(option, "auto_https off", notes)?;
                 match word.text.as_str() {
-                    "off" | "disable_redirects" => self.redirects = false,
-                    "disable_certs" | "ignore_loaded_certs" | "prefer_wildcard" => {}
+                    "off" => (self.redirects, self.orders_certificates) = (false, false),
+                    "disable_redirects" => self.redirects = false,
+                    "disable_certs" => self.orders_certificates = false,
+                    "ignore_loaded_certs" | "prefer_wildcard" => {}
                     _ => return line::unknown("value", word, "write `off` or `disable_redirects`", notes),
                 }
             }
@@ -86,7 +101,7 @@ impl Options {
                 );
             }
             _ => {
-                let remedy = "remove it; auto_https and servers are supported, and some options (email, log, ...) are ignored";
+                let remedy = "remove it; auto_https, servers, email, key_type and the acme_ options are supported, and some (admin, log, ...) are ignored";
                 return line::unknown("option", &option.name, remedy, notes);
             }
         }
@@ -156,69 +171,7 @@ impl Options {
         if ranges.is_empty() {
             return line::usage_error(one, FORM, notes);
         }
-        for range in ranges {
-            if range.text == "private_ranges" {
-                for private in PRIVATE {
-                    self.trust_range(private);
-                }
-            } else if !self.trust_range(&range.text) {
-                let what = format!("`{}` is not a range of addresses", shown(&range.text));
-                notes.error::<()>(
-                    &range.place,
-                    what,
-                    "write `192.0.2.0/24`, `192.0.2.1` or `private_ranges`",
-                );
-            }
-        }
+        ranges::add(ranges, &mut self.trusted_proxies, notes);
         Some(())
-    }
-
-    /// Adds a trusted range and returns whether it is valid. Unlike in cluster.toml, host bits may be set and
-    /// the prefix length is optional.
-    fn trust_range(&mut self, text: &str) -> bool {
-        let Some(range) = range(text) else { return false };
-        if !self.trusted_proxies.contains(&range) {
-            self.trusted_proxies.push(range);
-        }
-        true
-    }
-}
-
-fn range(text: &str) -> Option<Cidr> {
-    let (address, length) =
-        text.split_once('/').map_or((text, None), |(address, length)| (address, Some(length)));
-    let address: IpAddr = address.parse().ok()?;
-    let width: u32 = if address.is_ipv4() { 32 } else { 128 };
-    let length = length.map_or(Some(width), |length| length.parse().ok())?;
-    let hosts = width.checked_sub(length)?;
-    let base = match address {
-        IpAddr::V4(v4) => {
-            let mask = u32::MAX.checked_shl(hosts).unwrap_or(0);
-            IpAddr::V4((v4.to_bits() & mask).into())
-        }
-        IpAddr::V6(v6) => {
-            let mask = u128::MAX.checked_shl(hosts).unwrap_or(0);
-            IpAddr::V6((v6.to_bits() & mask).into())
-        }
-    };
-    format!("{base}/{length}").parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_may_have_host_bits_set() {
-        let normalize = |text: &str| range(text).map(|range| range.to_string());
-        assert_eq!(normalize("10.1.2.3/8"), Some("10.0.0.0/8".to_owned()));
-        assert_eq!(normalize("10.1.2.3"), Some("10.1.2.3/32".to_owned()));
-        assert_eq!(normalize("::1"), Some("::1/128".to_owned()));
-        assert_eq!(normalize("0.0.0.0/0"), Some("0.0.0.0/0".to_owned()));
-        assert!(
-            normalize("10.0.0.0/33").is_none()
-                && normalize("x").is_none()
-                && normalize("10.0.0.0/").is_none()
-        );
     }
 }

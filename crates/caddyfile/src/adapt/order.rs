@@ -3,8 +3,23 @@
 use super::directive::Item;
 
 /// The supported directives, in Caddy's order.
-const ORDER: [&str; 8] =
-    ["header", "redir", "request_header", "encode", "handle", "route", "respond", "reverse_proxy"];
+pub(super) const ORDER: [&str; 15] = [
+    "root",
+    "header",
+    "request_body",
+    "redir",
+    "rewrite",
+    "uri",
+    "try_files",
+    "request_header",
+    "encode",
+    "handle",
+    "route",
+    "error",
+    "respond",
+    "reverse_proxy",
+    "file_server",
+];
 
 /// Sorts the directives of a block. Among those of one name, longer paths come first, and a matcher comes
 /// before no matcher. Ties keep the written order.

@@ -1,18 +1,21 @@
-//! Path patterns that both Caddy and a route support: an exact path or a prefix.
+//! The patterns of a route's `path`: an exact path or a prefix.
 
 use std::fmt;
 use twinsite_model::spec::validate::path_pattern;
+use twinsite_model::spec::{PathGlob, fold_case, normalize_path};
 
 /// `/health`, or `/socket.io/*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Paths {
+    written: String,
+    /// The text without `*`, in the spelling that is compared.
     begin: String,
     is_open: bool,
 }
 
 impl Default for Paths {
     fn default() -> Self {
-        Self { begin: "/".to_owned(), is_open: true }
+        Self { written: "/*".to_owned(), begin: "/".to_owned(), is_open: true }
     }
 }
 
@@ -23,8 +26,20 @@ impl Paths {
             return Ok(Self::default());
         }
         path_pattern(pattern)?;
-        let open = pattern.strip_suffix('*');
-        Ok(Self { begin: open.unwrap_or(pattern).to_owned(), is_open: open.is_some() })
+        let is_open = pattern.ends_with('*');
+        let mut paths = Self { written: pattern.to_owned(), begin: pattern.to_owned(), is_open };
+        if paths.glob().is_some() {
+            paths.begin = fold_case(&normalize_path(pattern)).into_owned();
+        }
+        if is_open {
+            paths.begin.pop();
+        }
+        Ok(paths)
+    }
+
+    /// Returns the pattern for all spellings; `None` if it asks for one spelling, as `/a//b` does.
+    pub(super) fn glob(&self) -> Option<PathGlob> {
+        PathGlob::try_from(self.written.clone()).ok()
     }
 
     /// Whether the pattern matches every path.
@@ -32,9 +47,9 @@ impl Paths {
         self.is_open && self.begin == "/"
     }
 
-    /// Whether the pattern starts with this prefix.
-    pub(super) fn begins_with(&self, begin: &str) -> bool {
-        self.begin.starts_with(begin)
+    /// Returns the only path that matches, normalised and in lower case.
+    pub(super) fn exact(&self) -> Option<&str> {
+        (!self.is_open).then_some(&self.begin)
     }
 
     /// Intersects two patterns; `None` if they are disjoint.
@@ -50,13 +65,13 @@ impl Paths {
 
     /// Whether this pattern matches every path that `other` matches.
     pub(super) fn covers(&self, other: &Self) -> bool {
-        if self.is_open { other.begin.starts_with(&self.begin) } else { self == other }
+        if self.is_open { other.begin.starts_with(&self.begin) } else { self.exact() == other.exact() }
     }
 }
 
 impl fmt::Display for Paths {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.begin, if self.is_open { "*" } else { "" })
+        f.write_str(&self.written)
     }
 }
 
@@ -75,6 +90,7 @@ mod tests {
         assert_eq!(meet("/a/b/*", "/a/*"), Some("/a/b/*".to_owned()));
         assert_eq!(meet("*", "/a"), Some("/a".to_owned()));
         assert_eq!(meet("/a", "/a"), Some("/a".to_owned()));
+        assert_eq!(meet("/A/*", "/%61/b"), Some("/%61/b".to_owned()));
         assert_eq!(meet("/a/*", "/a"), None);
         assert_eq!(meet("/a", "/b"), None);
         assert!(paths("/*").is_any() && paths("*").is_any() && !paths("/").is_any());

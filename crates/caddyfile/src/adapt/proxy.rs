@@ -1,15 +1,17 @@
 //! `reverse_proxy`: upstreams, load balancing and transport.
 
+use super::balancing::Policy;
 use super::diagnostics::{Diagnostics, shown};
 use super::headers::{HeaderChanges, HeaderSide};
 use super::health::{Health, ParsedHealth};
-use super::line;
 use super::probe::Probe;
 use super::transport::Transport;
 use super::upstream::{self, BackendProtocol, Pool};
+use super::{duration, line};
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
-use twinsite_model::spec::Balance;
+use std::time::Duration;
+use twinsite_model::spec::{Balance, HumanDuration, StatusPattern};
 
 /// The combined settings of all `reverse_proxy` directives of a file.
 #[derive(Debug, Default)]
@@ -25,9 +27,13 @@ pub(super) struct Backends {
 pub(super) struct Rule {
     /// Indices into the pool.
     pub(super) upstreams: Vec<usize>,
-    pub(super) balance: Balance,
+    /// Whether there are several upstreams, or a dynamic one.
+    pub(super) has_several_instances: bool,
+    pub(super) policy: Policy,
     /// Location of `lb_policy`, or of the directive if it has no policy.
-    pub(super) balance_place: SourceLocation,
+    pub(super) policy_place: SourceLocation,
+    pub(super) eject_status: Vec<StatusPattern>,
+    pub(super) eject_latency: Option<HumanDuration>,
     pub(super) up: HeaderChanges,
     pub(super) down: HeaderChanges,
     pub(super) transport: Transport,
@@ -38,8 +44,10 @@ pub(super) struct Rule {
 /// A partly parsed `reverse_proxy`.
 struct ProxyParser<'d> {
     to: Vec<&'d Word>,
-    balance: Option<(Balance, &'d SourceLocation)>,
-    weights: Option<&'d Directive>,
+    dynamic: Option<&'d Directive>,
+    policy: Option<(Policy, &'d Directive)>,
+    eject_status: Vec<StatusPattern>,
+    eject_latency: Option<HumanDuration>,
     up: HeaderChanges,
     down: HeaderChanges,
     health: ParsedHealth,
@@ -57,8 +65,10 @@ pub(super) fn read(
     let place = &directive.name.place;
     let mut reading = ProxyParser {
         to: arguments.iter().collect(),
-        balance: None,
-        weights: None,
+        dynamic: None,
+        policy: None,
+        eject_status: Vec::new(),
+        eject_latency: None,
         up: HeaderChanges::none(place),
         down: HeaderChanges::none(place),
         health: ParsedHealth::default(),
@@ -68,10 +78,26 @@ pub(super) fn read(
     for one in directive.block.iter().flatten() {
         reading.line(one, notes);
     }
-    let ProxyParser { to, balance, weights, mut up, mut down, health, probe, transport } = reading;
+    let ProxyParser {
+        to,
+        dynamic,
+        policy,
+        mut eject_status,
+        mut eject_latency,
+        mut up,
+        mut down,
+        health,
+        probe,
+        transport,
+    } = reading;
     up.put_in_order();
     down.put_in_order();
     let is_probed = probe.is_active();
+    if !health.counts_failures() && (!eject_status.is_empty() || eject_latency.is_some()) {
+        let what = "without `fail_duration` Caddy ignores `unhealthy_status` and `unhealthy_latency`, so they were omitted";
+        notes.warn(place, what, "write `fail_duration 30s`");
+        (eject_status, eject_latency) = (Vec::new(), None);
+    }
     backends.health.add(health, notes);
     let transport = transport.unwrap_or_default();
     if let Some((idle, at)) = &transport.idle {
@@ -85,19 +111,45 @@ pub(super) fn read(
             _ => backends.idle.clone_from(&transport.idle),
         }
     }
-    if to.is_empty() {
-        return notes.error(place, "`reverse_proxy` has no upstreams", "write `reverse_proxy HOST:PORT ...`");
-    }
-    let upstreams = upstreams(&to, &transport, backends, notes)?;
+    let upstreams = match (dynamic, to.first()) {
+        (None, None) => {
+            return notes.error(
+                place,
+                "`reverse_proxy` has no upstreams",
+                "write `reverse_proxy HOST:PORT ...`",
+            );
+        }
+        (None, Some(_)) => upstreams(&to, &transport, backends, notes)?,
+        (Some(dynamic), None) => {
+            let indices = upstreams(&[&upstream::dynamic(dynamic, notes)?], &transport, backends, notes)?;
+            indices.iter().for_each(|index| backends.pool.make_dynamic(*index));
+            indices
+        }
+        (Some(_), Some(fixed)) => {
+            let what = "Caddy uses this upstream only while the lookup of `dynamic` fails";
+            return notes.error(&fixed.place, what, "remove it: twinsite then keeps the last addresses");
+        }
+    };
     for index in &upstreams {
         backends.pool.add_probe(*index, &probe, notes);
     }
-    if let Some(weights) = weights {
+    if let Some((Policy::Weighted, weights)) = &policy {
         weigh(weights, &upstreams, &mut backends.pool, notes);
     }
     // Caddy's default policy is `random`.
-    let (balance, balance_place) = balance.unwrap_or((Balance::RoundRobin, place));
-    Some(Rule { upstreams, balance, balance_place: balance_place.clone(), up, down, transport, is_probed })
+    let (policy, policy_line) = policy.unwrap_or((Policy::Plain(Balance::RoundRobin), directive));
+    Some(Rule {
+        has_several_instances: upstreams.len() > 1 || dynamic.is_some(),
+        upstreams,
+        policy,
+        policy_place: policy_line.name.place.clone(),
+        eject_status,
+        eject_latency,
+        up,
+        down,
+        transport,
+        is_probed,
+    })
 }
 
 /// Adds upstreams to the pool and returns their indices.
@@ -168,7 +220,19 @@ impl<'d> ProxyParser<'d> {
         }
         match one.name.text.as_str() {
             "to" => self.to.extend(line::some(one, "to HOST:PORT ...", notes)?),
-            "lb_policy" => self.balance = Some((self.policy(one, notes)?, place)),
+            "lb_policy" => self.policy = Some((Policy::read(one, notes)?, one)),
+            "dynamic" => self.dynamic = Some(one),
+            "unhealthy_status" => {
+                for word in line::some(one, "unhealthy_status 5xx", notes)? {
+                    let status = StatusPattern::try_from(word.text.clone()).ok();
+                    let remedy = "write 200 to 599, or a class as in `5xx`";
+                    self.eject_status.push(status.or_else(|| line::unknown("status", word, remedy, notes))?);
+                }
+            }
+            "unhealthy_latency" => {
+                let allowed = Duration::from_millis(1)..=Duration::from_hours(1);
+                self.eject_latency = Some(HumanDuration(duration::of_line(one, allowed, notes)?));
+            }
             "lb_retries" | "lb_try_duration" | "lb_try_interval" => {
                 line::one(one, &format!("{} VALUE", one.name.text), notes)?;
                 let what = format!(
@@ -201,21 +265,21 @@ impl<'d> ProxyParser<'d> {
                 let remedy = "write `servers { trusted_proxies static ... }` in the global options, which applies to all routes";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
-            "dynamic" => {
-                let remedy = "list the upstreams; a host name is resolved again every few seconds";
+            "rewrite" => {
+                let remedy = "write `rewrite * /PATH` before `reverse_proxy`, both in one `handle` block";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
-            "handle_response" | "replace_status" | "method" | "rewrite" => {
-                let remedy = "remove it: twinsite passes requests and responses on unchanged";
+            "handle_response" | "replace_status" | "method" => {
+                let remedy = "remove it: twinsite passes on the method, the status and the body unchanged";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             name if name.starts_with("health_") || name.starts_with("unhealthy_") => {
                 let remedy = "use health_uri, health_interval, health_timeout, health_status, health_passes, health_fails, \
-                              health_port, health_headers, max_fails and fail_duration";
+                              health_port, health_headers, max_fails, fail_duration, unhealthy_status and unhealthy_latency";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             _ => {
-                let remedy = "remove it; the supported subdirectives are to, lb_policy, health_uri and related ones, header_up, header_down and transport";
+                let remedy = "remove it; the supported subdirectives are to, dynamic, lb_policy, health_uri and related ones, header_up, header_down and transport";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
         }
@@ -233,37 +297,5 @@ impl<'d> ProxyParser<'d> {
             self.down.line(field, values, HeaderSide::Answer, notes);
         }
         Some(())
-    }
-
-    fn policy(&mut self, one: &'d Directive, notes: &mut Diagnostics) -> Option<Balance> {
-        let [name, options @ ..] = line::some(one, "lb_policy POLICY", notes)? else { return None };
-        let balance = match name.text.as_str() {
-            "ip_hash" | "client_ip_hash" => Balance::IpHash,
-            "round_robin" => Balance::RoundRobin,
-            "least_conn" => Balance::LeastConn,
-            "first" => Balance::First,
-            "random" => {
-                let what = "`random`: twinsite uses one upstream after the other";
-                notes.warn(&name.place, what, "write `round_robin`");
-                Balance::RoundRobin
-            }
-            "weighted_round_robin" => {
-                self.weights = Some(one);
-                return Some(Balance::RoundRobin);
-            }
-            "query" | "cookie" | "header" | "uri_hash" => {
-                let remedy = "use `ip_hash`; for Socket.IO twinsite then keeps a room's participants together with `room_query`";
-                return line::unknown("policy", name, remedy, notes);
-            }
-            _ => {
-                let remedy = "use ip_hash, round_robin, weighted_round_robin, least_conn or first";
-                return line::unknown("policy", name, remedy, notes);
-            }
-        };
-        if let Some(option) = options.first() {
-            let what = format!("the policy `{}` has no options", name.text);
-            return notes.error(&option.place, what, "remove it");
-        }
-        Some(balance)
     }
 }

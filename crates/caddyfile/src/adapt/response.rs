@@ -1,4 +1,4 @@
-//! Direct responses and compression: `redir`, `respond`, `encode`.
+//! Direct responses and compression: `redir`, `respond`, `error`, `encode`; and `request_body`.
 
 use super::diagnostics::{Diagnostics, shown};
 use super::line;
@@ -139,21 +139,49 @@ pub(super) fn encode(
     Some(ways)
 }
 
-/// Returns the remedy for `request_body`. twinsite has one body limit for all requests.
-pub(super) fn request_body(directive: &Directive) -> String {
-    let lines = directive.block.iter().flatten();
-    let mut sizes = lines.filter(|one| one.name.text == "max_size").filter_map(|one| one.arguments.first());
-    let bytes = sizes.next().and_then(|word| bytes(&word.text));
-    let bytes = bytes.map_or_else(|| "BYTES".to_owned(), |bytes| bytes.to_string());
-    format!(
-        "remove it, and write `body_bytes_max = {bytes}` under [proxy] in cluster.toml, which applies to all requests"
-    )
+/// `error [<matcher>] [MESSAGE] [STATUS]`. Without `handle_errors`, a client sees only the status.
+pub(super) fn error(
+    directive: &Directive,
+    arguments: &[Word],
+    notes: &mut Diagnostics,
+) -> Option<RespondSpec> {
+    let status = match arguments {
+        [] => Some(500),
+        [word] => Some(word.text.parse().unwrap_or(500)),
+        [_, status] => status.text.parse().ok(),
+        _ => None,
+    };
+    let status = status.or_else(|| line::usage_error(directive, "error MESSAGE STATUS", notes))?;
+    Some(RespondSpec { status, body: Template::default() })
+}
+
+/// `request_body [<matcher>] { max_size SIZE }`. Returns `None` also if there is no limit.
+pub(super) fn request_body(
+    directive: &Directive,
+    arguments: &[Word],
+    notes: &mut Diagnostics,
+) -> Option<u64> {
+    let ([], Some(lines)) = (arguments, &directive.block) else {
+        return line::usage_error(directive, "request_body { max_size 10MB }", notes);
+    };
+    let mut max = 0;
+    for one in lines {
+        if one.name.text != "max_size" {
+            let remedy = "remove it; only `max_size` is supported, and a route's `body_idle_timeout` ends a stalled body";
+            return line::unknown("option", &one.name, remedy, notes);
+        }
+        let size = line::one(one, "max_size 10MB", notes)?;
+        let what = format!("`{}` is not a size", shown(&size.text));
+        max = bytes(&size.text)
+            .or_else(|| notes.error(&size.place, what, "write it as in `10MB` or `1.5GiB`"))?;
+    }
+    (max > 0).then_some(max)
 }
 
 fn bytes(size: &str) -> Option<u64> {
-    let end = size.find(|c: char| !c.is_ascii_digit()).unwrap_or(size.len());
+    let end = size.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(size.len());
     let (number, unit) = size.split_at(end);
-    let unit = match unit.trim().to_ascii_lowercase().as_str() {
+    let unit: u128 = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "b" => 1,
         "k" | "kb" => 1_000,
         "ki" | "kib" => 1 << 10,
@@ -161,7 +189,13 @@ fn bytes(size: &str) -> Option<u64> {
         "mi" | "mib" => 1 << 20,
         "g" | "gb" => 1_000_000_000,
         "gi" | "gib" => 1 << 30,
+        "t" | "tb" => 1_000_000_000_000,
+        "ti" | "tib" => 1 << 40,
         _ => return None,
     };
-    number.parse::<u64>().ok()?.checked_mul(unit)
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    let bytes = format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(unit)? / scale;
+    // TOML has signed integers.
+    i64::try_from(bytes).ok().map(i64::unsigned_abs)
 }

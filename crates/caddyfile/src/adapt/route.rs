@@ -1,42 +1,52 @@
 //! Builds one route from its conditions, header edits and handler.
 
+use super::branch::{Branch, missing_root};
 use super::diagnostics::Diagnostics;
 use super::directive::Handler;
-use super::headers;
 use super::names::Names;
 use super::proxy::Rule;
 use super::upstream::Upstream;
-use super::walk::Branch;
+use super::{headers, rooms};
 use crate::adapt_options::AdaptOptions;
 use crate::location::SourceLocation;
-use std::collections::BTreeSet;
-use twinsite_model::spec::{
-    Balance, MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky, Template,
-};
-use twinsite_model::{RouteName, UpstreamName};
-
-/// The query parameter in which multiparty-meeting passes the room.
-const ROOM: &str = "roomId";
-/// Path prefix of Socket.IO.
-const SOCKET_IO: &str = "/socket.io/";
+use twinsite_model::RouteName;
+use twinsite_model::spec::{MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Template, Variable};
 
 /// A route and the source location of its handler.
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) spec: RouteSpec,
     pub(super) place: SourceLocation,
+    /// Source location of the policy, if the route has several instances.
+    pub(super) spread_by: Option<SourceLocation>,
 }
 
 /// Builds the route that redirects HTTP to HTTPS.
-pub(super) fn to_https(hosts: &[String], place: &SourceLocation, names: &mut Names) -> Option<Route> {
-    let to: Template = "https://{host}{uri}".parse().ok()?;
+pub(super) fn to_https(
+    hosts: &[String],
+    port: Option<u16>,
+    place: &SourceLocation,
+    names: &mut Names,
+) -> Option<Route> {
+    let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+    let to: Template = format!("https://{{host}}{port}{{uri}}").parse().ok()?;
     let spec = RouteSpec {
         hosts: hosts.to_vec(),
         matches: MatchSpec { scheme: Some(Scheme::Http), ..MatchSpec::default() },
         redirect: Some(RedirectSpec { to, status: 308 }),
         ..RouteSpec::new(RouteName::new(names.free("to-https", "to-https")).ok()?)
     };
-    Some(Route { spec, place: place.clone() })
+    Some(Route { spec, place: place.clone(), spread_by: None })
+}
+
+/// Builds the route for the hosts that have no site at a port.
+pub(super) fn other_hosts(port: u16, place: &SourceLocation, names: &mut Names) -> Option<Route> {
+    let spec = RouteSpec {
+        matches: MatchSpec { ports: vec![port], ..MatchSpec::default() },
+        respond: Some(RespondSpec { status: 404, body: Template::default() }),
+        ..RouteSpec::new(RouteName::new(names.free(&format!("port-{port}"), "port")).ok()?)
+    };
+    Some(Route { spec, place: place.clone(), spread_by: None })
 }
 
 /// Builds the route that sends an empty 200 response when no directive handles the request.
@@ -48,8 +58,10 @@ pub(super) fn empty_response(
 ) -> Option<Route> {
     let mut spec = base(way, "nothing", names)?;
     spec.respond = Some(RespondSpec { status: 200, body: Template::default() });
-    spec.response_headers = headers::combine(headers::in_response_order(way.answer.iter().copied()), notes)?;
-    Some(Route { spec, place: place.clone() })
+    spec.response_headers =
+        headers::combine(headers::in_response_order(way.answer.iter().map(AsRef::as_ref)), notes)?;
+    add_rewrites(&mut spec, way);
+    Some(Route { spec, place: place.clone(), spread_by: None })
 }
 
 /// Builds a route with only its name and match conditions.
@@ -59,91 +71,50 @@ fn base(way: &Branch<'_>, otherwise: &str, names: &mut Names) -> Option<RouteSpe
     Some(RouteSpec {
         hosts: way.condition.hosts.clone(),
         path: path.clone(),
+        normalize_path: !way.condition.paths.is_any() && way.condition.paths.glob().is_some(),
         matches: way.condition.matches(),
         ..RouteSpec::new(RouteName::new(names.free(like, otherwise)).ok()?)
     })
 }
 
-/// Keeps Socket.IO polls on the same instance as the WebSockets of their room.
-///
-/// Socket.IO starts with polls. If a route matches only WebSockets, the polls go to a later route. They must
-/// reach the same instance, because it holds their session and the other room members.
-pub(super) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Diagnostics) {
-    for index in 1..=routes.len() {
-        let (before, after) = routes.split_at_mut(index);
-        let Some(websockets) = before.last().filter(|route| takes_websockets_alone(&route.spec)) else {
-            continue;
-        };
-        let polls =
-            after.iter_mut().map(|route| &mut route.spec).find(|spec| takes_polls(spec, &websockets.spec));
-        let Some(polls) = polls.filter(|polls| {
-            websockets.spec.room_query.is_some() && polls.upstreams == websockets.spec.upstreams
-        }) else {
-            let what = "Socket.IO begins with polls, which do not match here: they go to another route, and \
-                        perhaps to an instance where their session is not known";
-            let remedy = "match only by path, unless all clients have `transports: [\"websocket\"]`";
-            notes.warn(&websockets.place, what, remedy);
-            continue;
-        };
-        if polls.room_query.is_none() {
-            polls.room_query.clone_from(&websockets.spec.room_query);
-            let what = format!(
-                "Socket.IO begins with polls, which do not match here and go to route `{}`; it got \
-                 `room_query = \"{ROOM}\"` too, so that they reach the same instance as their room's \
-                 WebSockets",
-                polls.name
-            );
-            notes.warn(&websockets.place, what, "keep this, or match only by path");
-        }
+/// Gives the branch's rewrites to a route, in their shortest form. A direct response that cannot show them gets none.
+fn add_rewrites(spec: &mut RouteSpec, way: &Branch<'_>) {
+    let shows_rewrite = |it: &Variable| {
+        matches!(it, Variable::Uri | Variable::Path | Variable::Query | Variable::Parameter(_))
+    };
+    let is_direct = spec.redirect.is_some() || spec.respond.is_some();
+    if is_direct && !spec.templates().flat_map(Template::variables).any(shows_rewrite) {
+        return;
     }
-}
-
-/// Sends a login during a meeting to the instance of that meeting. The callback of a login does not name its room.
-pub(super) fn keep_logins_with_rooms(routes: &mut [Route]) {
-    for index in 0..routes.len() {
-        let rooms = &routes[index].spec;
-        if rooms.room_query.is_none() || !rooms.path.starts_with(SOCKET_IO) {
-            continue;
-        }
-        let (hosts, upstreams) = (rooms.hosts.clone(), rooms.upstreams.clone());
-        for spec in routes.iter_mut().map(|route| &mut route.spec) {
-            let takes_logins = "/auth/callback".starts_with(spec.path.trim_end_matches('*'));
-            if (takes_logins || spec.room_query.is_some())
-                && spec.hosts == hosts
-                && spec.upstreams == upstreams
-            {
-                (spec.room_query, spec.sticky) = (Some(ROOM.to_owned()), Some(Sticky::Websocket));
-            }
-        }
+    let mut rewrites = way.rewrites.as_slice();
+    if let [first, rest @ ..] = rewrites
+        && first.strip_prefix.is_some()
+    {
+        spec.strip_prefix.clone_from(&first.strip_prefix);
+        rewrites = rest;
     }
+    if let ([rest @ .., last], Some(files)) = (rewrites, &mut spec.files)
+        && last.root.as_ref() == Some(&files.root)
+    {
+        files.try_files.clone_from(&last.try_files);
+        rewrites = rest;
+    }
+    spec.rewrite = rewrites.to_vec();
 }
 
-/// The upstreams of all Socket.IO routes.
-pub(super) fn socket_io_upstreams(routes: &[Route]) -> BTreeSet<&UpstreamName> {
-    routes
-        .iter()
-        .filter(|route| route.spec.path.starts_with(SOCKET_IO))
-        .flat_map(|route| &route.spec.upstreams)
-        .collect()
-}
-
-fn takes_websockets_alone(spec: &RouteSpec) -> bool {
-    let asks_for = |name: &&str| spec.matches.headers.contains_key(*name);
-    spec.path.starts_with(SOCKET_IO)
-        && spec.upstreams.len() > 1
-        && ["connection", "upgrade"].iter().any(asks_for)
-}
-
-/// Whether a route matches the initial Socket.IO polls that the `websockets` route does not match.
-fn takes_polls(spec: &RouteSpec, websockets: &RouteSpec) -> bool {
-    let MatchSpec { methods, scheme, headers, query, .. } = &spec.matches;
-    let begin = spec.path.strip_suffix('*');
-    begin.is_some_and(|begin| SOCKET_IO.starts_with(begin))
-        && spec.hosts == websockets.hosts
-        && *scheme == websockets.matches.scheme
-        && methods.is_empty()
-        && headers.is_empty()
-        && query.is_empty()
+/// Checks that `{re.1}` can mean only one expression, because a route's variables have no names.
+fn check_captures(spec: &RouteSpec, place: &SourceLocation, notes: &mut Diagnostics) -> Option<()> {
+    let tables = spec.matches.required_tables();
+    let paths = tables.iter().filter(|table| table.path_regex.is_some()).count();
+    let mut of_headers = tables.iter().flat_map(|table| table.header_regex.values());
+    let is_clear = paths == 1 && of_headers.all(|regex| regex.compiled().captures_len() == 1);
+    if is_clear
+        || !spec.templates().flat_map(Template::variables).any(|it| matches!(it, Variable::Capture(_)))
+    {
+        return Some(());
+    }
+    let what = "a `{re...}` placeholder needs exactly one `path_regexp` on the way to this directive, and no group in a `header_regexp`";
+    notes.error(place, what, "put the directives with that placeholder into a `handle` block of their own")
 }
 
 /// The context for building the route of a handler directive.
@@ -165,6 +136,7 @@ impl RouteBuilder<'_> {
         let otherwise = match answer {
             Handler::Redirect(_) => "redirect",
             Handler::Respond(_) => "answer",
+            Handler::Files(_) => "files",
             Handler::Proxy(_) => "rest",
         };
         let mut spec = base(way, otherwise, names)?;
@@ -172,17 +144,27 @@ impl RouteBuilder<'_> {
             Handler::Proxy(rule) => Some(&rule.down),
             _ => None,
         };
-        let changes = headers::in_response_order(way.answer.iter().copied());
+        let changes = headers::in_response_order(way.answer.iter().map(AsRef::as_ref));
         spec.response_headers = headers::combine(down.into_iter().chain(changes), notes)?;
+        let mut spread_by = None;
         match answer {
             Handler::Redirect(redirect) => spec.redirect = Some(redirect.clone()),
             Handler::Respond(respond) => {
                 spec.respond = Some(respond.clone());
                 spec.compress = way.compress.to_vec();
             }
-            Handler::Proxy(rule) => self.to_upstreams(rule, way, &mut spec, notes)?,
+            Handler::Files(server) => {
+                spec.files = Some(server.spec(way.root).or_else(|| missing_root(self.place, notes))?);
+                spec.compress = way.compress.to_vec();
+            }
+            Handler::Proxy(rule) => {
+                self.to_upstreams(rule, way, &mut spec, notes)?;
+                spread_by = rule.has_several_instances.then(|| rule.policy_place.clone());
+            }
         }
-        Some(Route { spec, place: self.place.clone() })
+        add_rewrites(&mut spec, way);
+        check_captures(&spec, self.place, notes)?;
+        Some(Route { spec, place: self.place.clone(), spread_by })
     }
 
     fn to_upstreams(
@@ -194,8 +176,11 @@ impl RouteBuilder<'_> {
     ) -> Option<()> {
         let named = rule.upstreams.iter().filter_map(|index| self.upstreams.get(*index));
         spec.upstreams = named.map(|upstream| upstream.name.clone()).collect();
-        spec.balance = rule.balance;
-        let changes = way.request.iter().copied().chain([&rule.up]);
+        rule.policy.put_into(spec);
+        spec.body_bytes_max = way.body_bytes_max;
+        spec.eject_status.clone_from(&rule.eject_status);
+        spec.eject_latency = rule.eject_latency;
+        let changes = way.request.iter().map(AsRef::as_ref).chain([&rule.up]);
         spec.request_headers = headers::combine(changes, notes)?;
         spec.compress = way.compress.to_vec();
         let transport = &rule.transport;
@@ -203,9 +188,9 @@ impl RouteBuilder<'_> {
         spec.response_timeout = transport.response_timeout.unwrap_or(spec.response_timeout);
         spec.body_idle_timeout = transport.body_idle_timeout.unwrap_or(spec.body_idle_timeout);
         spec.tunnel_idle_timeout = transport.tunnel_idle_timeout.unwrap_or(spec.tunnel_idle_timeout);
-        let is_socket_io = way.condition.paths.begins_with(SOCKET_IO);
-        if is_socket_io && rule.upstreams.len() > 1 {
-            self.keep_rooms_together(rule, spec, notes);
+        let is_socket_io = rooms::is_socket_io(spec);
+        if is_socket_io && rule.has_several_instances {
+            rooms::keep_together(rule, spec, self.adapt_options, notes);
         }
         if !rule.is_probed {
             let what = if is_socket_io {
@@ -216,34 +201,9 @@ impl RouteBuilder<'_> {
             notes.warn(
                 self.place,
                 what,
-                "write `health_uri`, or check that [health] in cluster.toml suits these upstreams too",
+                "write `health_uri`, or check that [health] in cluster.toml suits these upstreams too; its default is `/health`, where 404 counts as healthy",
             );
         }
         Some(())
-    }
-
-    /// All members of a room must be on one instance, and so must all polls of one session.
-    fn keep_rooms_together(&self, rule: &Rule, spec: &mut RouteSpec, notes: &mut Diagnostics) {
-        if rule.balance != Balance::IpHash {
-            let what = format!(
-                "`{}` is Socket.IO, and its polls and rooms are spread over all instances",
-                spec.path
-            );
-            let remedy = format!("write `lb_policy ip_hash`, which becomes `room_query = \"{ROOM}\"` here");
-            notes.warn(&rule.balance_place, what, remedy);
-        } else if self.adapt_options.keep_ip_hash {
-            let what =
-                "`ip_hash` puts two people of one room, with different addresses, on different instances";
-            let remedy = format!("omit `--keep-ip-hash`: the route then gets `room_query = \"{ROOM}\"`");
-            notes.warn(&rule.balance_place, what, remedy);
-        } else {
-            spec.room_query = Some(ROOM.to_owned());
-            let what = format!(
-                "`ip_hash` puts two people of one room, with different addresses, on different instances; route `{}` got \
-                 `room_query = \"{ROOM}\"`, which keeps them together, and `sticky = \"websocket\"` for their logins",
-                spec.name
-            );
-            notes.warn(&rule.balance_place, what, "keep this, or use `--keep-ip-hash` for Caddy's behaviour");
-        }
     }
 }

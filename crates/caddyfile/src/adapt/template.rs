@@ -17,12 +17,20 @@ pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Template> {
         } else if let Some(after) = rest.strip_prefix("\\}") {
             written += "}}";
             rest = after;
-        } else if let Some((name, after)) = placeholder(rest) {
+        } else if let Some((name, after)) = placeholder(rest).filter(|(name, _)| !is_group(&written, name)) {
             let Some(variable) = variable(name) else {
                 let what = format!("there is no placeholder `{{{}}}` here", shown(name));
-                let remedy = "use {host}, {hostport}, {uri}, {path}, {query}, {method}, {scheme}, {port}, \
-                              {remote_host}, {client_ip}, {header.NAME} or {query.NAME}; write `\\{` for a \
-                              literal brace";
+                let remedy = match name.strip_prefix("env.") {
+                    Some(name) => &format!(
+                        "write `{{${}}}`, which `adapt` expands from its own environment",
+                        shown(name)
+                    ),
+                    None => {
+                        "use {host}, {hostport}, {uri}, {path}, {query}, {method}, {scheme}, {port}, \
+                             {remote_host}, {client_ip}, {header.NAME}, {query.NAME}, {re.NAME.NUMBER} or \
+                             {upstream_hostport}; write `\\{` for a literal brace"
+                    }
+                };
                 return notes.error(&word.place, what, remedy);
             };
             written += &format!("{{{variable}}}");
@@ -46,6 +54,22 @@ pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Template> {
         .ok()
 }
 
+/// Returns the text of a word that must have no placeholder.
+pub(super) fn literal(word: &Word, notes: &mut Diagnostics) -> Option<String> {
+    let template = read(word, notes)?;
+    if !template.is_fixed() {
+        let what =
+            format!("`{}` has a placeholder, but this setting takes only fixed text", shown(&word.text));
+        return notes.error(&word.place, what, "write the literal text, with a `handle` block for each case");
+    }
+    Some(template.render(|_, _| ()))
+}
+
+/// Whether `{name}` after this text is a group in the replacement for a regular expression, as in `${1}`.
+fn is_group(before: &str, name: &str) -> bool {
+    before.ends_with('$') && variable(name).is_none()
+}
+
 /// Splits a leading `{name}` into the name and the rest. Braces that do not enclose a valid name are literal,
 /// as in `{"a": 1}`.
 fn placeholder(text: &str) -> Option<(&str, &str)> {
@@ -63,20 +87,30 @@ fn variable(placeholder: &str) -> Option<String> {
     if let Some(name) = placeholder.strip_prefix("query.").or_else(|| long?.strip_prefix("uri.query.")) {
         return Some(format!("query.{name}"));
     }
+    if let Some(capture) =
+        placeholder.strip_prefix("re.").or_else(|| placeholder.strip_prefix("http.regexp."))
+    {
+        return Some(format!("re.{}", capture.rsplit('.').next()?.parse::<u8>().ok()?));
+    }
     let variable = match placeholder {
+        "upstream_hostport"
+        | "http.reverse_proxy.upstream.hostport"
+        | "http.reverse_proxy.upstream.address" => "upstream",
+        "orig_uri" | "http.request.orig_uri" => "original_uri",
+        "orig_path" | "http.request.orig_uri.path" => "original_path",
+        "orig_query" | "http.request.orig_uri.query" => "original_query",
         "host" | "hostport" | "uri" | "path" | "query" | "method" | "scheme" | "port" | "client_ip" => {
             placeholder
         }
         "remote_host" => "remote_ip",
         "uuid" => "request_id",
         "http.vars.client_ip" => "client_ip",
-        // twinsite never rewrites a request, so the `orig_` values equal the current ones.
         _ => match long? {
             "host" => "host",
             "hostport" => "hostport",
-            "uri" | "orig_uri" => "uri",
-            "uri.path" | "orig_uri.path" => "path",
-            "uri.query" | "orig_uri.query" => "query",
+            "uri" => "uri",
+            "uri.path" => "path",
+            "uri.query" => "query",
             "method" | "orig_method" => "method",
             "scheme" => "scheme",
             "port" | "local.port" => "port",

@@ -4,8 +4,11 @@ mod directives;
 mod errors;
 mod examples;
 mod fuzz;
+mod https;
 mod order;
+mod pitfalls;
 mod requests;
+mod rewrites;
 mod warnings;
 
 use super::{AdaptError, AdaptedConfig, adapt};
@@ -76,6 +79,9 @@ fn line(route: &RouteSpec) -> String {
         None => "any",
     };
     let mut line = format!("{}: {scheme}://{}{}", route.name, route.hosts.join(","), route.path);
+    for port in &route.matches.ports {
+        line += &format!(" :{port}");
+    }
     if !route.matches.methods.is_empty() {
         line += &format!(" {}", route.matches.methods.join(","));
     }

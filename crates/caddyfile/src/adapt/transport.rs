@@ -5,7 +5,6 @@ use super::upstream::BackendProtocol;
 use super::{duration, line};
 use crate::document::Directive;
 use crate::location::SourceLocation;
-use std::path::PathBuf;
 use std::time::Duration;
 use twinsite_model::spec::{HumanDuration, UpstreamTlsSpec};
 
@@ -70,14 +69,7 @@ impl Transport {
             "tls_trusted_ca_certs" => {
                 let file = line::one(one, "tls_trusted_ca_certs /FILE.pem", notes)?;
                 self.speaks_tls(place, notes);
-                if !file.text.starts_with('/') {
-                    let what = format!(
-                        "`{}` is relative to each node process's working directory",
-                        shown(&file.text)
-                    );
-                    return notes.error(&file.place, what, "write the absolute path, valid on every node");
-                }
-                self.tls.ca_file = Some(PathBuf::from(&file.text));
+                self.tls.ca_file = Some(line::absolute_path(file, notes)?);
             }
             "tls_server_name" => {
                 let name = line::one(one, "tls_server_name NAME", notes)?;
@@ -87,6 +79,15 @@ impl Transport {
                     return notes.error(&name.place, what, "write the name in the upstream's certificate");
                 }
                 self.tls.name = Some(name.text.clone());
+            }
+            // Caddy takes 0 for its default, and for no limit. A route's longest timeouts stand for no limit.
+            "dial_timeout" if duration::is_zero(one) => {}
+            "response_header_timeout" if duration::is_zero(one) => {
+                self.response_timeout = Some(HumanDuration(HOUR))
+            }
+            "read_timeout" | "write_timeout" if duration::is_zero(one) => {
+                self.body_idle_timeout = Some(HumanDuration(HOUR));
+                self.tunnel_idle_timeout = Some(HumanDuration(WEEK));
             }
             "dial_timeout" => {
                 self.connect_timeout =

@@ -1,10 +1,11 @@
 //! Backends: their addresses, and their combined settings from all routes.
 
 use super::diagnostics::{Diagnostics, shown};
+use super::line;
 use super::names::Names;
 use super::probe::Probe;
 use crate::adapt_options::AdaptOptions;
-use crate::document::Word;
+use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -75,6 +76,45 @@ pub(super) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Addr
     Some((first..=last).map(|port| Address { speaks, host: host.to_owned(), port }).collect())
 }
 
+/// Parses `dynamic a [NAME [PORT]] { ... }`, and returns its `NAME:PORT`.
+pub(super) fn dynamic(directive: &Directive, notes: &mut Diagnostics) -> Option<Word> {
+    const FORM: &str = "dynamic a NAME PORT";
+    let (mut name, mut port) = match directive.arguments.as_slice() {
+        [source, ..] if source.text != "a" => {
+            return line::unknown(
+                "source",
+                source,
+                "write `dynamic a NAME PORT`, or list the upstreams",
+                notes,
+            );
+        }
+        [_, rest @ ..] if rest.len() <= 2 => (rest.first(), rest.get(1)),
+        _ => return line::usage_error(directive, FORM, notes),
+    };
+    for one in directive.block.iter().flatten() {
+        match one.name.text.as_str() {
+            "name" => name = Some(line::one(one, "name HOST", notes)?),
+            "port" => port = Some(line::one(one, "port PORT", notes)?),
+            option @ ("refresh" | "resolvers" | "dial_timeout" | "dial_fallback_delay" | "versions") => {
+                let what = format!(
+                    "`{option}` has no meaning here: a node asks its host's resolver every few seconds"
+                );
+                notes.warn(&one.name.place, what, "remove it, and check that the nodes can resolve the name");
+            }
+            _ => {
+                return line::unknown(
+                    "option",
+                    &one.name,
+                    "remove it; only `name` and `port` are needed",
+                    notes,
+                );
+            }
+        }
+    }
+    let name = name.or_else(|| line::usage_error(directive, FORM, notes))?;
+    Some(Word { text: format!("{}:{}", name.text, port.map_or("80", |port| &port.text)), ..name.clone() })
+}
+
 /// A backend and its settings.
 #[derive(Debug)]
 pub(super) struct Backend {
@@ -85,6 +125,7 @@ pub(super) struct Backend {
     speaks: Vec<(BackendProtocol, SourceLocation)>,
     tls: Option<UpstreamTlsSpec>,
     weight: Option<u32>,
+    is_dynamic: bool,
     probe: Probe,
 }
 
@@ -134,6 +175,7 @@ impl Pool {
                 speaks: Vec::new(),
                 tls: None,
                 weight: None,
+                is_dynamic: false,
                 probe: Probe::default(),
             });
             self.0.len() - 1
@@ -175,6 +217,13 @@ impl Pool {
         }
     }
 
+    /// Makes each address of a backend's name an upstream.
+    pub(super) fn make_dynamic(&mut self, index: usize) {
+        if let Some(backend) = self.0.get_mut(index) {
+            backend.is_dynamic = true;
+        }
+    }
+
     /// Sets the weight of a backend. All routes must give it the same weight.
     pub(super) fn weigh(&mut self, index: usize, weight: u32, at: &SourceLocation, notes: &mut Diagnostics) {
         let Some(backend) = self.0.get_mut(index) else { return };
@@ -210,6 +259,7 @@ pub(super) fn named(pool: &Pool, adapt_options: &AdaptOptions, notes: &mut Diagn
         let spec = site(backend, adapt_options, notes).map(|site| UpstreamSpec {
             protocol: backend.protocol(),
             tls: backend.tls.clone().unwrap_or_default(),
+            dynamic: backend.is_dynamic,
             weight: backend.weight.unwrap_or(1),
             ..UpstreamSpec::new(name.clone(), site, backend.address())
         });

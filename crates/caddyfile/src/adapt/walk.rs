@@ -4,29 +4,29 @@
 //! routes, including all later directives, before the routes for other requests. Every branch ends in a
 //! handler, so that its requests never fall through to those later routes.
 
+use super::branch::Branch;
 use super::condition::{Condition, Intersection};
 use super::diagnostics::Diagnostics;
-use super::directive::{Change, DirectiveAction, Handler, Item};
-use super::headers::HeaderChanges;
+use super::directive::{DirectiveAction, Handler, Item};
 use super::matcher::MatcherScope;
 use super::names::Names;
 use super::route::{self, Route};
-use super::site::{HostGroup, Site, Sites};
+use super::site::{HostGroup, Redirects, Site, Sites};
 use super::upstream::Upstream;
 use crate::adapt_options::AdaptOptions;
 use crate::location::SourceLocation;
+use twinsite_model::spec::Scheme;
 use twinsite_model::spec::validate::ROUTE_HOSTS_MAX;
 use twinsite_model::spec::validate::ROUTES_MAX;
-use twinsite_model::spec::{Compression, Scheme};
 
 /// Limit on conditional edits per branch, because each doubles the routes after it.
-const CONDITIONAL_MAX: usize = 3;
+const CONDITIONAL_MAX: usize = 6;
 /// Limit on conditional blocks per branch, nested or in sequence.
 const ENTERED_MAX: usize = 64;
 /// Limit on the total number of steps, which bounds the time for any file.
 const STEPS_MAX: usize = 50_000;
 
-/// Returns the routes of all sites: HTTPS routes, HTTP routes, and the redirect from HTTP to HTTPS.
+/// Returns the routes of all sites: those of other ports, HTTPS routes, HTTP routes, and the redirect from HTTP to HTTPS.
 pub(super) fn routes(
     sites: &Sites<'_>,
     upstreams: &[Upstream],
@@ -35,7 +35,9 @@ pub(super) fn routes(
 ) -> Vec<Route> {
     let mut targets: Vec<(&Site<'_>, &HostGroup)> =
         sites.list.iter().flat_map(|site| site.targets.iter().map(move |target| (site, target))).collect();
-    targets.sort_by_key(|(_, target)| (target.scheme == Scheme::Http, target.rank));
+    targets.sort_by_key(|(_, target)| {
+        (target.port.is_none(), target.port, target.scheme == Scheme::Http, target.rank)
+    });
     let mut walk = Walker {
         upstreams,
         adapt_options,
@@ -45,41 +47,40 @@ pub(super) fn routes(
         routes: Vec::new(),
         reached: Vec::new(),
     };
-    let mut redirected = sites.redirected.as_ref();
-    for (site, target) in targets {
-        // As in Caddy: after the HTTP sites that name a host, and before those that do not.
-        if target.scheme == Scheme::Http && target.is_any() {
-            walk.redirect(redirected.take());
+    let mut redirected = Some(&sites.redirected);
+    for at_port in targets.chunk_by(|(_, one), (_, other)| one.port == other.port) {
+        for (site, target) in at_port {
+            // As in Caddy: after the HTTP sites that name a host, and before those that do not.
+            if target.scheme == Scheme::Http && target.is_any() && target.port.is_none() {
+                walk.redirect(redirected.take());
+            }
+            walk.site(site, target, sites.is_behind_proxy);
         }
-        walk.site(site, target);
+        // The sites of 80 and 443 match any port, and must not be reached through this one.
+        if let Some((site, last)) = at_port.last().filter(|(_, last)| !last.is_any()) {
+            walk.routes
+                .extend(last.port.and_then(|port| route::other_hosts(port, site.place, &mut walk.names)));
+        }
     }
     walk.redirect(redirected);
     for site in &sites.list {
         walk.warn_of_unreached(&site.items);
     }
-    route::keep_polls_with_websockets(&mut walk.routes, walk.notes);
     walk.routes
 }
 
-/// The conditions and edits collected along one branch.
-#[derive(Clone)]
-pub(super) struct Branch<'a> {
-    pub(super) condition: Condition,
-    /// Name for the route if its path gives none.
-    pub(super) name: &'a str,
-    pub(super) answer: Vec<&'a HeaderChanges>,
-    pub(super) request: Vec<&'a HeaderChanges>,
-    pub(super) compress: &'a [Compression],
-    conditional: usize,
-    entered: usize,
-}
-
 /// An open block and its remaining directives.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Block<'a> {
     items: &'a [Item<'a>],
-    /// Whether one of its `handle` blocks was entered, which excludes the others.
-    is_handled: bool,
+    /// The names of its exclusive directives that have applied.
+    applied: Vec<&'a str>,
+}
+
+impl<'a> Block<'a> {
+    const fn new(items: &'a [Item<'a>]) -> Self {
+        Self { items, applied: Vec::new() }
+    }
 }
 
 struct Walker<'a, 'n> {
@@ -94,27 +95,18 @@ struct Walker<'a, 'n> {
 }
 
 impl<'a> Walker<'a, '_> {
-    fn site(&mut self, site: &'a Site<'a>, target: &HostGroup) {
+    fn site(&mut self, site: &'a Site<'a>, target: &HostGroup, is_behind_proxy: bool) {
+        let scheme = (target.port.is_none() || !is_behind_proxy).then_some(target.scheme);
         let condition =
-            Condition { hosts: target.hosts.clone(), scheme: Some(target.scheme), ..Condition::default() };
-        let way = Branch {
-            condition,
-            name: "",
-            answer: Vec::new(),
-            request: Vec::new(),
-            compress: &[],
-            conditional: 0,
-            entered: 0,
-        };
-        let mut done = Vec::new();
-        self.blocks(site, vec![Block { items: &site.items, is_handled: false }], way, &mut done);
+            Condition { hosts: target.hosts.clone(), scheme, port: target.port, ..Condition::default() };
+        let way = Branch { condition, ..Branch::default() };
+        self.blocks(site, vec![Block::new(&site.items)], way, &mut Vec::new());
     }
 
-    fn redirect(&mut self, redirected: Option<&(Vec<String>, SourceLocation)>) {
-        if let Some((hosts, place)) = redirected {
-            // No hosts match every host, and need a route too.
-            for hosts in hosts.chunks(ROUTE_HOSTS_MAX).chain(hosts.is_empty().then_some(&[][..])) {
-                self.routes.extend(route::to_https(hosts, place, &mut self.names));
+    fn redirect(&mut self, redirected: Option<&Redirects>) {
+        for (port, (hosts, place)) in redirected.into_iter().flatten() {
+            for hosts in hosts.chunks(ROUTE_HOSTS_MAX) {
+                self.routes.extend(route::to_https(hosts, *port, place, &mut self.names));
             }
         }
     }
@@ -134,7 +126,7 @@ impl<'a> Walker<'a, '_> {
                 let what = "these directives expand to more routes or branches than are allowed";
                 return self.error(site.place, what, "use fewer matchers, or `handle` blocks that respond");
             }
-            if done.iter().any(|earlier| earlier.covers(&way.condition)) {
+            if way.condition.is_covered_by(done) {
                 return;
             }
             let Some(block) = blocks.last_mut() else {
@@ -145,59 +137,57 @@ impl<'a> Walker<'a, '_> {
                 continue;
             };
             block.items = rest;
-            if matches!(item.what, DirectiveAction::Handle(_)) && block.is_handled {
+            if block.applied.contains(&item.name) {
                 continue;
             }
             let Some(ways) = self.branches(item, &way) else { return };
-            match ways {
-                // The directive applies to every request on this branch.
-                None => match &item.what {
-                    DirectiveAction::Change(change) => way.apply(change),
-                    DirectiveAction::Handle(items) => {
-                        block.is_handled = true;
-                        blocks.push(Block { items, is_handled: false });
-                    }
-                    DirectiveAction::Route(items) => blocks.push(Block { items, is_handled: false }),
-                    DirectiveAction::Answer(answer) => return self.answer(item, answer, way, done),
-                },
-                Some(ways) => {
-                    for mut other in ways {
-                        let mut blocks = blocks.clone();
-                        match &item.what {
-                            DirectiveAction::Change(change) => {
-                                other.conditional += 1;
-                                if other.conditional > CONDITIONAL_MAX {
-                                    let what = format!(
-                                        "more than {CONDITIONAL_MAX} directives with matchers of their own change the same requests"
-                                    );
-                                    return self.error(item.place, &what, "put them into `handle` blocks");
-                                }
-                                other.apply(change);
-                                self.blocks(site, blocks, other, done);
-                            }
-                            DirectiveAction::Handle(items) | DirectiveAction::Route(items) => {
-                                other.entered += 1;
-                                if other.entered > ENTERED_MAX {
-                                    let what =
-                                        "too many blocks with matchers follow each other without an answer";
-                                    return self.error(
-                                        item.place,
-                                        what,
-                                        "respond in each block, or use fewer blocks",
-                                    );
-                                }
-                                if let Some(around) = blocks.last_mut() {
-                                    around.is_handled |= matches!(item.what, DirectiveAction::Handle(_));
-                                }
-                                blocks.push(Block { items, is_handled: false });
-                                self.blocks(site, blocks, other, done);
-                            }
-                            DirectiveAction::Answer(answer) => self.answer(item, answer, other, done),
-                        }
-                    }
+            let Some(ways) = ways else {
+                if self.enter(item, &mut blocks, &mut way, done) {
+                    continue;
+                }
+                return;
+            };
+            for mut other in ways {
+                other.conditional += usize::from(matches!(item.what, DirectiveAction::Change(_)));
+                other.entered += usize::from(matches!(item.what, DirectiveAction::Block(_)));
+                if other.conditional > CONDITIONAL_MAX {
+                    let what = format!(
+                        "more than {CONDITIONAL_MAX} directives with matchers of their own change the same requests"
+                    );
+                    return self.error(item.place, &what, "put them into `handle` blocks");
+                }
+                if other.entered > ENTERED_MAX {
+                    let what = "too many blocks with matchers follow each other without an answer";
+                    return self.error(item.place, what, "respond in each block, or use fewer blocks");
+                }
+                let mut blocks = blocks.clone();
+                if self.enter(item, &mut blocks, &mut other, done) {
+                    self.blocks(site, blocks, other, done);
                 }
             }
         }
+    }
+
+    /// Applies a directive to every request of a branch. Returns whether the branch goes on.
+    fn enter(
+        &mut self,
+        item: &'a Item<'a>,
+        blocks: &mut Vec<Block<'a>>,
+        way: &mut Branch<'a>,
+        done: &mut Vec<Condition>,
+    ) -> bool {
+        if let Some(around) = blocks.last_mut().filter(|_| item.is_exclusive()) {
+            around.applied.push(item.name);
+        }
+        match &item.what {
+            DirectiveAction::Change(change) => way.apply(change, item.place, self.notes),
+            DirectiveAction::Block(items) => blocks.push(Block::new(items)),
+            DirectiveAction::Answer(answer) => {
+                self.answer(item, answer, std::mem::take(way), done);
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns the branches on which a directive applies.
@@ -207,22 +197,14 @@ impl<'a> Walker<'a, '_> {
     #[allow(clippy::option_option)] // the outer `None` is an error, as in the other functions
     fn branches(&mut self, item: &'a Item<'a>, way: &Branch<'a>) -> Option<Option<Vec<Branch<'a>>>> {
         let MatcherScope::Some(matcher) = &item.to else { return Some(None) };
-        if matcher.alternatives.iter().any(|wanted| wanted.covers(&way.condition)) {
-            return Some(None);
-        }
+        let name = if matcher.name.is_empty() { way.name } else { matcher.name.as_str() };
         let mut ways = Vec::new();
         for wanted in &matcher.alternatives {
-            match way.condition.and(wanted) {
+            match way.meet(wanted, item.place, self.notes)? {
                 Intersection::Never => {}
+                Intersection::Is(condition) if *condition == way.condition => return Some(None),
                 Intersection::Is(condition) => {
-                    let name = if matcher.name.is_empty() { way.name } else { matcher.name.as_str() };
-                    ways.push(Branch { condition: *condition, name, ..way.clone() });
-                }
-                Intersection::Unsayable(name) => {
-                    let what = format!(
-                        "two matchers require different values of `{name}`, which one route cannot express"
-                    );
-                    return self.notes.error(item.place, what, "match it in only one of them");
+                    ways.push(Branch { condition: *condition, name, ..way.clone() })
                 }
             }
         }
@@ -236,7 +218,7 @@ impl<'a> Walker<'a, '_> {
         way: Branch<'a>,
         done: &mut Vec<Condition>,
     ) {
-        if done.iter().any(|earlier| earlier.covers(&way.condition)) {
+        if way.condition.is_covered_by(done) {
             return;
         }
         let answering = route::RouteBuilder {
@@ -255,9 +237,7 @@ impl<'a> Walker<'a, '_> {
     fn warn_of_unreached(&mut self, items: &'a [Item<'a>]) {
         for item in items {
             match &item.what {
-                DirectiveAction::Handle(items) | DirectiveAction::Route(items) => {
-                    self.warn_of_unreached(items);
-                }
+                DirectiveAction::Block(items) => self.warn_of_unreached(items),
                 DirectiveAction::Answer(_)
                     if !self.reached.iter().any(|reached| std::ptr::eq(*reached, item)) =>
                 {
@@ -288,15 +268,5 @@ impl<'a> Walker<'a, '_> {
 
     fn error(&mut self, place: &SourceLocation, what: &str, remedy: &str) {
         self.notes.error::<()>(place, what, remedy);
-    }
-}
-
-impl<'a> Branch<'a> {
-    fn apply(&mut self, change: &'a Change) {
-        match change {
-            Change::Answer(changes) => self.answer.push(changes),
-            Change::Request(changes) => self.request.push(changes),
-            Change::Encode(ways) => self.compress = ways,
-        }
     }
 }

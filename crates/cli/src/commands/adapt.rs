@@ -13,7 +13,8 @@ use twinsite_caddyfile::{
 use twinsite_host::config::read_cluster;
 use twinsite_model::SiteName;
 use twinsite_model::spec::{
-    self, CertificateSpec, Cidr, ClusterSpec, HealthSpec, RouteSpec, Scheme, UpstreamSpec, validate,
+    self, AcmeSpec, CertificateSpec, Cidr, ClusterSpec, HealthSpec, RouteSpec, Scheme, UpstreamSpec,
+    matches_wildcards, validate,
 };
 use twinsite_text::{Diagnostic, FileError, first_lines, read_text};
 
@@ -33,7 +34,7 @@ pub struct AdaptArguments {
     /// Caddyfile to convert; `{$NAME}` in it expands to the environment variable NAME
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Print this specification with its upstreams, routes, health checks and certificates taken from the Caddyfile
+    /// Print this specification with its upstreams, routes, health checks, certificates and ports taken from the Caddyfile
     #[arg(long, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
     /// Site for upstreams whose host name does not begin with a site name
@@ -63,7 +64,11 @@ pub(super) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
     let name = arguments.file.display().to_string();
     let document = match read(&name, &text, &ProcessEnvironment) {
         Ok(document) => document,
-        Err(error) => return Ok(print_errors([error])),
+        Err(error) => {
+            let mut lines: Vec<_> = error.unset_variables.iter().map(ToString::to_string).collect();
+            lines.insert(0, error.to_string());
+            return Ok(print_errors(lines));
+        }
     };
     if document.sites.is_empty() {
         let problem =
@@ -94,6 +99,8 @@ fn adapt_options(arguments: &AdaptArguments, cluster: Option<&ClusterSpec>) -> A
         known_sites: sites.filter(|site| !site.witness).map(|site| site.name.clone()).collect(),
         site: arguments.site.clone(),
         keep_ip_hash: arguments.keep_ip_hash,
+        has_certificates: cluster
+            .is_some_and(|cluster| cluster.acme.is_none() && !cluster.certificates.is_empty()),
     }
 }
 
@@ -114,6 +121,8 @@ struct SpecFragment<'a> {
     upstream: &'a [UpstreamSpec],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     certificate: &'a [CertificateSpec],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    acme: Option<&'a AcmeSpec>,
     route: &'a [RouteSpec],
     #[serde(skip_serializing_if = "Option::is_none")]
     health: Option<&'a HealthSpec>,
@@ -138,6 +147,7 @@ fn print_part(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<Exi
     let part = SpecFragment {
         upstream: &adapted.upstreams,
         certificate: &adapted.certificates,
+        acme: adapted.acme.as_ref(),
         route: &adapted.routes,
         health: adapted.health.as_ref(),
         proxy: says_of_proxy.then_some(proxy),
@@ -152,6 +162,7 @@ fn print_whole(
     adapted: &AdaptedConfig,
     mut cluster: ClusterSpec,
 ) -> Result<Exit, CliError> {
+    let former_ips = cluster.floating_ips.clone();
     adapted.put_into(&mut cluster);
     let text = spec::to_toml(&cluster)
         .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
@@ -162,6 +173,12 @@ fn print_whole(
         Err(error) => return Ok(print_errors([error.in_file(arguments.file.display(), "")])),
     };
     let mut warnings: Vec<_> = validate::warnings(&cluster).iter().map(ToString::to_string).collect();
+    for (ip, _) in cluster.floating_ips.iter().zip(&former_ips).filter(|(ip, former)| ip != former) {
+        warnings.push(format!(
+            "floating_ip ({}): it now has `ports = {:?}` and `tls_ports = {:?}`; open them in your firewalls",
+            ip.name, ip.ports, ip.tls_ports
+        ));
+    }
     let is_of_https = |route: &RouteSpec| route.matches.scheme == Some(Scheme::Https);
     if cluster.routes.iter().any(is_of_https) && !cluster.speaks_tls() {
         let what =
@@ -215,7 +232,7 @@ impl SourceEnvironment for ProcessEnvironment {
 }
 
 /// Returns the path itself, or the sorted files that match a name with `*`. No match is not an error, because
-/// a folder may be empty.
+/// a folder may be empty or absent.
 fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
     let written = path.to_string_lossy();
     if !written.contains('*') {
@@ -228,11 +245,15 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
         return Err("`*` is allowed only in the file name, not in a folder name".to_owned());
     }
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).map_err(|error| error.to_string())? {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(found),
+        entries => entries.map_err(|error| error.to_string())?,
+    };
+    for entry in entries {
         let path = entry.map_err(|error| error.to_string())?.path();
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         // Skip hidden files, such as an editor's backup copies.
-        if !name.starts_with('.') && matches_pattern(&pattern, &name) && path.is_file() {
+        if !name.starts_with('.') && matches_wildcards(&pattern, &name) && path.is_file() {
             found.push(path);
         }
     }
@@ -240,31 +261,9 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(found)
 }
 
-/// Whether a name matches a pattern in which each `*` stands for any text.
-fn matches_pattern(pattern: &str, name: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let Some(mut rest) = parts.next().and_then(|begin| name.strip_prefix(begin)) else { return false };
-    let mut parts: Vec<_> = parts.collect();
-    let Some(end) = parts.pop() else { return rest.is_empty() };
-    for part in parts {
-        let Some(at) = rest.find(part) else { return false };
-        rest = &rest[at + part.len()..];
-    }
-    rest.ends_with(end)
-}
-
 #[cfg(test)]
 mod tests {
     use crate::commands::adapt::*;
-
-    #[test]
-    fn stars_stand_for_anything() {
-        assert!(matches_pattern("*.caddy", "a.caddy") && !matches_pattern("*.caddy", "a.caddy2"));
-        assert!(
-            matches_pattern("a*b*c", "abbc") && !matches_pattern("a*b*c", "ac") && matches_pattern("*", "x")
-        );
-        assert!(!matches_pattern("aa*aa", "aaa"));
-    }
 
     #[test]
     fn imports_are_relative_to_the_importing_file() {
@@ -278,6 +277,7 @@ mod tests {
         assert_eq!(texts, ["respond 1", "respond 2"]);
         assert!(ProcessEnvironment.files("none", &from.to_string_lossy()).is_err());
         assert_eq!(ProcessEnvironment.files("none*", &from.to_string_lossy()), Ok(Vec::new()));
+        assert_eq!(ProcessEnvironment.files("none/*.caddy", &from.to_string_lossy()), Ok(Vec::new()));
     }
 
     #[test]

@@ -39,7 +39,7 @@ proptest! {
     /// Short values from files, API requests, Redis and other programs either survive a round trip or are rejected.
     #[test]
     fn fuzz_short_texts(bytes in mutated(
-        ["{scheme}://{host}{uri}#{{x}} {header.X-Id}", "10.1.0.0/16", "2001:db8::/32", "1.7", "02:30",
+        ["{scheme}://{host}{uri}#{{x}} {header.X-Id} {re.1}", "10.1.0.0/16", "2001:db8::/32", "1.7", "02:30",
             "00112233445566778899aabbccddeeff", "gra-meet-1", "1h 30m"].map(Vec::from).into()
     )) {
         fn same<T: FromStr + Display + PartialEq + Debug>(text: &str) -> Result<(), TestCaseError> {

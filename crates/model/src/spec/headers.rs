@@ -113,6 +113,12 @@ impl HeaderEdits {
         *self == Self::default()
     }
 
+    /// Returns the templates of `set`, `add`, `default` and `replace`, in that order.
+    pub fn templates(&self) -> impl Iterator<Item = &Template> {
+        let values = [&self.set, &self.add, &self.default].into_iter().flat_map(BTreeMap::values);
+        values.chain(self.replace.iter().map(|replacement| &replacement.replace))
+    }
+
     pub(super) fn is_of_format_11(&self) -> bool {
         !self.default.is_empty() || !self.replace.is_empty()
     }

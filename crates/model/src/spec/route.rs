@@ -153,6 +153,21 @@ impl RouteSpec {
             || self.eject_latency.is_some()
             || self.request_headers.is_of_format_11()
             || self.response_headers.is_of_format_11()
+            || self.templates().any(Template::is_of_format_11)
+    }
+
+    /// Returns the templates that are evaluated once the route has matched.
+    pub fn templates(&self) -> impl Iterator<Item = &Template> {
+        let edits = self.request_headers.templates().chain(self.response_headers.templates());
+        self.templates_outside_headers().chain(edits)
+    }
+
+    pub(super) fn templates_outside_headers(&self) -> impl Iterator<Item = &Template> {
+        (self.rewrite.iter().flat_map(RewriteSpec::templates))
+            .chain(self.files.iter().flat_map(|files| &files.try_files))
+            .chain(self.redirect.iter().map(|redirect| &redirect.to))
+            .chain(self.respond.iter().map(|respond| &respond.body))
+            .chain(&self.hash_key)
     }
 
     /// The part of `room_path` in front of the room's name.

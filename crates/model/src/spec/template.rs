@@ -52,6 +52,16 @@ pub enum Variable {
     Header(String),
     /// A parameter of the query, `{query.roomId}`, decoded.
     Parameter(String),
+    /// Path and query before any rewrite.
+    OriginalUri,
+    /// The path before any rewrite.
+    OriginalPath,
+    /// The query before any rewrite.
+    OriginalQuery,
+    /// A group of the route's `path_regex`, as in `{re.1}`.
+    Capture(u8),
+    /// The address of the upstream that gets the request. Only header edits have it.
+    Upstream,
 }
 
 /// Error for an invalid template.
@@ -66,7 +76,8 @@ pub enum TemplateError {
     /// An unknown variable name.
     #[error(
         "there is no variable `{{{0}}}`; the variables are host, hostport, uri, path, query, method, \
-         scheme, port, client_ip, remote_ip, request_id, header.NAME and query.NAME"
+         scheme, port, client_ip, remote_ip, request_id, header.NAME, query.NAME, original_uri, original_path, \
+         original_query, re.NUMBER and upstream"
     )]
     Unknown(String),
     /// A control character, which could terminate a header.
@@ -86,6 +97,30 @@ impl Template {
     /// Whether the template has no variables.
     pub fn is_fixed(&self) -> bool {
         self.parts.iter().all(|part| matches!(part, Part::Text(_)))
+    }
+
+    /// Returns the variables, in order.
+    pub fn variables(&self) -> impl Iterator<Item = &Variable> {
+        self.parts.iter().filter_map(|part| match part {
+            Part::Variable(variable) => Some(variable),
+            Part::Text(_) => None,
+        })
+    }
+
+    /// Calls `change` for each variable.
+    pub fn change_variables(&mut self, mut change: impl FnMut(&mut Variable)) {
+        for part in &mut self.parts {
+            if let Part::Variable(variable) = part {
+                change(variable);
+            }
+        }
+    }
+
+    /// Whether it uses a variable of [`Format::WEB`](crate::Format::WEB).
+    pub(super) fn is_of_format_11(&self) -> bool {
+        use Variable::{Capture, OriginalPath, OriginalQuery, OriginalUri, Upstream};
+        self.variables()
+            .any(|it| matches!(it, OriginalUri | OriginalPath | OriginalQuery | Capture(_) | Upstream))
     }
 
     /// Renders the template. `write` appends the value of each variable.
@@ -156,11 +191,17 @@ impl FromStr for Variable {
             "client_ip" => Self::ClientIp,
             "remote_ip" => Self::RemoteIp,
             "request_id" => Self::RequestId,
+            "original_uri" => Self::OriginalUri,
+            "original_path" => Self::OriginalPath,
+            "original_query" => Self::OriginalQuery,
+            "upstream" => Self::Upstream,
             other => {
                 if let Some(header) = other.strip_prefix("header.").filter(is_token) {
                     Self::Header(header.to_ascii_lowercase())
                 } else if let Some(parameter) = other.strip_prefix("query.").filter(is_token) {
                     Self::Parameter(parameter.to_owned())
+                } else if let Some(group) = other.strip_prefix("re.").and_then(|group| group.parse().ok()) {
+                    Self::Capture(group)
                 } else {
                     return Err(unknown());
                 }
@@ -205,6 +246,11 @@ impl fmt::Display for Variable {
             Self::ClientIp => f.write_str("client_ip"),
             Self::RemoteIp => f.write_str("remote_ip"),
             Self::RequestId => f.write_str("request_id"),
+            Self::OriginalUri => f.write_str("original_uri"),
+            Self::OriginalPath => f.write_str("original_path"),
+            Self::OriginalQuery => f.write_str("original_query"),
+            Self::Upstream => f.write_str("upstream"),
+            Self::Capture(group) => write!(f, "re.{group}"),
             Self::Header(name) => write!(f, "header.{name}"),
             Self::Parameter(name) => write!(f, "query.{name}"),
         }

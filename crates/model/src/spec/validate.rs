@@ -15,6 +15,7 @@ mod sites;
 mod timing;
 mod upstreams;
 
+pub use acme::is_email_address;
 pub use probes::probe_path;
 pub use routes::path_pattern;
 pub use sites::unreachable_announcements;

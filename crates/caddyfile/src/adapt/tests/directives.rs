@@ -170,7 +170,7 @@ fn options_assign_upstreams_to_sites() {
         upstream_sites: [("gra-2:1".to_owned(), name("par"))].into(),
         known_sites: vec![name("gra"), name("gra-2")],
         site: Some(name("sbg")),
-        keep_ip_hash: false,
+        ..AdaptOptions::default()
     };
     let text = site("reverse_proxy gra-1:1 gra-2:1 gra-2:2 grafana:1 x:1");
     let sites: Vec<_> = adapt(&super::document(&text), &adapt_options)

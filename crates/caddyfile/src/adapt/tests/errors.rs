@@ -19,7 +19,7 @@ fn in_transport(line: &str, place: &str, words: &str) {
 
 #[test]
 fn addresses_of_sites() {
-    assert_error("a.org:8080 {\n}", "1:1", "port 80 or 443");
+    assert_error("a.org:0 {\n}", "1:1", "port is not a number");
     assert_error("http://a.org:443 {\n}", "1:1", "scheme and port conflict");
     assert_error("ftp://a.org {\n}", "1:1", "scheme is not supported");
     assert_error("a.org/x {\n}", "1:1", "no path");
@@ -44,62 +44,63 @@ fn options() {
 
 #[test]
 fn unsupported_directives() {
-    for name in [
-        "file_server",
-        "root",
-        "rewrite",
-        "uri",
-        "handle_path",
-        "basic_auth",
-        "php_fastcgi",
-        "abort",
-        "bind",
-        "vars",
-        "nonsense",
-        "handle_errors",
-        "log_skip",
-    ] {
+    for name in ["basic_auth", "php_fastcgi", "abort", "bind", "vars", "nonsense", "handle_errors"] {
         in_site(&format!(" {name} x"), "2:2", &format!("directive `{name}` is not supported"));
     }
     in_site("handle {\ntls /a /b\n}", "3:1", "directive `tls`");
-    let request_body = site("request_body {\nmax_size 10MB\n}");
-    let errors = crate::adapt::adapt(&super::document(&request_body), &super::adapt_options()).unwrap_err();
-    assert!(errors[0].remedy.contains("`body_bytes_max = 10000000`"), "{errors:?}");
+}
+
+#[test]
+fn rewrites_and_files() {
+    in_site("rewrite", "2:1", "wrong number");
+    in_site("uri query +a b", "2:5", "operation `query`");
+    in_site("uri strip_prefix /a/*", "2:18", "literally");
+    in_site("uri strip_prefix {path}", "2:18", "only fixed text");
+    in_site("uri replace a b many", "2:17", "not a number");
+    in_site("uri path_regexp ( a", "2:17", "regular expression");
+    in_site("@x path /a\nhandle_path @x {\n}", "3:1", "needs a path");
+    in_site("root * dist", "2:8", "is relative to");
+    in_site("root * /srv/{host}", "2:8", "only fixed text");
+    in_site("file_server", "2:1", "no `root`");
+    in_site("try_files {path}", "2:1", "no `root`");
+    in_site("@x not file\nrespond @x y", "3:1", "no `root`");
+    in_site("file_server browse", "2:13", "option `browse`");
+    in_site("file_server {\nhide a/b\n}", "3:6", "is relative to");
+    in_site("try_files /a/*.js", "2:11", "one file");
+    in_site("request_body {\nmax_size much\n}", "3:10", "not a size");
+    in_site("@x header_regexp a A (.*)\nrespond @x {re.a.1}", "3:1", "exactly one `path_regexp`");
 }
 
 #[test]
 fn matchers() {
+    let in_matcher =
+        |matcher: &str, place, words| in_site(&format!("@x{matcher}\nrespond @x y"), place, words);
     in_site("respond @x y", "2:9", "no matcher `@x`");
     in_site("@x path /a\n@x path /b", "3:1", "defined twice");
-    in_site("@x not path /a\nrespond @x y", "2:4", "matcher `not`");
-    in_site("@x {\nnot {\npath /a\n}\n}", "3:1", "matcher `not`");
-    in_site("@x not {\npath /a\n}", "2:4", "matcher `not`");
-    in_site("@x path_regexp ^/a", "2:4", "matcher `path_regexp`");
-    in_site("@x {\nremote_ip 10.0.0.0/8\n}", "3:1", "matcher `remote_ip`");
-    in_site("@x `path('/a')`", "2:4", "matcher `path(");
-    in_site("@x", "2:1", "is empty");
-    in_site("@x path", "2:4", "`path` has no value");
-    in_site("@x path *.png", "2:9", "begins with `/`");
-    in_site("respond /a/*/b x", "2:9", "at the end only");
-    in_site("@x header X-A", "2:4", "a name and a value");
-    in_site("@x header !X-A x", "2:11", "absent header");
-    in_site("@x header X-A a*b", "2:15", "beginning and at the end");
-    in_site("@x header X-A {host}", "2:15", "placeholder");
-    in_site("@x query a", "2:10", "not a parameter");
-    in_site("@x query a=b*", "2:10", "not a parameter");
-    in_site("@x protocol grpc", "2:13", "protocol `grpc`");
-    in_site("@x host a..b", "2:9", "not a host name");
-    in_site(
-        "@a header X-A a*\n@b header X-A *b\nhandle @a {\nrespond @b x\n}",
-        "5:1",
-        "different values of `x-a`",
-    );
+    in_site("respond /a/*/[bc] x", "2:9", "only wildcard");
+    in_matcher(" not", "2:4", "is empty");
+    in_matcher(" {\nnot {\nvars a b\n}\n}", "4:1", "matcher `vars`");
+    in_matcher(" not not not not path /a", "2:16", "nested");
+    in_matcher(" not path /a//b", "2:13", "no `//`");
+    in_matcher(" path_regexp \\pL", "2:16", "regular expression");
+    in_matcher(" remote_ip here", "2:14", "not a range");
+    in_matcher(" `path('/a')`", "2:4", "matcher `path(");
+    in_matcher("", "2:1", "is empty");
+    in_matcher(" path", "2:4", "`path` has no value");
+    in_matcher(" path a.png", "2:9", "begins with `/`");
+    in_matcher(" header X-A", "2:4", "a name and a value");
+    in_matcher(" header !X-A x", "2:11", "absent header");
+    in_matcher(" header X-A a*b", "2:15", "beginning and at the end");
+    in_matcher(" header X-A {host}", "2:15", "placeholder");
+    in_matcher(" query a", "2:10", "not a parameter");
+    in_matcher(" query a=b*", "2:10", "not a parameter");
+    in_matcher(" protocol grpc", "2:13", "protocol `grpc`");
+    in_matcher(" host a..b", "2:9", "not a host name");
 }
 
 #[test]
 fn headers() {
-    in_site("header ?X-A b", "2:8", "a default value");
-    in_site("header X-A b c", "2:14", "replacing");
+    in_site("header X-A b c d", "2:16", "too many values");
     in_site("header X-A", "2:8", "has no value");
     in_site("header -X-A b", "2:13", "takes no value");
     in_site("header -X-*", "2:8", "several headers");
@@ -148,17 +149,17 @@ fn upstreams() {
 
 #[test]
 fn proxies() {
-    in_proxy("lb_policy cookie", "3:11", "policy `cookie`");
+    in_proxy("lb_policy random_choose 2", "3:11", "policy `random_choose`");
     in_proxy("lb_policy ip_hash x", "3:19", "has no options");
     in_proxy("lb_policy weighted_round_robin 1", "3:1", "1 weights for 2 upstreams");
     in_proxy("lb_policy weighted_round_robin 1 0", "3:34", "not a weight");
     in_proxy("lb_retry_match path /a", "3:1", "subdirective `lb_retry_match`");
-    in_proxy("dynamic a x 80", "3:1", "subdirective `dynamic`");
+    in_proxy("dynamic a x 80", "2:15", "only while the lookup");
     in_proxy("handle_response {\n}", "3:1", "subdirective `handle_response`");
     in_proxy("@x status 200", "3:1", "subdirective `@x`");
     in_proxy("rewrite /a", "3:1", "subdirective `rewrite`");
     in_proxy("health_port 0", "3:1", "out of bounds");
-    in_proxy("unhealthy_status 500", "3:1", "subdirective `unhealthy_status`");
+    in_proxy("unhealthy_status 9xx", "3:18", "status `9xx`");
     in_proxy("health_uri x", "3:12", "begins with `/`");
     in_proxy("health_uri /a?<b>", "3:12", "percent-encoded");
     in_proxy("health_interval soon", "3:17", "not a duration");
@@ -168,8 +169,7 @@ fn proxies() {
     in_proxy("max_fails many", "3:11", "not a whole number");
     in_proxy("header_up", "3:1", "wrong number of arguments");
     in_proxy("header_up Upgrade x", "3:11", "single connection");
-    in_proxy("header_down ?X-A x", "3:13", "a default value");
-    in_proxy("header_up Host {upstream_hostport}", "3:16", "no placeholder `{upstream_hostport}`");
+    in_proxy("header_up Host {env.HOST}", "3:16", "no placeholder `{env.HOST}`");
     in_proxy("trusted_proxies private_ranges", "3:1", "subdirective `trusted_proxies`");
 }
 
@@ -192,20 +192,16 @@ fn transports() {
 #[test]
 fn certificates() {
     assert_error("a.org {\ntls c.pem /k.pem\nrespond x\n}", "2:5", "is relative to");
-    assert_error("a.org {\ntls {\ndns x\n}\nrespond x\n}", "3:1", "option `dns`");
+    assert_error("a.org {\ntls {\non_demand\n}\nrespond x\n}", "3:1", "option `on_demand`");
     assert_error("a.org {\ntls a b c\nrespond x\n}", "2:1", "wrong number");
 }
 
 #[test]
 fn size_limits() {
-    in_site(
-        "@a header A a\n@b header B b\n@c header C c\n@d header D d\nheader @a A a\nheader @b B b\nheader @c C c\n\
-         header @d D d\nrespond x",
-        "9:1",
-        "more than 3 directives",
-    );
+    let edits: Vec<_> = (0..7).map(|n| format!("@m{n} header A{n} a\nheader @m{n} A{n} a")).collect();
+    in_site(&format!("{}\nrespond x", edits.join("\n")), "15:1", "more than 6 directives");
     let paths: Vec<_> = (0..70).map(|n| format!("/{n}")).collect();
-    in_site(&format!("@x path {}", paths.join(" ")), "2:1", "more than 64 routes");
+    in_site(&format!("@x path {}\nrespond @x y", paths.join(" ")), "2:1", "more than 64 routes");
     let many: Vec<_> = (0..1_001).map(|n| format!("respond /{n} x")).collect();
     in_site(&many.join("\n"), "1002:1", "more than 1000 directives");
     let handles: Vec<_> = (0..600).map(|n| format!("handle /{n} {{\nrespond x\n}}")).collect();

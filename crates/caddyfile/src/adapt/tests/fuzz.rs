@@ -13,7 +13,29 @@ static CLUSTER: LazyLock<ClusterSpec> =
     LazyLock::new(|| from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap());
 
 /// Lines that are valid in some context.
-const LINES: [&str; 40] = [
+const LINES: &[&str] = &[
+    "handle_path /a/* {",
+    "uri strip_suffix .js",
+    "uri @x replace a b",
+    "rewrite @x /b{uri}",
+    "root * /srv",
+    "try_files {path} /index.html =404",
+    "file_server {",
+    "pass_thru",
+    "hide /srv/a .git",
+    "@x not {",
+    "@x path_regexp a ^/(a+)",
+    "@x path *.js",
+    "file",
+    "redir @x /{re.a.1}",
+    "header ?X-A b",
+    "header X-A a $1",
+    "dynamic a app 80",
+    "lb_policy cookie",
+    "unhealthy_status 5xx",
+    "tls a@a.org {",
+    "dns ovh",
+    "issuer acme https://ca.org/dir",
     "encode gzip zstd",
     "header X-A b",
     "header /a/* X-A b",
@@ -57,8 +79,15 @@ const LINES: [&str; 40] = [
 ];
 
 fn text() -> impl Strategy<Value = Vec<u8>> {
-    let site = prop::sample::select(vec!["a.org {", ":80 {", "http://*.a.org, a.org:443 {", "b.org\n", "{"]);
-    let lines = prop::collection::vec(prop::sample::select(&LINES[..]), 0..14);
+    let site = prop::sample::select(vec![
+        "a.org {",
+        ":80 {",
+        "a.org:8448, :8080 {",
+        "http://*.a.org, a.org:443 {",
+        "b.org\n",
+        "{",
+    ]);
+    let lines = prop::collection::vec(prop::sample::select(LINES), 0..14);
     let sites = prop::collection::vec((site, lines), 1..3);
     sites.prop_map(|sites| {
         let mut text = String::new();

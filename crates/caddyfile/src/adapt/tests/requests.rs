@@ -9,21 +9,40 @@ use crate::adapt::headers::{self, HeaderChanges};
 use crate::adapt::matcher::{MatcherScope, NamedMatchers};
 use crate::adapt::proxy::Backends;
 use proptest::prelude::*;
-use twinsite_model::spec::{HeaderEdits, MatchSpec, RouteSpec};
+use twinsite_model::spec::{HeaderEdits, MatchSpec, RewriteAction, RewriteSpec, RouteSpec, clean_path};
 
 /// The properties of a request that these tests match on.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Request {
-    path: &'static str,
+    path: String,
     method: &'static str,
     has_header: bool,
 }
 
 impl Request {
+    fn rewrite(&mut self, rewrite: &RewriteSpec) {
+        self.path = match rewrite.action().unwrap() {
+            RewriteAction::To(to) => to.render(|_, text| *text += &self.path),
+            RewriteAction::StripPrefix(prefix) => {
+                clean_path(self.path.strip_prefix(prefix).unwrap_or(&self.path)).into()
+            }
+            other => panic!("{other:?}"),
+        };
+    }
+
     fn fits(&self, path: &str, matches: &MatchSpec) -> bool {
-        let path = path.strip_suffix('*').map_or(path == self.path, |begin| self.path.starts_with(begin));
-        let method = matches.methods.is_empty() || matches.methods.iter().any(|method| method == self.method);
-        path && method && (matches.headers.is_empty() || self.has_header)
+        path.strip_suffix('*').map_or(path == self.path, |begin| self.path.starts_with(begin))
+            && self.meets(matches)
+    }
+
+    fn meets(&self, matches: &MatchSpec) -> bool {
+        let mut request = self.clone();
+        matches.after_rewrite.iter().for_each(|rewrite| request.rewrite(rewrite));
+        (matches.methods.is_empty() || matches.methods.iter().any(|method| method == self.method))
+            && (matches.headers.is_empty() || self.has_header)
+            && (matches.paths.is_empty() || matches.paths.iter().any(|glob| glob.matches(&request.path)))
+            && matches.all.iter().all(|table| request.meets(table))
+            && !matches.not.iter().any(|table| request.meets(table))
     }
 
     fn is_like(&self, condition: &Condition) -> bool {
@@ -37,30 +56,30 @@ type Outcome = (String, HeaderEdits);
 /// Runs a block and returns the handler that responds, if any.
 fn run_block<'a>(
     items: &'a [Item<'a>],
-    request: &Request,
+    request: &mut Request,
     changes: &mut Vec<&'a HeaderChanges>,
 ) -> Option<&'a Handler> {
-    let mut is_handled = false;
+    let mut applied = Vec::new();
     for item in items {
         let is_for_it = match &item.to {
             MatcherScope::All => true,
             MatcherScope::Some(matcher) => matcher.alternatives.iter().any(|wanted| request.is_like(wanted)),
         };
-        if !is_for_it {
+        if !is_for_it || (item.is_exclusive() && applied.contains(&item.name)) {
             continue;
         }
+        applied.push(item.name);
         let answer = match &item.what {
             DirectiveAction::Change(Change::Answer(change)) => {
                 changes.push(change);
                 None
             }
-            DirectiveAction::Change(_) => None,
-            DirectiveAction::Handle(_) if is_handled => None,
-            DirectiveAction::Handle(inner) => {
-                is_handled = true;
-                run_block(inner, request, changes)
+            DirectiveAction::Change(Change::Rewrite(rewrite)) => {
+                request.rewrite(rewrite);
+                None
             }
-            DirectiveAction::Route(inner) => run_block(inner, request, changes),
+            DirectiveAction::Change(_) => None,
+            DirectiveAction::Block(inner) => run_block(inner, request, changes),
             DirectiveAction::Answer(answer) => Some(answer),
         };
         if answer.is_some() {
@@ -72,11 +91,12 @@ fn run_block<'a>(
 
 fn by_directives(items: &[Item<'_>], request: &Request) -> Outcome {
     let mut changes = Vec::new();
-    let what = match run_block(items, request, &mut changes) {
+    let mut request = request.clone();
+    let what = match run_block(items, &mut request, &mut changes) {
         None => "200 ".to_owned(),
         Some(Handler::Redirect(redirect)) => format!("{} {}", redirect.status, redirect.to),
         Some(Handler::Respond(respond)) => format!("{} {}", respond.status, respond.body),
-        Some(Handler::Proxy(_)) => "upstreams".to_owned(),
+        Some(Handler::Proxy(_) | Handler::Files(_)) => request.path,
     };
     let edits =
         headers::combine(headers::in_response_order(changes.into_iter()), &mut Diagnostics::default());
@@ -88,13 +108,23 @@ fn by_routes(routes: &[RouteSpec], request: &Request) -> Outcome {
     let what = match (&route.redirect, &route.respond) {
         (Some(redirect), _) => format!("{} {}", redirect.status, redirect.to),
         (None, Some(respond)) => format!("{} {}", respond.status, respond.body),
-        (None, None) => "upstreams".to_owned(),
+        (None, None) => {
+            let mut request = request.clone();
+            if route.strip_prefix.is_some() {
+                request.rewrite(&RewriteSpec {
+                    strip_prefix: route.strip_prefix.clone(),
+                    ..RewriteSpec::default()
+                });
+            }
+            route.rewrite.iter().for_each(|rewrite| request.rewrite(rewrite));
+            request.path
+        }
     };
     (what, route.response_headers.clone())
 }
 
 fn directives() -> impl Strategy<Value = String> {
-    let matchers = vec!["", "", "/a/* ", "/a/b/* ", "/b ", "@post ", "@two ", "@header "];
+    let matchers = vec!["", "", "/a/* ", "/a/b/* ", "/b ", "@post ", "@two ", "@header ", "@not ", "@end "];
     let matcher = || prop::sample::select(matchers.clone());
     let leaf = prop_oneof![
         (matcher(), 0..3_u8, any::<u8>())
@@ -104,6 +134,9 @@ fn directives() -> impl Strategy<Value = String> {
         (matcher(), 0..3_u8).prop_map(|(to, name)| format!("header {to}-X-{name}")),
         (matcher(), any::<u8>()).prop_map(|(to, body)| format!("respond {to}b{body}")),
         (matcher(), any::<u8>()).prop_map(|(to, body)| format!("redir {to}b{body}")),
+        matcher().prop_map(|to| format!("uri {to}strip_prefix /a")),
+        (matcher(), prop::sample::select(vec!["/b", "/a{path}"]))
+            .prop_map(|(to, path)| format!("rewrite {to}{path}")),
         matcher().prop_map(|to| format!("reverse_proxy {to}a:1")),
     ];
     let tree = leaf.prop_recursive(3, 24, 5, move |inner| {
@@ -120,16 +153,16 @@ proptest! {
 
     #[test]
     fn routes_do_what_directives_do(directives in directives()) {
-        let named = "@post method POST\n@two path /a/* /b\n@header header X-H y\n";
+        let named = "@post method POST\n@two path /a/* /b\n@header header X-H y\n@not not path /a/b/* /b\n@end path */b\n";
         let document = document(&site(&format!("{named}{directives}")));
         let Ok(adapted) = adapt(&document, &adapt_options()) else { return Ok(()) };
         let (mut backends, mut notes) = (Backends::default(), Diagnostics::default());
         let items =
             directive::block(&document.sites[0].directives, &NamedMatchers::new(), Level::Site, &mut backends, &mut notes);
-        for path in ["/a/b/c", "/a/x", "/b", "/c"] {
+        for path in ["/a/b/c", "/a/x", "/a/b", "/a/a/b", "/ab", "/b", "/c"] {
             for method in ["GET", "POST"] {
                 for has_header in [false, true] {
-                    let request = Request { path, method, has_header };
+                    let request = Request { path: path.to_owned(), method, has_header };
                     prop_assert_eq!(
                         by_routes(&adapted.routes, &request),
                         by_directives(&items, &request),

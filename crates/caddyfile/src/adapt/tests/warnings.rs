@@ -59,7 +59,6 @@ fn ip_hash_on_socket_io() {
         "6:1",
         "begins with polls, which do not match here: they go to another route",
     );
-    assert_no_warning(&site("reverse_proxy a:1 b:1 {\nlb_policy ip_hash\n}"), "room");
 }
 
 #[test]
@@ -121,10 +120,10 @@ fn each_service_keeps_its_own_probe() {
 
 #[test]
 fn https_without_a_certificate() {
-    assert_warning("a.org {\nrespond x\n}", "1:1", "no ACME");
-    assert_warning("a.org {\ntls internal\nrespond x\n}", "1:1", "no ACME");
-    assert_no_warning("a.org {\ntls /c.pem /k.pem\nrespond x\n}", "ACME");
-    assert_no_warning("http://a.org {\nrespond x\n}", "ACME");
+    assert_warning("a.org {\nrespond x\n}", "1:1", "accepts the terms of service of Let's Encrypt");
+    assert_warning("a.org {\ntls internal\nrespond x\n}", "1:1", "no certificate is ordered");
+    assert_no_warning("a.org {\ntls /c.pem /k.pem\nrespond x\n}", "certificate");
+    assert_no_warning("http://a.org {\nrespond x\n}", "certificate");
 }
 
 #[test]
@@ -145,8 +144,9 @@ fn health_checks_that_differ() {
 
 #[test]
 fn ignored_settings() {
-    assert_warning("{\nemail a@b.org\n}\n:80 {\nrespond x\n}", "2:1", "no meaning here");
+    assert_warning("{\nocsp_stapling off\n}\n:80 {\nrespond x\n}", "2:1", "no meaning here");
     assert_warning("{\ndebug\n}\n:80 {\nrespond x\n}", "2:1", "no meaning here");
+    assert_warning(&site("log_skip /health\nrespond x"), "2:1", "no meaning here");
     assert_warning(&site("log\nrespond x"), "2:1", "`access_log`");
     for (line, words) in [
         ("lb_retries 3", "two other upstreams"),
@@ -171,7 +171,6 @@ fn ignored_settings() {
 #[test]
 fn differences_from_caddy() {
     assert_warning("http://*.a.org {\nrespond x\n}", "1:1", "any number of them");
-    assert_warning(&site("respond /Static/* x"), "2:9", "upper and lower case");
     assert_warning(&site("reverse_proxy localhost:80"), "2:15", "different machine on each node");
     assert_warning(&site("reverse_proxy :3000"), "2:15", "different machine on each node");
     assert_warning(&site("respond /a x"), "1:1", "empty 200");

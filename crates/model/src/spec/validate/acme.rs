@@ -100,7 +100,8 @@ fn check_path(key: &str, path: &Path, findings: &mut Findings) {
     }
 }
 
-fn is_email_address(text: &str) -> bool {
+/// Whether a text is a plain email address.
+pub fn is_email_address(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b":,<>?".contains(&byte);
     text.split_once('@')
         .is_some_and(|(user, host)| !user.is_empty() && user.bytes().all(is_plain) && is_host_name(host))

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::ids::UpstreamName;
 use crate::spec::template::is_token_byte;
-use crate::spec::{Balance, ClusterSpec, PathGlob, RouteSpec, Sticky};
+use crate::spec::{Balance, ClusterSpec, PathGlob, RouteSpec, Sticky, Template, Variable};
 use std::collections::BTreeSet;
 
 /// Maximum number of match conditions, or of header changes, in a route.
@@ -57,6 +57,7 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
     conditions::check(&key("match"), &route.matches, findings);
     check_path_handling(&key, route, findings);
     check_forwarding(&key, route, findings);
+    check_variables(&key, route, findings);
     check_direct_response(&key, route, findings);
     for (field, edits) in
         [("request_headers", &route.request_headers), ("response_headers", &route.response_headers)]
@@ -158,6 +159,21 @@ fn check_path_handling(key: &impl Fn(&str) -> String, route: &RouteSpec, finding
             "the route also has upstreams, a redirect or a fixed response",
             "write a route for each; `match.file` selects the requests for which a file exists",
         );
+    }
+}
+
+/// Checks that the route gives a value to each of its variables.
+fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
+    if route.templates_outside_headers().flat_map(Template::variables).any(|it| *it == Variable::Upstream) {
+        let remedy = "use it only in `request_headers` and `response_headers`";
+        findings.add(key("name"), "`{upstream}` has no value before an upstream is chosen", remedy);
+    }
+    let regexes = route.matches.required_tables().into_iter().filter_map(|table| table.path_regex.as_ref());
+    let groups = regexes.map(|regex| regex.compiled().captures_len()).max().unwrap_or(0);
+    let is_missing = |it: &&Variable| matches!(it, Variable::Capture(group) if usize::from(*group) >= groups);
+    if let Some(variable) = route.templates().flat_map(Template::variables).find(is_missing) {
+        let remedy = "write a regular expression with that group, as in `^/old/(.*)`";
+        findings.add(key("match.path_regex"), format!("it has no group for `{{{variable}}}`"), remedy);
     }
 }
 
