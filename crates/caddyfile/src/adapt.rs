@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  Document ── options.rs (global options) ── address.rs (sites) ── directive.rs (directives, sorted by order.rs)
-//!           ── walk.rs (each branch through a site's directives is a route) ── check.rs ──► Adapted
+//!           ── walk.rs (each branch through a site's directives is a route) ── rooms.rs ── check.rs ──► Adapted
 //! ```
 //!
 //! No setting is dropped silently. An unsupported setting is an error, and one run reports all errors. A

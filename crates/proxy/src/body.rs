@@ -2,6 +2,7 @@
 
 use crate::access_log::{AccessLog, Record};
 use crate::compress::Encoder;
+use crate::files::FileBody;
 use crate::group::CountGuard;
 use crate::http1::Http1Connection;
 use crate::http2::StreamState;
@@ -122,18 +123,20 @@ enum Source {
     Failed(Option<ResponseBodyError>),
 }
 
-/// The source of an upstream's response body.
+/// The source of a streamed response body.
 pub(crate) enum UpstreamBody {
     /// A connection that this request holds until the body ends; `None` once it is back in the pool.
     Http1(Option<(Box<Http1Connection>, PoolReturn)>),
     /// An HTTP/2 body, and the guard that counts its stream on the connection.
     Http2(Incoming, #[allow(dead_code, reason = "it counts while it lives")] StreamGuard),
+    File(Box<FileBody>),
 }
 
 impl UpstreamBody {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         match self {
             Self::Http1(None) => Poll::Ready(None),
+            Self::File(file) => file.poll_frame(cx).map_err(Into::into),
             Self::Http1(Some((connection, _))) => connection.poll_frame(cx).map_err(Into::into),
             Self::Http2(inner, _) => Pin::new(inner).poll_frame(cx).map_err(Into::into),
         }
@@ -153,6 +156,7 @@ impl UpstreamBody {
         match self {
             Self::Http1(held) => held.is_none(),
             Self::Http2(inner, _) => inner.is_end_stream(),
+            Self::File(file) => file.left == 0,
         }
     }
 
@@ -163,6 +167,7 @@ impl UpstreamBody {
                 left.map_or_else(SizeHint::default, SizeHint::with_exact)
             }
             Self::Http2(inner, _) => inner.size_hint(),
+            Self::File(file) => SizeHint::with_exact(file.left),
         }
     }
 }

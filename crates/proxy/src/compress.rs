@@ -36,7 +36,9 @@ impl EncodingPreference {
             return Ok(None);
         }
         // Uncompressed responses need `Vary` too, so that a cache does not mix up the two forms.
-        head.headers.append(header::VARY, HeaderValue::from_static("accept-encoding"));
+        if !crate::headers::lists(&head.headers, &header::VARY, "accept-encoding") {
+            head.headers.append(header::VARY, HeaderValue::from_static("accept-encoding"));
+        }
         let Some(encoding) = self.encoding.filter(|_| !self.is_head) else { return Ok(None) };
         let encoder = Encoder::new(encoding)?;
         let headers = &mut head.headers;
@@ -56,24 +58,39 @@ const fn name(encoding: Compression) -> &'static str {
     }
 }
 
-/// Returns the encoding with the highest quality value; ties go to the first offered. Returns `None` if the
-/// client prefers `identity`.
+/// Returns the client's best encoding.
 fn accepted(headers: &HeaderMap, offered: &[Compression]) -> Option<Compression> {
+    // `max_by` returns the last maximum, so reverse the order to prefer the first offered.
+    qualities(headers, offered, name)
+        .rev()
+        .max_by(|(_, one), (_, other)| one.total_cmp(other))
+        .map(|(best, _)| best)
+}
+
+/// Returns the acceptable encodings, the best first. Ties keep the offered order.
+pub(crate) fn ranked<T: Copy>(headers: &HeaderMap, offered: &[T], name: fn(T) -> &'static str) -> Vec<T> {
+    let mut all: Vec<_> = qualities(headers, offered, name).collect();
+    all.sort_by(|(_, one), (_, other)| other.total_cmp(one));
+    all.into_iter().map(|(encoding, _)| encoding).collect()
+}
+
+/// Returns each offered encoding that the client likes at least as well as `identity`, with its quality value.
+fn qualities<T: Copy>(
+    headers: &HeaderMap,
+    offered: &[T],
+    name: fn(T) -> &'static str,
+) -> impl DoubleEndedIterator<Item = (T, f64)> {
     let lines = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok());
     let preferences: Vec<(&str, f64)> =
         lines.flat_map(|line| line.split(',')).filter_map(parse_preference).collect();
-    let of = |name: &str| {
+    let of = move |name: &str| {
         preferences.iter().find(|(coding, _)| coding.eq_ignore_ascii_case(name)).map(|(_, q)| *q)
     };
-    let any = of("*");
-    let best = offered
+    let (any, identity) = (of("*"), of("identity").unwrap_or(0.0));
+    offered
         .iter()
-        .filter_map(|encoding| Some((*encoding, of(name(*encoding)).or(any)?)))
-        .filter(|(_, quality)| *quality > 0.0)
-        // `max_by` returns the last maximum, so reverse the order to prefer the first offered.
-        .rev()
-        .max_by(|(_, one), (_, other)| one.total_cmp(other))?;
-    (best.1 >= of("identity").unwrap_or(0.0)).then_some(best.0)
+        .filter_map(move |encoding| Some((*encoding, of(name(*encoding)).or(any)?)))
+        .filter(move |(_, quality)| *quality > 0.0 && *quality >= identity)
 }
 
 /// Parses an item such as `gzip;q=0.8` into its name and a quality from 0 to 1.

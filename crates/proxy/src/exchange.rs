@@ -9,6 +9,7 @@ use crate::http1::{self, Http1Connection, ProtocolViolation, UpstreamError};
 use crate::placement::RoomLookup;
 use crate::pool::{Connection, Http2Sender, Sender};
 use crate::request_stats::RequestSample;
+use crate::route_options::UpstreamChoice;
 use crate::sticky::Affinity;
 use crate::table::{Route, RoutingTable, Upstream};
 use crate::tunnel::Tunnel;
@@ -47,6 +48,7 @@ pub(crate) struct UpstreamRequest {
     pub(crate) upgrade: Option<UpgradeKind>,
     pub(crate) room: Option<RoomKey>,
     pub(crate) affinity: Option<Box<Affinity>>,
+    pub(crate) choice: Option<Box<UpstreamChoice>>,
     /// The client's address as a header value.
     pub(crate) address: HeaderValue,
 }
@@ -151,9 +153,12 @@ impl Exchange {
                 let none =
                     if tried.is_empty() { RequestError::NoUpstream } else { RequestError::Unreachable };
                 let ip = self.finish.context.group.authority.as_ref().map(|authority| authority.ip());
-                choose(table, route, ip, &self.request.address, &tried, &core.turns).ok_or(none)?
+                let key = self.request.choice.as_ref().and_then(|choice| choice.hash_key.as_ref());
+                choose(table, route, ip, key.unwrap_or(&self.request.address), &tried, &core.turns)
+                    .ok_or(none)?
             };
             self.attached.upstream = Some(next.load.open(false));
+            self.name_upstream(next);
             if let Some(logged) =
                 self.attached.counting.as_mut().and_then(|counting| counting.logged.as_mut())
             {
@@ -202,6 +207,16 @@ impl Exchange {
             asked_at = Instant::now();
         }
         Err(RequestError::Unreachable)
+    }
+
+    /// Gives `{upstream}` in the header edits its value for the next attempt.
+    fn name_upstream(&mut self, upstream: &Upstream) {
+        let Some(choice) = &mut self.request.choice else { return };
+        let address = &*upstream.target.address;
+        choice.edit_headers(&self.table.routes[self.route], address, &mut self.request.headers);
+        if let Some((_, values)) = &mut self.finish.edits {
+            values.set_upstream(address);
+        }
     }
 
     /// Returns the room's upstream. Assigns one if the room is new or its upstream is no longer usable.
@@ -427,8 +442,12 @@ impl Exchange {
         asked_at: Instant,
     ) -> Result<UpstreamResult, RequestError> {
         let ResponseFinalizer { core, context, .. } = &self.finish;
-        upstream.load.outlier_detector.record_success();
         let (status, duration) = (answered.response.status(), asked_at.elapsed());
+        if route.failure_rule.as_ref().is_some_and(|rule| rule.matches(status, duration)) {
+            core.failed(upstream, &self.table.health);
+        } else {
+            upstream.load.outlier_detector.record_success();
+        }
         let counts = RequestSample { status: status.as_u16(), duration, bytes_in: 0, bytes_out: 0 };
         upstream.tally.count(core.number, counts);
         if status != StatusCode::SWITCHING_PROTOCOLS {

@@ -7,14 +7,18 @@ use crate::client_body::ClientBody;
 use crate::compress::EncodingPreference;
 use crate::context::{Context, Core};
 use crate::direct_response::{self, RequestError, WHO_PATH};
+use crate::disk_task::{DiskTask, DiskWork};
+use crate::edits::Values;
 use crate::exchange::{Exchange, UpstreamRequest};
 use crate::finish::{ResponseFinalizer, error_response};
 use crate::group::CounterKind;
 use crate::headers;
 use crate::host::Host;
 use crate::http2::current_stream;
-use crate::match_input::MatchInput;
+use crate::match_input::{MatchInput, PathSpellings, RequestMemo};
 use crate::request_checks;
+use crate::rewrite;
+use crate::route_options::UpstreamChoice;
 use crate::sticky::Affinity;
 use crate::table::{Route, RoutingTable};
 use crate::upgrade::UpgradeKind;
@@ -22,9 +26,8 @@ use crate::upload::RequestBody;
 use crate::upstream_headers::{ForwardedInfo, UpstreamHeaders};
 use bytes::Bytes;
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Method, Request, Response};
+use http::{HeaderValue, Method, Request, Response, Version};
 use hyper::body::Body;
-use std::cell::OnceCell;
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,10 +39,11 @@ use tracing::Instrument;
 #[error("the lease for this address has ended")]
 pub(crate) struct LeaseExpired;
 
-/// The result of the synchronous part of a request: a response, or an exchange to run.
-enum Dispatch {
+/// The result of the synchronous part of a request: a response, an exchange to run, or work on the disk.
+pub(crate) enum Dispatch {
     Answered(Box<Response<ResponseBody>>),
     Asks(Box<Exchange>),
+    Reads(Box<DiskTask>),
 }
 
 /// Handles one request. All synchronous work happens before the future is created, so that the future that
@@ -57,6 +61,7 @@ pub(crate) fn answer(
                 let span = exchange.span();
                 Ok(exchange.answer().instrument(span).await)
             }
+            Dispatch::Reads(task) => Ok(Box::pin(task.answer()).await),
         }
     }
 }
@@ -65,7 +70,7 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -
     let began = Instant::now();
     context.waiting.busy(began);
     let table = core.table();
-    let mut attached = ResponseGuards {
+    let attached = ResponseGuards {
         counting: None,
         request: Some(context.group.count(CounterKind::Request)),
         upstream: None,
@@ -73,18 +78,36 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -
         waiting: Arc::clone(&context.waiting),
         stream: current_stream().inspect(|stream| stream.set_limit(table.limits.keep_alive_timeout.0)),
     };
-    let mut finish = ResponseFinalizer::new(core, context, &table, &request);
+    let finish = ResponseFinalizer::new(core, context, &table, &request);
+    dispatch(request, RequestMemo::default(), table, began, attached, finish)
+}
+
+/// Routes a request, with the files that are known so far.
+#[inline]
+pub(crate) fn dispatch(
+    request: Request<ClientBody>,
+    memo: RequestMemo,
+    table: Arc<RoutingTable>,
+    began: Instant,
+    mut attached: ResponseGuards,
+    mut finish: ResponseFinalizer,
+) -> Dispatch {
+    let ResponseFinalizer { core, context, edits, encoding_preference, .. } = &mut finish;
     let routed = if request.uri().path() == WHO_PATH {
         let held = context.group.authority.as_ref().map(|authority| (authority.ip(), authority.token()));
         Ok(RoutingResult::Answered(direct_response::identity_page(&core.options, held)))
     } else if let Some(response) = table.challenges.http_response(request.uri().path()) {
         Ok(RoutingResult::Answered(response))
     } else {
-        Router { core, context, table: &table }.route(request, began, &mut attached, &mut finish)
+        Router { core, context, table: &table, began, attached: &mut attached, edits, encoding_preference }
+            .route(request, memo)
     };
     let response = match routed {
         Ok(RoutingResult::Asks(route, request)) => {
             return Dispatch::Asks(Box::new(Exchange { table, route, request, began, attached, finish }));
+        }
+        Ok(RoutingResult::Reads(work)) => {
+            return Dispatch::Reads(Box::new(DiskTask { work, table, began, attached, finish }));
         }
         Ok(RoutingResult::Answered(response)) => response.map(|bytes| ResponseBody::own(bytes, attached)),
         Err(problem) => error_response(&problem, attached),
@@ -101,6 +124,7 @@ enum RoutingResult {
     Answered(Response<Bytes>),
     /// Forward the request to an upstream of the route at this index.
     Asks(usize, UpstreamRequest),
+    Reads(DiskWork),
 }
 
 /// The context for routing a request.
@@ -108,15 +132,18 @@ struct Router<'a> {
     core: &'a Core,
     context: &'a Context,
     table: &'a RoutingTable,
+    began: Instant,
+    attached: &'a mut ResponseGuards,
+    /// The fields of the [`ResponseFinalizer`] that depend on the route.
+    edits: &'a mut Option<(usize, Values)>,
+    encoding_preference: &'a mut Option<EncodingPreference>,
 }
 
 impl Router<'_> {
     fn route(
-        &self,
+        mut self,
         mut request: Request<ClientBody>,
-        began: Instant,
-        attached: &mut ResponseGuards,
-        finish: &mut ResponseFinalizer,
+        memo: RequestMemo,
     ) -> Result<RoutingResult, RequestError> {
         let checked = request_checks::check(&mut request, self.table.limits.head_bytes_max);
         let connection = self.context.client.ip();
@@ -125,37 +152,51 @@ impl Router<'_> {
         let origin = Origin::of(connection, port, scheme, request.headers(), trusted);
         let host = checked.map_err(|problem| self.log_unrouted(&request, origin, problem))?;
         let (method, uri, headers) = (request.method(), request.uri(), request.headers());
-        let facts = MatchInput { host: &host, method, uri, headers, origin, connection, id: OnceCell::new() };
-        let place = self
-            .table
-            .route(&facts)
-            .ok_or_else(|| self.log_unrouted(&request, origin, RequestError::NoRoute))?;
+        let spellings = PathSpellings::default();
+        let mut facts = MatchInput {
+            host: &host,
+            method,
+            uri,
+            original: uri,
+            headers,
+            origin,
+            connection,
+            memo: &memo,
+            spellings,
+        };
+        let place = self.table.route(&facts);
+        let rewrites = place.map(|place| &self.table.routes[place].rewrites).filter(|all| !all.is_empty());
+        let rewritten = rewrites.and_then(|rewrites| rewrite::apply(rewrites, &facts));
+        if memo.files.has_guessed() {
+            memo.is_unanswerable.set(false);
+            return Ok(RoutingResult::Reads(DiskWork::Lookup(Box::new((request, memo)))));
+        }
+        if memo.is_unanswerable.get() {
+            return Err(self.log_unrouted(&request, origin, RequestError::Unanswerable));
+        }
+        let place = place.ok_or_else(|| self.log_unrouted(&request, origin, RequestError::NoRoute))?;
+        if let Some(uri) = &rewritten {
+            (facts.uri, facts.spellings) = (uri, PathSpellings::default());
+        }
         let route = &self.table.routes[place];
-        attached.counting = Some(RequestAccounting {
-            tally: Arc::clone(&route.tally),
-            core: self.core.number,
-            began,
-            status: 0,
-            upload: None,
-            bytes_out: 0,
-            logged: self.core.access_log.as_ref().map(|log| {
-                let cluster = &self.core.options.cluster;
-                let version = request.version();
-                let record =
-                    Record::new(origin, version, method, host.name(), uri.path(), cluster, Some(&route.name));
-                Box::new((record, log.clone()))
-            }),
-        });
-        finish.edits = route.response_edits.as_ref().map(|edits| (place, edits.values(&facts)));
-        finish.encoding_preference =
-            (!route.compress.is_empty()).then(|| EncodingPreference::of(method, headers, &route.compress));
+        self.prepare_response(place, &facts, request.version());
         if let Some(answer) = &route.own_answer {
             return direct_response::from_route(answer, &facts)
                 .map(RoutingResult::Answered)
                 .ok_or(RequestError::Unanswerable);
         }
-        let edits = route.request_edits.as_ref().map(|edits| (edits, edits.values(&facts)));
-        let address = self.prepare(route, origin, &request, attached)?;
+        self.set_timeouts(route);
+        if let Some(files) = &route.files {
+            return Ok(RoutingResult::Reads(DiskWork::Serve(place, Box::new(files.request(&facts)))));
+        }
+        let max = route.body_bytes_max.unwrap_or(self.table.limits.body_bytes_max);
+        if max > 0 && request.body().size_hint().lower() > max {
+            return Err(RequestError::TooLarge);
+        }
+        let edits = route.request_edits.as_ref().filter(|edits| !edits.names_upstream);
+        let edits = edits.map(|edits| (edits, edits.values(&facts)));
+        let choice = UpstreamChoice::of(route, &facts);
+        let address = self.client_address(origin);
         let cluster = &self.core.options.cluster;
         let room = route.rooms.room(cluster, uri);
         let affinity =
@@ -170,12 +211,11 @@ impl Router<'_> {
             version: head.version,
             upgrade,
         };
-        let max = self.table.limits.body_bytes_max;
         let body = (!body.is_end_stream()).then(|| RequestBody::new(body, max, route.body_idle_timeout));
-        if let Some(counting) = &mut attached.counting {
+        if let Some(counting) = &mut self.attached.counting {
             counting.upload = body.as_ref().map(RequestBody::upload);
         }
-        let target = head.uri.path_and_query().cloned();
+        let target = rewritten.as_ref().unwrap_or(&head.uri).path_and_query().cloned();
         let target = target.unwrap_or_else(|| PathAndQuery::from_static("/"));
         let headers = UpstreamHeaders::new(head.headers, forwarded, edits);
         let has_body = body.is_some();
@@ -191,6 +231,7 @@ impl Router<'_> {
                 upgrade,
                 room,
                 affinity,
+                choice,
                 address,
             },
         ))
@@ -218,24 +259,48 @@ impl Router<'_> {
         problem
     }
 
-    /// Sets the route's timeouts and rejects an oversized body. Returns the client's address as a header value.
-    fn prepare(
-        &self,
-        route: &Route,
-        origin: Origin,
-        request: &Request<ClientBody>,
-        attached: &ResponseGuards,
-    ) -> Result<HeaderValue, RequestError> {
+    /// Prepares the counters, the access log entry, the header edits and the compression of the route at this index.
+    fn prepare_response(&mut self, place: usize, facts: &MatchInput<'_>, version: Version) {
+        let route = &self.table.routes[place];
+        let MatchInput { host, method, original, headers, origin, .. } = *facts;
+        self.attached.counting = Some(RequestAccounting {
+            tally: Arc::clone(&route.tally),
+            core: self.core.number,
+            began: self.began,
+            status: 0,
+            upload: None,
+            bytes_out: 0,
+            logged: self.core.access_log.as_ref().map(|log| {
+                let cluster = &self.core.options.cluster;
+                let record = Record::new(
+                    origin,
+                    version,
+                    method,
+                    host.name(),
+                    original.path(),
+                    cluster,
+                    Some(&route.name),
+                );
+                Box::new((record, log.clone()))
+            }),
+        });
+        *self.edits = route.response_edits.as_ref().map(|edits| (place, edits.values(facts)));
+        *self.encoding_preference =
+            (!route.compress.is_empty()).then(|| EncodingPreference::of(method, headers, &route.compress));
+    }
+
+    /// Sets the timeouts for a client that stops reading.
+    fn set_timeouts(&self, route: &Route) {
         self.context.waiting.set_stall(route.body_idle_timeout);
-        if let Some(stream) = &attached.stream {
+        if let Some(stream) = &self.attached.stream {
             stream.set_limit(route.body_idle_timeout);
         }
-        let max = self.table.limits.body_bytes_max;
-        if max > 0 && request.body().size_hint().lower() > max {
-            return Err(RequestError::TooLarge);
-        }
+    }
+
+    /// Returns the client's address as a header value.
+    fn client_address(&self, origin: Origin) -> HeaderValue {
         // The client is usually the connection's peer, whose address is already formatted.
         let is_connection = origin.client == self.context.client.ip().to_canonical();
-        Ok(if is_connection { self.context.address.clone() } else { headers::address(origin.client) })
+        if is_connection { self.context.address.clone() } else { headers::address(origin.client) }
     }
 }

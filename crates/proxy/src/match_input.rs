@@ -1,44 +1,79 @@
 //! The request properties that routes match on and templates use.
 
 use crate::client_address::Origin;
+use crate::files::FileLookups;
 use crate::host::Host;
 use http::header::{HeaderMap, HeaderValue};
 use http::{Method, Uri};
-use std::cell::OnceCell;
+use std::borrow::Cow;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::fmt::Write;
 use std::net::IpAddr;
-use twinsite_model::spec::{MatchSpec, Scheme, Template, Variable};
+use twinsite_model::spec::{Scheme, Template, Variable, fold_case, normalize_path};
 
-/// A request before any edits.
+/// A request before any header edits.
 pub(crate) struct MatchInput<'a> {
     pub(crate) host: &'a Host,
     pub(crate) method: &'a Method,
+    /// The target after the rewrites so far.
     pub(crate) uri: &'a Uri,
+    /// The target as the client sent it.
+    pub(crate) original: &'a Uri,
     pub(crate) headers: &'a HeaderMap,
     pub(crate) origin: Origin,
     pub(crate) connection: IpAddr,
-    /// The request ID, generated on first use.
-    pub(crate) id: OnceCell<String>,
+    pub(crate) memo: &'a RequestMemo,
+    pub(crate) spellings: PathSpellings,
+}
+
+/// The values that routing computes for a request on first use. An empty one holds no allocation.
+#[derive(Default)]
+pub(crate) struct RequestMemo {
+    id: OnceCell<String>,
+    /// The groups of the last `path_regex` that matched, percent-encoded.
+    pub(crate) captures: RefCell<Vec<String>>,
+    pub(crate) files: FileLookups,
+    /// Whether a rewrite has failed, so that no condition on its result can be trusted.
+    pub(crate) is_unanswerable: Cell<bool>,
+}
+
+/// Other spellings of the path, computed on first use. Each is `None` if it equals the one before it.
+#[derive(Default)]
+pub(crate) struct PathSpellings {
+    normal: OnceCell<Option<String>>,
+    folded: OnceCell<Option<String>>,
+}
+
+fn if_changed(text: Cow<'_, str>) -> Option<String> {
+    match text {
+        Cow::Borrowed(_) => None,
+        Cow::Owned(changed) => Some(changed),
+    }
 }
 
 impl MatchInput<'_> {
-    /// Whether the request matches these conditions.
-    pub(crate) fn matches(&self, wanted: &MatchSpec) -> bool {
-        let method =
-            || wanted.methods.is_empty() || wanted.methods.iter().any(|one| one == self.method.as_str());
-        let scheme = || wanted.scheme.is_none_or(|scheme| scheme == self.origin.scheme);
-        let headers = || {
-            wanted.headers.iter().all(|(name, pattern)| {
-                self.headers.get_all(name).iter().any(|value| pattern.matches_in_any_case(value.as_bytes()))
-            })
-        };
-        let query = || {
-            let parameters = || form_urlencoded::parse(self.uri.query().unwrap_or_default().as_bytes());
-            wanted.query.iter().all(|(name, pattern)| {
-                parameters().any(|(key, value)| key == *name && pattern.matches(&value))
-            })
-        };
-        method() && scheme() && headers() && query()
+    /// Returns the same request with a rewritten target.
+    pub(crate) fn with_uri<'u>(&'u self, uri: &'u Uri) -> MatchInput<'u> {
+        MatchInput { uri, spellings: PathSpellings::default(), ..*self }
+    }
+
+    /// Returns the decoded and cleaned path.
+    pub(crate) fn normal_path(&self) -> &str {
+        let path = self.uri.path();
+        self.spellings.normal.get_or_init(|| if_changed(normalize_path(path))).as_deref().unwrap_or(path)
+    }
+
+    /// Returns the decoded and cleaned path in lower case.
+    pub(crate) fn folded_path(&self) -> &str {
+        let path = self.normal_path();
+        self.spellings.folded.get_or_init(|| if_changed(fold_case(path))).as_deref().unwrap_or(path)
+    }
+
+    /// Returns the value of a variable.
+    pub(crate) fn value(&self, variable: &Variable) -> String {
+        let mut text = String::new();
+        self.write(variable, &mut text);
+        text
     }
 
     /// Renders a template with the values of this request.
@@ -60,12 +95,24 @@ impl MatchInput<'_> {
             Variable::Uri => *text += self.uri.path_and_query().map_or("/", |whole| whole.as_str()),
             Variable::Path => *text += self.uri.path(),
             Variable::Query => *text += self.uri.query().unwrap_or_default(),
+            Variable::OriginalUri => {
+                *text += self.original.path_and_query().map_or("/", |whole| whole.as_str())
+            }
+            Variable::OriginalPath => *text += self.original.path(),
+            Variable::OriginalQuery => *text += self.original.query().unwrap_or_default(),
+            Variable::Capture(group) => {
+                text.extend(self.memo.captures.borrow().get(usize::from(*group)).map(String::as_str))
+            }
+            // Header edits insert it once an upstream is chosen.
+            Variable::Upstream => {}
             Variable::Method => *text += self.method.as_str(),
             Variable::Scheme => *text += scheme_name(self.origin.scheme),
             Variable::Port => drop(write!(text, "{}", self.origin.port)),
             Variable::ClientIp => drop(write!(text, "{}", self.origin.client)),
             Variable::RemoteIp => drop(write!(text, "{}", self.connection.to_canonical())),
-            Variable::RequestId => *text += self.id.get_or_init(|| format!("{:032x}", fastrand::u128(..))),
+            Variable::RequestId => {
+                *text += self.memo.id.get_or_init(|| format!("{:032x}", fastrand::u128(..)))
+            }
             Variable::Header(name) => {
                 *text += self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
             }
@@ -90,6 +137,7 @@ pub(crate) const fn scheme_name(scheme: Scheme) -> &'static str {
 pub(crate) mod tests {
     use super::*;
     use http::Request;
+    use twinsite_model::spec::MatchSpec;
 
     /// Parses a request from its wire form and passes its properties to `look`.
     pub(crate) fn with_facts(text: &str, look: impl FnOnce(&MatchInput<'_>)) {
@@ -115,7 +163,9 @@ pub(crate) mod tests {
             headers: request.headers(),
             origin,
             connection: "::ffff:10.0.0.1".parse().unwrap(),
-            id: OnceCell::new(),
+            original: request.uri(),
+            memo: &RequestMemo::default(),
+            spellings: PathSpellings::default(),
         });
     }
 

@@ -2,11 +2,13 @@
 
 use crate::admission::LogThrottle;
 use crate::edits::Edits;
+use crate::files::FileServer;
 use crate::loss::LossDetector;
 use crate::match_input::MatchInput;
 use crate::outlier_detection::{OutlierDetector, SlowStart};
 use crate::request_stats::RequestStats;
 use crate::room_name::RoomSelector;
+use crate::route_options::FailureRule;
 use crate::tls::{CertificateSources, Challenges};
 use arc_swap::ArcSwap;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,8 +18,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_connector::ConnectTarget;
 use twinsite_model::spec::{
-    Balance, Compression, HeaderEdits, HealthSpec, MatchSpec, ProxySpec, RedirectSpec, RespondSpec,
-    RouteSpec, Scheme, Sticky,
+    Balance, Compression, HeaderEdits, HealthSpec, MatchSpec, PathGlob, ProxySpec, RedirectSpec, RespondSpec,
+    RewriteSpec, RouteSpec, Scheme, Sticky, Template,
 };
 use twinsite_model::{
     FloatingIpName, RouteName, SiteName, State, TicketSecret, UpstreamName, Verdict, rendezvous,
@@ -148,6 +150,9 @@ pub(crate) struct Route {
     path: PathPattern,
     /// Conditions other than host and path, if there are any.
     matches: Option<MatchSpec>,
+    /// All rewrites in order, including `strip_prefix` and `files.try_files`.
+    pub(crate) rewrites: Vec<RewriteSpec>,
+    pub(crate) files: Option<Arc<FileServer>>,
     /// The direct response, if the route has one.
     pub(crate) own_answer: Option<DirectResponse>,
     /// Header edits for requests and for responses.
@@ -155,6 +160,10 @@ pub(crate) struct Route {
     pub(crate) response_edits: Option<Edits>,
     pub(crate) compress: Vec<Compression>,
     pub(crate) balance: Balance,
+    pub(crate) hash_key: Option<Template>,
+    pub(crate) failure_rule: Option<FailureRule>,
+    /// The body limit, if it differs from that of the proxy.
+    pub(crate) body_bytes_max: Option<u64>,
     /// Whether its upstreams have different weights.
     pub(crate) is_uneven: bool,
     pub(crate) rooms: RoomSelector,
@@ -179,7 +188,7 @@ pub(crate) enum DirectResponse {
 }
 
 #[derive(Debug)]
-enum HostPattern {
+pub(crate) enum HostPattern {
     Any,
     Exact(String),
     /// Any subdomain; stored with its leading dot.
@@ -190,6 +199,8 @@ enum HostPattern {
 enum PathPattern {
     Exact(String),
     Prefix(String),
+    /// Matches every spelling.
+    Normalized(PathGlob),
 }
 
 impl RoutingTable {
@@ -276,7 +287,8 @@ impl RoutingTable {
     pub(crate) fn route(&self, facts: &MatchInput<'_>) -> Option<usize> {
         let (host, path) = (facts.host.name(), facts.uri.path());
         self.routes.iter().position(|route| {
-            route.is_for(host, path) && route.matches.as_ref().is_none_or(|wanted| facts.matches(wanted))
+            route.is_for(host, path, facts)
+                && route.matches.as_ref().is_none_or(|wanted| facts.matches(wanted))
         })
     }
 
@@ -356,8 +368,13 @@ impl Route {
             name: spec.name.clone(),
             tally: Arc::new(RequestStats::new(0)), // replaced on publication
             hosts: spec.hosts.iter().map(|host| HostPattern::new(host)).collect(),
-            path: PathPattern::new(&spec.path),
+            path: PathPattern::new(&spec.path, spec.normalize_path),
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
+            rewrites: crate::rewrite::of_route(spec),
+            files: spec.files.as_ref().map(|files| Arc::new(FileServer::new(files))),
+            hash_key: spec.hash_key.clone(),
+            failure_rule: FailureRule::of(spec),
+            body_bytes_max: spec.body_bytes_max,
             own_answer: DirectResponse::new(spec),
             request_edits: edits(&spec.request_headers),
             response_edits: edits(&spec.response_headers),
@@ -376,9 +393,9 @@ impl Route {
         }
     }
 
-    fn is_for(&self, host: &str, path: &str) -> bool {
+    fn is_for(&self, host: &str, path: &str, facts: &MatchInput<'_>) -> bool {
         let host_matches = self.hosts.is_empty() || self.hosts.iter().any(|pattern| pattern.matches(host));
-        host_matches && self.path.matches(path)
+        host_matches && self.path.matches(path, || facts.folded_path())
     }
 
     fn is_all_bad(&self) -> bool {
@@ -398,7 +415,7 @@ impl DirectResponse {
 }
 
 impl HostPattern {
-    fn new(written: &str) -> Self {
+    pub(crate) fn new(written: &str) -> Self {
         let written = written.to_ascii_lowercase();
         match written.strip_prefix('*') {
             Some("") => Self::Any,
@@ -407,7 +424,7 @@ impl HostPattern {
         }
     }
 
-    fn matches(&self, host: &str) -> bool {
+    pub(crate) fn matches(&self, host: &str) -> bool {
         match self {
             Self::Any => true,
             Self::Exact(name) => host.eq_ignore_ascii_case(name),
@@ -420,15 +437,20 @@ impl HostPattern {
 }
 
 impl PathPattern {
-    fn new(written: &str) -> Self {
+    fn new(written: &str, is_normalized: bool) -> Self {
+        if is_normalized && let Ok(glob) = PathGlob::try_from(written.to_owned()) {
+            return Self::Normalized(glob);
+        }
         match written.strip_suffix('*') {
             Some(prefix) => Self::Prefix(prefix.to_owned()),
             None => Self::Exact(written.to_owned()),
         }
     }
 
-    fn matches(&self, path: &str) -> bool {
+    fn matches<'p>(&self, path: &str, folded: impl FnOnce() -> &'p str) -> bool {
         match self {
+            // `OPTIONS *` has no path.
+            Self::Normalized(glob) => path.starts_with('/') && glob.matches(folded()),
             Self::Exact(exact) => path == exact,
             Self::Prefix(prefix) => path.starts_with(prefix.as_str()),
         }
@@ -455,7 +477,7 @@ mod tests {
         assert!(!host("*.example.org", "example.org"));
         assert!(!host("*.example.org", ".example.org"));
         assert!(!host("*.example.org", "badexample.org"));
-        let path = |pattern: &str, path: &str| PathPattern::new(pattern).matches(path);
+        let path = |pattern: &str, path: &str| PathPattern::new(pattern, false).matches(path, || "");
         assert!(path("/health", "/health") && !path("/health", "/health/"));
         assert!(path("/socket.io/*", "/socket.io/") && !path("/socket.io/*", "/socket.io"));
         assert!(path("/*", "/"));

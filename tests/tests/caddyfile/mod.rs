@@ -1,6 +1,7 @@
 //! Runs `adapt` and `apply` on the meeting service's unmodified Caddyfiles, and verifies every line against
 //! real Socket.IO instances.
 
+mod comparison;
 mod guests;
 mod service;
 
@@ -250,8 +251,9 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     let [first, second] = ["gra-1", "gra-2"].map(|name| service.place(name).clone());
     let (first_name, second_name) = (first.name.to_string(), second.name.to_string());
 
+    // No authority is asked, so the address is unused.
     file.cover("email {$ACME_EMAIL:admin@example.com}");
-    assert!(service.warnings.contains("`email` has no meaning here"), "{}", service.warnings);
+    assert!(service.warnings.contains("keeps the [[certificate]] files"), "{}", service.warnings);
 
     file.cover("http://{$DOMAIN:meeting.example.com}");
     file.cover("redir https://{host}{uri} permanent");

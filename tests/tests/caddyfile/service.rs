@@ -80,7 +80,7 @@ impl Service {
         })
     }
 
-    /// Runs `adapt`, with the certificate that its warnings ask for, and then `apply`, as an operator would.
+    /// Runs `adapt`, for a cluster with certificate files, and then `apply`, as an operator would.
     pub(crate) fn adapt_and_apply(&mut self, file: &str, options: &[&str]) {
         let (before, after) = (self.folder.path().join("before.toml"), self.folder.path().join("after.toml"));
         let mut spec = self.lab.cluster.layout().spec();
@@ -94,6 +94,7 @@ impl Service {
         adapt.env("DOMAIN", self.domain);
         let adapted = run_command(adapt);
         assert_eq!(adapted.code, 0, "{adapted:?}");
+        assert!(!adapted.out.contains("[acme]"), "the cluster must contact no authority: {adapted:?}");
         fs::write(&after, &adapted.out).unwrap();
         self.warnings = adapted.err;
         self.lab.ask(&["apply", &after.display().to_string()]).assert_success();
@@ -241,7 +242,7 @@ impl Page {
 }
 
 /// Decodes a chunked body.
-fn dechunk(mut chunks: &[u8]) -> Vec<u8> {
+pub(crate) fn dechunk(mut chunks: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     loop {
         let line = chunks.windows(2).position(|two| two == b"\r\n").unwrap();

@@ -1,6 +1,6 @@
 //! `tls`: the certificate of a site.
 
-use super::acme::{IssuerSettings, Orders};
+use super::acme::Orders;
 use super::diagnostics::Diagnostics;
 use super::line;
 use super::names::Names;

@@ -1,7 +1,7 @@
 //! Route matching, direct responses, header edits and compression.
 
 use crate::bench::{SOON, TestProxy, ask, get, read_until, scripted, upstream};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,7 +14,14 @@ async fn with_route(upstreams: &[(&'static str, SocketAddr)], written: &str) -> 
     TestProxy::with(upstreams, |spec: &mut ClusterSpec| spec.routes.insert(0, route)).await
 }
 
-fn header<'a>(answer: &'a str, name: &str) -> Vec<&'a str> {
+/// Starts a proxy with only these routes, given as inline tables of TOML.
+pub(crate) async fn with_routes(upstreams: &[(&'static str, SocketAddr)], tables: &str) -> TestProxy {
+    let mut written: BTreeMap<String, Vec<RouteSpec>> =
+        toml::from_str(&format!("routes = [{tables}]")).unwrap();
+    TestProxy::with(upstreams, |spec| spec.routes = written.remove("routes").unwrap()).await
+}
+
+pub(crate) fn header<'a>(answer: &'a str, name: &str) -> Vec<&'a str> {
     let head = answer.split("\r\n\r\n").next().unwrap();
     let lines = head.lines().filter_map(|line| line.split_once(": "));
     lines.filter(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value).collect()

@@ -1,0 +1,85 @@
+//! Evaluates the `match` of a route.
+
+use crate::match_input::MatchInput;
+use crate::rewrite;
+use crate::table::HostPattern;
+use std::net::IpAddr;
+use twinsite_model::spec::{Cidr, MatchSpec, RegexPattern};
+
+impl MatchInput<'_> {
+    /// Whether the request matches these conditions.
+    pub(crate) fn matches(&self, wanted: &MatchSpec) -> bool {
+        if wanted.after_rewrite.is_empty() {
+            return self.meets(wanted);
+        }
+        rewrite::apply(&wanted.after_rewrite, self).is_some_and(|uri| self.with_uri(&uri).meets(wanted))
+    }
+
+    /// Tests the cheap conditions first, and files last.
+    fn meets(&self, wanted: &MatchSpec) -> bool {
+        any_or_empty(&wanted.methods, |method| method == self.method.as_str())
+            && wanted.scheme.is_none_or(|scheme| scheme == self.origin.scheme)
+            && any_or_empty(&wanted.ports, |port| *port == self.origin.port)
+            && any_or_empty(&wanted.hosts, |host| HostPattern::new(host).matches(self.host.name()))
+            && is_within(self.origin.client, &wanted.client_ips)
+            && is_within(self.connection, &wanted.remote_ips)
+            && any_or_empty(&wanted.paths, |glob| glob.matches(self.folded_path()))
+            && self.has_headers(wanted)
+            && self.has_parameters(wanted)
+            && wanted.path_regex.as_ref().is_none_or(|regex| self.capture(regex))
+            && wanted.all.iter().all(|table| self.matches(table))
+            && !wanted.not.iter().any(|table| self.matches_without_captures(table))
+            && wanted
+                .file
+                .as_ref()
+                .is_none_or(|file| rewrite::first_file(&file.root, &file.try_files, self).is_some())
+    }
+
+    fn has_headers(&self, wanted: &MatchSpec) -> bool {
+        let values = |name: &String| self.headers.get_all(name).into_iter().map(http::HeaderValue::as_bytes);
+        let fits = |(name, regex): (&String, &RegexPattern)| {
+            // HTTP/2 has no `Host` header.
+            if name.eq_ignore_ascii_case("host") {
+                return regex.compiled().is_match(self.host.with_port());
+            }
+            values(name).any(|value| regex.compiled().is_match(&String::from_utf8_lossy(value)))
+        };
+        wanted
+            .headers
+            .iter()
+            .all(|(name, pattern)| values(name).any(|value| pattern.matches_in_any_case(value)))
+            && wanted.header_regex.iter().all(fits)
+    }
+
+    fn has_parameters(&self, wanted: &MatchSpec) -> bool {
+        let parameters = || form_urlencoded::parse(self.uri.query().unwrap_or_default().as_bytes());
+        wanted
+            .query
+            .iter()
+            .all(|(name, pattern)| parameters().any(|(key, value)| key == *name && pattern.matches(&value)))
+    }
+
+    /// Whether the path matches. If it does, its groups become the values of `{re.1}` and so on.
+    fn capture(&self, regex: &RegexPattern) -> bool {
+        let Some(groups) = regex.compiled().captures(self.normal_path()) else { return false };
+        let groups =
+            groups.iter().map(|group| rewrite::encode_path(group.map_or("", |group| group.as_str())));
+        self.memo.captures.replace(groups.collect());
+        true
+    }
+
+    fn matches_without_captures(&self, wanted: &MatchSpec) -> bool {
+        let captures = self.memo.captures.borrow().clone();
+        let matches = self.matches(wanted);
+        self.memo.captures.replace(captures);
+        matches
+    }
+}
+
+fn any_or_empty<T>(list: &[T], holds: impl Fn(&T) -> bool) -> bool {
+    list.is_empty() || list.iter().any(holds)
+}
+
+fn is_within(address: IpAddr, prefixes: &[Cidr]) -> bool {
+    any_or_empty(prefixes, |prefix| prefix.contains(address.to_canonical()))
+}

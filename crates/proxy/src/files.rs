@@ -1,0 +1,232 @@
+//! Static files. This module selects the file, and `tower-http` answers ranges and conditional requests.
+//!
+//! All disk access runs on the runtime's blocking threads.
+
+mod body;
+mod lookup;
+
+pub(crate) use body::FileBody;
+pub(crate) use lookup::FileLookups;
+
+use crate::admission::LogThrottle;
+use crate::compress;
+use crate::match_input::MatchInput;
+use crate::rewrite::encode_path;
+use http::header::{self, HeaderMap, HeaderValue};
+use http::{Method, Request, Response, StatusCode, Uri};
+use lookup::find;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tower_http::services::ServeFile;
+use tower_http::services::fs::ServeFileSystemResponseBody;
+use twinsite_model::spec::{FileEncoding, FilesSpec, matches_wildcards, normalize_path};
+
+/// The `files` of a route.
+#[derive(Debug)]
+pub(crate) struct FileServer {
+    spec: FilesSpec,
+    /// Limits the warnings about an unusable root.
+    root_log: LogThrottle,
+}
+
+/// A request for a file.
+pub(crate) struct FileRequest {
+    server: Arc<FileServer>,
+    method: Method,
+    headers: HeaderMap,
+    /// The decoded and cleaned path, after all rewrites.
+    path: String,
+    /// The target as the client sent it.
+    original: Uri,
+}
+
+/// The file that answers a request.
+struct Selection {
+    /// The path on disk, which is that of a compressed copy if there is an `encoding`.
+    file: PathBuf,
+    encoding: Option<FileEncoding>,
+    /// The uncompressed file's path below the root.
+    name: String,
+    is_index: bool,
+}
+
+impl FileServer {
+    pub(crate) fn new(spec: &FilesSpec) -> Self {
+        Self { spec: spec.clone(), root_log: LogThrottle::new() }
+    }
+
+    pub(crate) fn request(self: &Arc<Self>, facts: &MatchInput<'_>) -> FileRequest {
+        FileRequest {
+            server: Arc::clone(self),
+            method: facts.method.clone(),
+            headers: facts.headers.clone(),
+            path: facts.normal_path().to_owned(),
+            original: facts.original.clone(),
+        }
+    }
+
+    /// Whether a pattern matches a name in the path, or its beginning.
+    fn hides(&self, path: &str) -> bool {
+        let names = || path.split('/').filter(|name| !name.is_empty());
+        self.spec.hide.iter().any(|pattern| match pattern.strip_prefix('/') {
+            None => names().any(|name| matches_wildcards(pattern, name)),
+            Some(parts) => {
+                let mut names = names();
+                parts.split('/').all(|part| names.next().is_some_and(|name| matches_wildcards(part, name)))
+            }
+        })
+    }
+
+    /// Selects the file for a path. It blocks.
+    fn select(&self, path: &str, headers: &HeaderMap) -> io::Result<Selection> {
+        let root = self.spec.root.canonicalize().inspect_err(|error| {
+            if self.root_log.should_log() {
+                let root = self.spec.root.display();
+                tracing::warn!(%root, %error, "root of static files unusable; check that the node's user and unit can read it");
+            }
+        })?;
+        let visible = |path: &str| {
+            if self.hides(path) { Err(io::ErrorKind::NotFound.into()) } else { find(&root, path) }
+        };
+        let regular =
+            |path: &str| visible(path).ok().filter(|entry| !entry.is_directory).map(|entry| entry.path);
+        let entry = visible(path)?;
+        let (name, file) = if entry.is_directory {
+            let names = self.spec.index.iter().map(|index| format!("{path}/{index}"));
+            names
+                .filter_map(|name| regular(&name).map(|file| (name, file)))
+                .next()
+                .ok_or(io::ErrorKind::NotFound)?
+        } else {
+            (path.to_owned(), entry.path)
+        };
+        // A hidden copy still stands for its visible file.
+        let copy = |encoding| {
+            find(&root, &format!("{name}.{}", names_of(encoding).1)).ok().filter(|it| !it.is_directory)
+        };
+        let accepted = compress::ranked(headers, &self.spec.precompressed, |encoding| names_of(encoding).0);
+        let mut copies =
+            accepted.into_iter().filter_map(|encoding| Some((copy(encoding)?.path, Some(encoding))));
+        let (file, encoding) = copies.next().unwrap_or((file, None));
+        Ok(Selection { file, encoding, name, is_index: entry.is_directory })
+    }
+}
+
+/// Returns the content coding and the file extension of an encoding.
+const fn names_of(encoding: FileEncoding) -> (&'static str, &'static str) {
+    match encoding {
+        FileEncoding::Br => ("br", "br"),
+        FileEncoding::Zstd => ("zstd", "zst"),
+        FileEncoding::Gzip => ("gzip", "gz"),
+    }
+}
+
+impl FileRequest {
+    /// Returns the response. [`error_status`] gives the status for an error.
+    pub(crate) async fn answer(self) -> io::Result<Response<Option<FileBody>>> {
+        let select = move || self.server.select(&self.path, &self.headers).map(|selection| (self, selection));
+        let (this, selection) = tokio::task::spawn_blocking(select).await??;
+        if !matches!(this.method, Method::GET | Method::HEAD) {
+            return Ok(without_body(
+                StatusCode::METHOD_NOT_ALLOWED,
+                header::ALLOW,
+                HeaderValue::from_static("GET, HEAD"),
+            ));
+        }
+        if let Some(location) = this.canonical_location(selection.is_index) {
+            return Ok(without_body(StatusCode::PERMANENT_REDIRECT, header::LOCATION, location));
+        }
+        let (mut head, source) = this.open(&selection.file).await?.into_parts();
+        if head.status.is_success() {
+            head.headers.insert(header::CONTENT_TYPE, content_type(&selection.name));
+            if let Some(encoding) = selection.encoding {
+                head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(names_of(encoding).0));
+            }
+        }
+        if head.status == StatusCode::NOT_MODIFIED && head.headers.contains_key(header::ETAG) {
+            // RFC 9110 section 15.4.5.
+            head.headers.remove(header::LAST_MODIFIED);
+        }
+        if !this.server.spec.precompressed.is_empty() {
+            head.headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
+        }
+        let length =
+            head.headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+        let body = length.filter(|_| this.method == Method::GET).map(|left| FileBody { source, left });
+        Ok(Response::from_parts(head, body))
+    }
+
+    /// Returns the redirect that adds the slash to a directory, or removes it from a file, so that relative links work.
+    /// A rewrite to another name gets none.
+    fn canonical_location(&self, is_index: bool) -> Option<HeaderValue> {
+        let original = normalize_path(self.original.path());
+        let (bare, own) = (original.trim_end_matches('/'), self.path.trim_end_matches('/'));
+        if original.ends_with('/') == is_index
+            || bare.is_empty()
+            || bare.rsplit('/').next() != own.rsplit('/').next()
+        {
+            return None;
+        }
+        // The path is cleaned and encoded anew, because browsers take `//a` and `/\a` for another host.
+        let query = self.original.query().map(|query| format!("?{query}")).unwrap_or_default();
+        HeaderValue::try_from(format!("{}{}{query}", encode_path(bare), if is_index { "/" } else { "" })).ok()
+    }
+
+    /// Opens the file. `tower-http` ignores `If-Range`, so an outdated range is requested again as a whole (RFC 9110
+    /// section 13.1.5).
+    async fn open(&self, file: &Path) -> io::Result<Response<ServeFileSystemResponseBody>> {
+        let mut service = ServeFile::new(file).ignore_multi_range_requests(true);
+        let mut request = Request::new(());
+        (*request.method_mut(), *request.headers_mut()) = (self.method.clone(), self.headers.clone());
+        // An unknown unit must be ignored (RFC 9110 section 14.2).
+        if !self.headers.get(header::RANGE).is_some_and(|range| range.as_bytes().starts_with(b"bytes=")) {
+            request.headers_mut().remove(header::RANGE);
+        }
+        let response = service.try_call(request.clone()).await?;
+        let is_current = |validator| {
+            [header::ETAG, header::LAST_MODIFIED]
+                .iter()
+                .any(|name| response.headers().get(name) == Some(validator))
+        };
+        if !response.headers().contains_key(header::CONTENT_RANGE)
+            || self.headers.get(header::IF_RANGE).is_none_or(is_current)
+        {
+            return Ok(response);
+        }
+        drop(response);
+        request.headers_mut().remove(header::RANGE);
+        service.try_call(request).await
+    }
+}
+
+fn without_body(
+    status: StatusCode,
+    name: header::HeaderName,
+    value: HeaderValue,
+) -> Response<Option<FileBody>> {
+    let mut response = Response::new(None);
+    *response.status_mut() = status;
+    response.headers_mut().insert(name, value);
+    response
+}
+
+/// Returns the media type for a file's extension. Text is taken for UTF-8.
+fn content_type(name: &str) -> HeaderValue {
+    let kind = mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream");
+    let with_charset =
+        kind.starts_with("text/").then(|| HeaderValue::try_from(format!("{kind}; charset=utf-8")).ok());
+    with_charset.flatten().unwrap_or(HeaderValue::from_static(kind))
+}
+
+/// Returns the status for an error of the file system.
+pub(crate) fn error_status(error: &io::Error) -> StatusCode {
+    use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, NotFound, PermissionDenied, TimedOut};
+    match error.kind() {
+        NotFound | NotADirectory | InvalidFilename => StatusCode::NOT_FOUND,
+        InvalidInput => StatusCode::BAD_REQUEST,
+        PermissionDenied => StatusCode::FORBIDDEN,
+        TimedOut => StatusCode::GATEWAY_TIMEOUT,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}

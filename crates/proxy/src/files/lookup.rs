@@ -1,0 +1,67 @@
+//! Finds files below a root, without leaving it.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// A regular file or a directory, by its path without symbolic links.
+pub(super) struct Entry {
+    pub(super) path: PathBuf,
+    pub(super) is_directory: bool,
+}
+
+/// Finds a decoded path below a root that has no symbolic link. It blocks.
+///
+/// A link that leads out of the root counts as absent. So does a device or a pipe, which could block for ever.
+pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
+    let path = real_root.join(path.trim_start_matches('/')).canonicalize()?;
+    let kind = path.metadata()?.file_type();
+    if !path.starts_with(real_root) || !(kind.is_file() || kind.is_dir()) {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    Ok(Entry { path, is_directory: kind.is_dir() })
+}
+
+/// A root, and a decoded path below it.
+type Query = (PathBuf, String);
+
+/// The files that the routing of one request has asked for.
+///
+/// Routing cannot wait for the disk. It takes an unknown file for absent, and is repeated once that file is known.
+#[derive(Default)]
+pub(crate) struct FileLookups {
+    /// Whether each path is a directory; `None` if it is absent.
+    known: BTreeMap<Query, Option<bool>>,
+    unknown: RefCell<BTreeSet<Query>>,
+}
+
+impl FileLookups {
+    /// Whether a file or a directory is known to exist.
+    pub(crate) fn exists(&self, root: &Path, path: &str, is_directory: bool) -> bool {
+        let query = (root.to_owned(), path.to_owned());
+        if let Some(found) = self.known.get(&query) {
+            return *found == Some(is_directory);
+        }
+        self.unknown.borrow_mut().insert(query);
+        false
+    }
+
+    /// Whether an answer of [`Self::exists`] was a guess.
+    pub(crate) fn has_guessed(&self) -> bool {
+        !self.unknown.borrow().is_empty()
+    }
+
+    /// Looks up the unknown files on another thread.
+    pub(crate) async fn resolve(&mut self) -> io::Result<()> {
+        let unknown = self.unknown.take();
+        let look = |(root, path): Query| {
+            let entry = root.canonicalize().and_then(|root| find(&root, &path));
+            ((root, path), entry.ok().map(|entry| entry.is_directory))
+        };
+        let found: Vec<_> =
+            tokio::task::spawn_blocking(move || unknown.into_iter().map(look).collect()).await?;
+        self.known.extend(found);
+        Ok(())
+    }
+}
