@@ -10,7 +10,7 @@ pub struct Document {
     pub options: Vec<Directive>,
     /// The sites, in source order.
     pub sites: Vec<Site>,
-    /// The variables that expanded to nothing.
+    /// The variables that expanded to an empty text.
     pub unset_variables: Vec<UnsetVariable>,
 }
 

@@ -11,7 +11,7 @@ pub struct CaddyfileError {
     pub place: SourceLocation,
     /// The kind of error.
     pub problem: SyntaxErrorKind,
-    /// The variables that expanded to nothing, and may have caused the error.
+    /// The variables that expanded to an empty text, and may have caused the error.
     pub unset_variables: Vec<UnsetVariable>,
 }
 

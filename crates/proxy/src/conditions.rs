@@ -2,7 +2,7 @@
 
 use crate::match_input::MatchInput;
 use crate::rewrite;
-use crate::table::HostPattern;
+use crate::route_patterns::HostPattern;
 use std::net::IpAddr;
 use twinsite_model::spec::{Cidr, MatchSpec, RegexPattern};
 

@@ -93,11 +93,8 @@ impl FileServer {
             |path: &str| visible(path).ok().filter(|entry| !entry.is_directory).map(|entry| entry.path);
         let entry = visible(path)?;
         let (name, file) = if entry.is_directory {
-            let names = self.spec.index.iter().map(|index| format!("{path}/{index}"));
-            names
-                .filter_map(|name| regular(&name).map(|file| (name, file)))
-                .next()
-                .ok_or(io::ErrorKind::NotFound)?
+            let mut names = self.spec.index.iter().map(|index| format!("{path}/{index}"));
+            names.find_map(|name| regular(&name).map(|file| (name, file))).ok_or(io::ErrorKind::NotFound)?
         } else {
             (path.to_owned(), entry.path)
         };
@@ -168,7 +165,7 @@ impl FileRequest {
         {
             return None;
         }
-        // The path is cleaned and encoded anew, because browsers take `//a` and `/\a` for another host.
+        // The path is cleaned and encoded again, because browsers take `//a` and `/\a` for another host.
         let query = self.original.query().map(|query| format!("?{query}")).unwrap_or_default();
         HeaderValue::try_from(format!("{}{}{query}", encode_path(bare), if is_index { "/" } else { "" })).ok()
     }

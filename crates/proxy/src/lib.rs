@@ -61,6 +61,7 @@ mod rewrite;
 mod room_name;
 mod rooms;
 mod route_options;
+mod route_patterns;
 mod sticky;
 mod table;
 mod target_encoder;

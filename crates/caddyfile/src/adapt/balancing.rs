@@ -96,7 +96,7 @@ fn plain(name: &Word, options: &[Word], notes: &mut Diagnostics) -> Option<Balan
 /// `cookie [NAME [SECRET]] { fallback POLICY; max_age DURATION }`. No message quotes the secret.
 fn cookie(name: &Word, block: &[Directive], notes: &mut Diagnostics) -> Option<Policy> {
     let what = "twinsite sets its own cookie, `twinsite-upstream`, which needs no secret and lasts until the browser closes";
-    notes.warn(&name.place, what, "expect each client to be balanced anew once, at the switch");
+    notes.warn(&name.place, what, "expect each client to be balanced once more, at the switch");
     let mut balance = Balance::RoundRobin;
     for one in block {
         match (one.name.text.as_str(), one.arguments.as_slice()) {

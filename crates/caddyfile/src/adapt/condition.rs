@@ -5,7 +5,7 @@ use super::host;
 use super::path::Paths;
 use std::collections::BTreeMap;
 use std::path::Path;
-use twinsite_model::spec::{FileCondition, MatchSpec, Pattern, Scheme};
+use twinsite_model::spec::{FileCondition, MatchSpec, PathGlob, Pattern, Scheme};
 
 /// A request must satisfy all fields. An empty field matches any request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -87,11 +87,24 @@ impl Condition {
         Intersection::Is(Box::new(both))
     }
 
-    /// Returns whether a table of path patterns holds, if this condition allows only one path.
+    /// Returns whether a table of path patterns holds, if the route's own path decides that.
     fn decides(&self, table: &MatchSpec) -> Option<bool> {
-        let path =
-            self.paths.exact().filter(|_| !table.paths.is_empty() && table.after_rewrite.is_empty())?;
-        Some(table.paths.iter().any(|glob| glob.matches(path)))
+        let globs = globs_of(table)?;
+        if let Some(path) = self.paths.exact() {
+            return Some(globs.iter().any(|glob| glob.matches(path)));
+        }
+        let mut plain = globs.iter().filter_map(|glob| Paths::new(&glob.to_string()).ok());
+        plain.any(|paths| paths.covers(&self.paths)).then_some(true)
+    }
+
+    /// Whether a table holds for every request that matches this condition.
+    fn implies(&self, table: &MatchSpec) -> bool {
+        let is_narrower = |own: &MatchSpec| {
+            globs_of(own)
+                .zip(globs_of(table))
+                .is_some_and(|(own, all)| own.iter().all(|glob| all.contains(glob)))
+        };
+        self.tables.iter().any(|own| own == table || is_narrower(own)) || self.decides(table) == Some(true)
     }
 
     /// Whether every request that matches this condition also matches one of `earlier`.
@@ -126,10 +139,7 @@ impl Condition {
             && scheme
             && (self.port.is_none() || self.port == other.port)
             && self.excluded.iter().all(|excluded| other.excluded.contains(excluded))
-            && self
-                .tables
-                .iter()
-                .all(|table| other.tables.contains(table) || other.decides(table) == Some(true))
+            && self.tables.iter().all(|table| other.implies(table))
             && self.paths.covers(&other.paths)
             && all(&self.headers, &other.headers)
             && all(&self.query, &other.query)
@@ -181,6 +191,11 @@ fn add_table(matches: &mut MatchSpec, mut table: MatchSpec) {
     if !table.is_any() {
         matches.all.push(table);
     }
+}
+
+/// Returns the patterns of a table that tests only the client's path.
+fn globs_of(table: &MatchSpec) -> Option<&[PathGlob]> {
+    (!table.paths.is_empty() && table.after_rewrite.is_empty()).then_some(&table.paths)
 }
 
 fn union<T: Clone + PartialEq>(one: &[T], other: &[T]) -> Vec<T> {

@@ -150,6 +150,7 @@ pub(super) fn keep_logins_with_rooms(routes: &mut [Route]) {
         for spec in routes.iter_mut().map(|route| &mut route.spec) {
             let takes_logins = "/auth/callback".starts_with(spec.path.trim_end_matches('*'));
             if (takes_logins || spec.room_query.is_some())
+                && spec.sticky != Some(Sticky::Cookie)
                 && spec.hosts == hosts
                 && spec.upstreams == upstreams
             {

@@ -13,7 +13,7 @@ pub(super) struct Entry {
 
 /// Finds a decoded path below a root that has no symbolic link. It blocks.
 ///
-/// A link that leads out of the root counts as absent. So does a device or a pipe, which could block for ever.
+/// A link that leads out of the root counts as absent. So does a device or a pipe, which could block indefinitely.
 pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     let path = real_root.join(path.trim_start_matches('/')).canonicalize()?;
     let kind = path.metadata()?.file_type();

@@ -59,7 +59,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
                 && matches!(it.field, "upstream via" | "upstream x-real-ip" | "upstream x-forwarded-port")
         },
     },
-    // twinsite decompresses nothing, so it asks only for what the client accepts.
+    // twinsite does not decompress, so it forwards only the client's own preferences.
     Difference {
         name: "a request without `Accept-Encoding`",
         covers: |it| it.is("upstream accept-encoding", Some("gzip"), None),
@@ -199,7 +199,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
     },
     // Each step gives a valid target.
     Difference {
-        name: "a path that is stripped to nothing",
+        name: "a path that is stripped entirely",
         covers: |it| it.case.0 == "GET /maps" && it.has_sent("/tiles/v2/"),
     },
 ];

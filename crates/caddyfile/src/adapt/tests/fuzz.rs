@@ -22,6 +22,8 @@ const LINES: &[&str] = &[
     "try_files {path} /index.html =404",
     "file_server {",
     "pass_thru",
+    "request_body {",
+    "max_size 1.5MiB",
     "hide /srv/a .git",
     "@x not {",
     "@x path_regexp a ^/(a+)",

@@ -35,6 +35,14 @@ fn socket_io_is_known_in_each_spelling() {
 }
 
 #[test]
+fn a_cookie_policy_beside_socket_io_is_kept() {
+    let text = site(
+        "reverse_proxy /socket.io/* a:1 b:1 {\nlb_policy ip_hash\n}\nreverse_proxy a:1 b:1 {\nlb_policy cookie\n}",
+    );
+    assert_eq!(adapted(&text).routes[1].sticky, Some(Sticky::Cookie));
+}
+
+#[test]
 fn a_closed_path_is_closed_in_each_spelling() {
     let routes = adapted(&site("respond /metrics 404\nreverse_proxy a:1")).routes;
     assert_eq!((routes[0].normalize_path, routes[1].normalize_path), (true, false));

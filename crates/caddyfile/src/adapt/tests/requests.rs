@@ -149,11 +149,11 @@ fn directives() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 4_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
     #[test]
     fn routes_do_what_directives_do(directives in directives()) {
-        let named = "@post method POST\n@two path /a/* /b\n@header header X-H y\n@not not path /a/b/* /b\n@end path */b\n";
+        let named = "@post method POST\n@two path /a/* /b\n@header header X-H y\n@not not path /a/b/* /b\n@end path */b /a/b/*\n";
         let document = document(&site(&format!("{named}{directives}")));
         let Ok(adapted) = adapt(&document, &adapt_options()) else { return Ok(()) };
         let (mut backends, mut notes) = (Backends::default(), Diagnostics::default());

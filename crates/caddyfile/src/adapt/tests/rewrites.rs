@@ -113,6 +113,18 @@ fn a_matcher_and_its_negation_leave_no_request() {
 }
 
 #[test]
+fn contradictory_patterns_give_no_route() {
+    let text = site(
+        "@a path *.js\n@b not path *.js /api/*\nheader @a A a\nheader @b B b\nrespond /api/* api\nrespond rest",
+    );
+    let routes = adapted(&text).routes;
+    let edits =
+        |route: &RouteSpec| route.response_headers.set.keys().map(ToString::to_string).collect::<String>();
+    let found: Vec<_> = routes.iter().map(|route| format!("{} {}", route.path, edits(route))).collect();
+    assert_eq!(found[..4], ["/api/* a", "/* a", "/* b", "/api/* "]);
+}
+
+#[test]
 fn bodies_and_headers() {
     assert_proxied("request_body {\nmax_size 1.5MB\n}", "body_bytes_max = 1500000");
     assert_proxied("header ?Cache-Control no-store", "response_headers.default.cache-control = 'no-store'");
