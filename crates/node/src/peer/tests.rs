@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
+use twinsite_acme::{KeyStore, PrivateKey};
 use twinsite_agents::{
     ConnectionSync as _, Connections, ControllerHandle, PIECE_MAX, PeerRequestHandler, PeerRpc as _,
     Supervisor, SyncChunk, SyncMessage,
@@ -89,6 +90,7 @@ struct PeerServerFixture {
     spec: ClusterSpec,
     raft: Raft,
     connections: Connections,
+    _data: tempfile::TempDir,
     _stop: tokio_util::sync::DropGuard,
 }
 
@@ -126,7 +128,7 @@ impl PeerServerFixture {
             view.subscribe(),
         );
         let cluster = spec.cluster.clone();
-        let connections = Connections::default();
+        let (connections, data) = (Connections::default(), tempfile::tempdir().unwrap());
         let server = Server::builder().tls_config(authority.node(&spec, me).server()).unwrap().add_service(
             serve(PeerServerDeps {
                 cluster,
@@ -134,14 +136,14 @@ impl PeerServerFixture {
                 request_handler: PeerRequestHandler { me, peers, controller_task, raft: raft.clone() },
                 sessions,
                 proxy: None,
-                certificates: super::CertificateDeps::default(),
+                certificates: super::CertificateDeps { keys: Some(KeyStore::new(data.path())), ..Default::default() },
                 connections: connections.clone(),
             }),
         );
         let incoming = TcpIncoming::from(listener);
         let stopped = stop.clone().cancelled_owned();
         tokio::spawn(async move { server.serve_with_incoming_shutdown(incoming, stopped).await });
-        Self { authority, spec, raft, connections, _stop: stop.drop_guard() }
+        Self { authority, spec, raft, connections, _data: data, _stop: stop.drop_guard() }
     }
 
     fn id(&self, place: usize) -> NodeId {
@@ -252,4 +254,25 @@ async fn only_the_expected_node_may_respond() {
     let certificate = served.authority.node(&served.spec, served.id(1));
     let peers = PeerClient::new(served.id(1), &foreign, certificate, DialMap::default());
     assert_eq!(peers.ping(served.id(0), TIMEOUT).await, Err(PeerError::Unreachable(served.id(0))));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_witness_gets_no_key_and_a_peer_forwards_only_its_own_commands() {
+    use twinsite_model::acme::AcmeCommand;
+    let served = PeerServerFixture::start().await;
+    served.commit(Command::ApplySpec { spec: Arc::new(served.spec.clone()) }).await;
+    let (first, standby, witness) = (served.id(0), served.peers_of(served.id(1)), served.peers_of(served.id(4)));
+    let key = PrivateKey::generate(twinsite_model::spec::KeyType::P256).unwrap();
+    witness.put_key(first, &key, TIMEOUT).await.unwrap();
+    assert_eq!(standby.get_key(first, key.id(), TIMEOUT).await.unwrap().unwrap().expose(), key.expose());
+    let refused = witness.get_key(first, key.id(), TIMEOUT).await;
+    assert!(is_refused(&refused, "only a serving node"), "{refused:?}");
+
+    let of_other = AcmeCommand::SetAccount { issuer: first, authority: String::new(), account: None };
+    let appointment = AcmeCommand::AppointIssuer { node: served.id(1) };
+    for command in [Command::Acme(of_other), Command::Acme(appointment), Command::ResetBreaker] {
+        let proposal = Proposal::by_controller(WallTime::default(), command);
+        let refused = standby.propose_command(first, &proposal, TIMEOUT).await;
+        assert!(is_refused(&refused, "may not propose"), "{refused:?}");
+    }
 }

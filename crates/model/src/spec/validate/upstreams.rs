@@ -4,8 +4,16 @@ use super::{Findings, UPSTREAMS_MAX, key, unique};
 use crate::spec::{AnnounceMode, ClusterSpec, UpstreamProtocol, UpstreamSpec};
 use std::net::{IpAddr, Ipv6Addr};
 
+/// Maximum number of dynamic upstreams. Each can stand for 64 others.
+const DYNAMIC_MAX: usize = 100;
+
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("upstream", spec.upstreams.len(), 0..=UPSTREAMS_MAX);
+    let dynamic = spec.upstreams.iter().filter(|upstream| upstream.dynamic).count();
+    if dynamic > DYNAMIC_MAX {
+        let problem = format!("{dynamic} are dynamic, and at most {DYNAMIC_MAX} are allowed");
+        findings.add("upstream", problem, "write an [[upstream]] for each address of the others");
+    }
     let upstreams = || spec.upstreams.iter().enumerate();
     unique(
         upstreams().map(|(index, upstream)| (&upstream.name, key("upstream", index, &upstream.name, "name"))),
