@@ -18,6 +18,9 @@ use twinsite_model::dial::DialMap;
 /// Idle connections older than this are not reused. Most servers close after five seconds (Node's default) or
 /// more, and a request that races with the close is lost.
 const IDLE_MAX: Duration = Duration::from_secs(4);
+/// Factor by which a burst of responses may exceed the limit on idle connections, until the next sweep. The
+/// next burst of requests usually follows at once, and would otherwise open new connections.
+const BURST_FACTOR: usize = 4;
 /// Number of requests on one HTTP/2 connection before another is opened. Servers allow 100 or more (RFC 9113
 /// section 6.5.2).
 const STREAMS_MAX: u32 = 100;
@@ -218,9 +221,10 @@ impl Pool {
         PoolReturn { pool: Rc::clone(self), target, max: max as usize }
     }
 
-    /// Closes connections that have been idle for too long.
-    pub(crate) fn sweep(&self) {
+    /// Closes connections that have been idle for too long, and the oldest ones above the limit.
+    pub(crate) fn sweep(&self, idle_max: u32) {
         self.idle.borrow_mut().retain(|_, kept| {
+            kept.drain(..kept.len().saturating_sub(idle_max as usize));
             kept.retain_mut(|entry| entry.since.elapsed() < IDLE_MAX && entry.connection.is_open());
             !kept.is_empty()
         });
@@ -248,7 +252,7 @@ impl PoolReturn {
         }
         let mut idle = self.pool.idle.borrow_mut();
         let kept = idle.entry(self.target).or_default();
-        if kept.len() < self.max {
+        if kept.len() < self.max.saturating_mul(BURST_FACTOR) {
             kept.push(IdleConnection { connection, since: Instant::now() });
         }
     }

@@ -157,7 +157,7 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
                     }
                 });
             }
-            _ = sweeps.tick() => core.pool.sweep(),
+            _ = sweeps.tick() => core.pool.sweep(core.table().limits.idle_per_upstream_max),
         }
     }
 }

@@ -136,7 +136,10 @@ impl PeerServerFixture {
                 request_handler: PeerRequestHandler { me, peers, controller_task, raft: raft.clone() },
                 sessions,
                 proxy: None,
-                certificates: super::CertificateDeps { keys: Some(KeyStore::new(data.path())), ..Default::default() },
+                certificates: super::CertificateDeps {
+                    keys: Some(KeyStore::new(data.path())),
+                    ..Default::default()
+                },
                 connections: connections.clone(),
             }),
         );
@@ -261,7 +264,8 @@ async fn a_witness_gets_no_key_and_a_peer_forwards_only_its_own_commands() {
     use twinsite_model::acme::AcmeCommand;
     let served = PeerServerFixture::start().await;
     served.commit(Command::ApplySpec { spec: Arc::new(served.spec.clone()) }).await;
-    let (first, standby, witness) = (served.id(0), served.peers_of(served.id(1)), served.peers_of(served.id(4)));
+    let (first, standby, witness) =
+        (served.id(0), served.peers_of(served.id(1)), served.peers_of(served.id(4)));
     let key = PrivateKey::generate(twinsite_model::spec::KeyType::P256).unwrap();
     witness.put_key(first, &key, TIMEOUT).await.unwrap();
     assert_eq!(standby.get_key(first, key.id(), TIMEOUT).await.unwrap().unwrap().expose(), key.expose());

@@ -1,9 +1,10 @@
 //! One HTTP/2 stream: handles its request, and sends interim responses, head and body.
 
 use super::stall_timeout::current_stream;
-use super::stream_limit::{AdmittedBody, answer_if_admitted};
+use super::stream_limit::{AdmittedBody, refusal};
 use crate::client_body::ClientBody;
 use crate::context::{Context, Core};
+use crate::forward::answer;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
@@ -18,38 +19,48 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
 /// Serves one stream. It must run inside `with_stall_timeout`.
-pub(super) async fn respond(
+#[allow(clippy::manual_async_fn, reason = "the future must not store its arguments twice")]
+pub(super) fn respond(
     core: Rc<Core>,
     context: Rc<Context>,
     request: Request<RecvStream>,
     mut reply: SendResponse<Bytes>,
-) -> Option<()> {
-    let (state, is_head) = (current_stream()?, request.method() == Method::HEAD);
-    let (mut body, mut stream) = {
-        let mut answer = pin!(answer_if_admitted(&core, &context, ClientBody::wrap_http2(request)));
-        let answered = poll_fn(|cx| {
-            let polled = answer.as_mut().poll(cx);
-            for mut interim in state.take_interim() {
-                remove_connection_headers(interim.headers_mut());
-                drop(reply.send_informational(interim)); // the final response reports a broken stream
-            }
-            match polled {
-                Poll::Ready(answered) => Poll::Ready(answered.ok()),
-                Poll::Pending => reply.poll_reset(cx).map(|_| None),
-            }
-        });
-        let sent = answered.await.and_then(|response| send_head(&mut reply, response, is_head));
-        let Some((body, stream)) = sent else {
-            reply.send_reset(Reason::INTERNAL_ERROR);
-            return None;
+) -> impl Future<Output = Option<()>> {
+    async move {
+        let (state, is_head) = (current_stream()?, request.method() == Method::HEAD);
+        let (mut body, mut stream) = {
+            let mut permit = core.admission.stream();
+            let mut answer =
+                pin!(permit.is_some().then(|| answer(&core, &context, ClientBody::wrap_http2(request))));
+            let answered = poll_fn(|cx| {
+                let polled = match answer.as_mut().as_pin_mut() {
+                    Some(answer) => {
+                        answer.poll(cx).map_ok(|it| it.map(|body| AdmittedBody::new(body, permit.take())))
+                    }
+                    None => Poll::Ready(refusal(&core, &context)),
+                };
+                for mut interim in state.take_interim() {
+                    remove_connection_headers(interim.headers_mut());
+                    drop(reply.send_informational(interim)); // the final response reports a broken stream
+                }
+                match polled {
+                    Poll::Ready(answered) => Poll::Ready(answered.ok()),
+                    Poll::Pending => reply.poll_reset(cx).map(|_| None),
+                }
+            });
+            let sent = answered.await.and_then(|response| send_head(&mut reply, response, is_head));
+            let Some((body, stream)) = sent else {
+                reply.send_reset(Reason::INTERNAL_ERROR);
+                return None;
+            };
+            (body?, stream)
         };
-        (body?, stream)
-    };
-    if send_body(&mut body, &mut stream).await.is_err() {
-        state.start();
-        Box::pin(reset_after_data(&mut stream)).await;
+        if send_body(&mut body, &mut stream).await.is_err() {
+            state.start();
+            Box::pin(reset_after_data(&mut stream)).await;
+        }
+        Some(())
     }
-    Some(())
 }
 
 /// Sends the head. Returns the body, if one follows, and the stream for it.

@@ -6,7 +6,7 @@
 use http::Response;
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -61,10 +61,11 @@ pub(crate) fn current_stream() -> Option<Rc<StreamState>> {
 }
 
 /// Runs a future until it ends or its client stalls for too long. Dropping the unfinished future resets its stream.
-pub(super) async fn with_stall_timeout<F: Future>(future: F) {
-    let mut future = pin!(future);
+pub(super) fn with_stall_timeout<F: Future>(future: F) -> impl Future<Output = ()> {
+    // Boxed, because the runtime moves a task several times when it starts and ends.
+    let mut future = Box::pin(future);
     let (stream_timeout, mut timer) = (Rc::<StreamState>::default(), None::<Pin<Box<Sleep>>>);
-    let answered = poll_fn(|cx| {
+    poll_fn(move |cx| {
         CURRENT.set(Some(Rc::clone(&stream_timeout)));
         let polled = future.as_mut().poll(cx);
         CURRENT.set(None);
@@ -80,8 +81,7 @@ pub(super) async fn with_stall_timeout<F: Future>(future: F) {
             timer.as_mut().reset(over);
         }
         timer.as_mut().poll(cx)
-    });
-    answered.await;
+    })
 }
 
 #[cfg(test)]

@@ -2,15 +2,13 @@
 
 use crate::admission::AdmissionGuard;
 use crate::body::ResponseBody;
-use crate::client_body::ClientBody;
 use crate::context::{Context, Core};
-use crate::forward::{LeaseExpired, answer};
+use crate::forward::LeaseExpired;
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 use std::error::Error;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::task::{self, Poll};
 
 /// A response body that holds its request's permit until the last byte is sent.
@@ -20,21 +18,14 @@ pub(crate) struct AdmittedBody {
     _taken: Option<AdmissionGuard>,
 }
 
-/// Handles one request if a permit is available, and otherwise responds with 503.
-/// The request is consumed at once, so that the stream's task does not store it a second time.
-pub(crate) fn answer_if_admitted(
-    core: &Rc<Core>,
-    context: &Rc<Context>,
-    request: Request<ClientBody>,
-) -> impl Future<Output = Result<Response<AdmittedBody>, LeaseExpired>> {
-    let admitted = core.admission.stream().map(|permit| (permit, answer(core, context, request)));
-    async move {
-        let Some((permit, answer)) = admitted else { return refusal(core, context) };
-        Ok(answer.await?.map(|body| AdmittedBody { body: Some(body), _taken: Some(permit) }))
+impl AdmittedBody {
+    pub(super) fn new(body: ResponseBody, permit: Option<AdmissionGuard>) -> Self {
+        Self { body: Some(body), _taken: permit }
     }
 }
 
-fn refusal(core: &Core, context: &Context) -> Result<Response<AdmittedBody>, LeaseExpired> {
+/// Returns the response to a request that got no permit.
+pub(super) fn refusal(core: &Core, context: &Context) -> Result<Response<AdmittedBody>, LeaseExpired> {
     if !context.group.holds() {
         return Err(LeaseExpired);
     }
