@@ -94,7 +94,7 @@ pub struct AcmeAccount {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ManagedCertificate {
-    /// The revision of the last change. An update must name it, so that a stale issuer changes nothing.
+    /// The revision of the last change. An update must name it, so that updates of a stale issuer are rejected.
     pub revision: Revision,
     /// The newest certificate.
     pub current: Option<IssuedCertificate>,

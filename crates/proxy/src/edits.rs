@@ -190,7 +190,7 @@ mod tests {
             crate::headers::tests::headers(&[("x-old", "old"), ("x-old", "kept"), ("x-bad", "old")]);
         let edits = Edits::new(&spec);
         with_facts("GET /?a=-$0&b=%0d%0a HTTP/1.1\r\nhost: x\r\n", |facts| {
-            edits.apply(edits.values(facts), &mut headers)
+            edits.apply(edits.values(facts), &mut headers);
         });
         assert_eq!(
             headers,

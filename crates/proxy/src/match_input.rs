@@ -96,12 +96,12 @@ impl MatchInput<'_> {
             Variable::Path => *text += self.uri.path(),
             Variable::Query => *text += self.uri.query().unwrap_or_default(),
             Variable::OriginalUri => {
-                *text += self.original.path_and_query().map_or("/", |whole| whole.as_str())
+                *text += self.original.path_and_query().map_or("/", |whole| whole.as_str());
             }
             Variable::OriginalPath => *text += self.original.path(),
             Variable::OriginalQuery => *text += self.original.query().unwrap_or_default(),
             Variable::Capture(group) => {
-                text.extend(self.memo.captures.borrow().get(usize::from(*group)).map(String::as_str))
+                text.extend(self.memo.captures.borrow().get(usize::from(*group)).map(String::as_str));
             }
             // Header edits insert it once an upstream is chosen.
             Variable::Upstream => {}
@@ -111,7 +111,7 @@ impl MatchInput<'_> {
             Variable::ClientIp => drop(write!(text, "{}", self.origin.client)),
             Variable::RemoteIp => drop(write!(text, "{}", self.connection.to_canonical())),
             Variable::RequestId => {
-                *text += self.memo.id.get_or_init(|| format!("{:032x}", fastrand::u128(..)))
+                *text += self.memo.id.get_or_init(|| format!("{:032x}", fastrand::u128(..)));
             }
             Variable::Header(name) => {
                 *text += self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();

@@ -19,7 +19,7 @@ use twinsite_model::dial::DialMap;
 /// more, and a request that races with the close is lost.
 const IDLE_MAX: Duration = Duration::from_secs(4);
 /// Factor by which a burst of responses may exceed the limit on idle connections, until the next sweep. The
-/// next burst of requests usually follows at once, and would otherwise open new connections.
+/// next burst of requests usually follows immediately, and would otherwise open new connections.
 const BURST_FACTOR: usize = 4;
 /// Number of requests on one HTTP/2 connection before another is opened. Servers allow 100 or more (RFC 9113
 /// section 6.5.2).

@@ -114,7 +114,7 @@ impl Target {
                     own_query = after.map(str::to_owned);
                 }
                 (Part::Variable(variable), Some(query)) => {
-                    *query += &in_query(variable, &facts.value(variable))
+                    *query += &in_query(variable, &facts.value(variable));
                 }
                 (Part::Variable(variable), None) => path += &in_path(variable, &facts.value(variable)),
             }

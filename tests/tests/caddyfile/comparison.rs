@@ -1,5 +1,5 @@
-//! Sends the same requests to Caddy and to a cluster with the adapted Caddyfile, and compares the responses and what
-//! the upstreams receive.
+//! Sends the same requests to Caddy and to a cluster with the adapted Caddyfile. Compares the responses, and the
+//! requests that reach the upstreams.
 
 mod client;
 mod differences;
@@ -112,7 +112,7 @@ impl Environment {
         caddy
     }
 
-    /// Returns the response to a request, together with what an upstream has received.
+    /// Returns the response to a request, together with the request that reached an upstream.
     fn observe(&self, case: Case<'_>, ip: IpAddr) -> Fields {
         let mut fields = case.send(ip).unwrap_or_else(|error| panic!("{case:?} at {ip}: {error}"));
         fields.extend(self.upstreams.take());

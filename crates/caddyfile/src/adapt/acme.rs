@@ -52,7 +52,7 @@ impl IssuerSettings {
                 }
             }
             "ca" | "acme_ca" | "dir" => {
-                self.directory = word("URL", notes).and_then(|url| template::literal(url, notes))
+                self.directory = word("URL", notes).and_then(|url| template::literal(url, notes));
             }
             "ca_root" | "acme_ca_root" | "trusted_roots" => {
                 self.ca_file = word("/FILE.pem", notes).and_then(|file| line::absolute_path(file, notes));

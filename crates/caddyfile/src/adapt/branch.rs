@@ -39,7 +39,7 @@ impl<'a> Branch<'a> {
             Change::Encode(ways) => self.compress = ways,
             Change::Root(root) => self.root = Some(root),
             Change::BodyLimit(max) => {
-                self.body_bytes_max = Some(self.body_bytes_max.unwrap_or(*max).min(*max))
+                self.body_bytes_max = Some(self.body_bytes_max.unwrap_or(*max).min(*max));
             }
             Change::Rewrite(rewrite) => {
                 let mut rewrite = rewrite.clone();

@@ -66,10 +66,10 @@ impl Condition {
         }
         let mut tables = union(&self.tables, &other.tables);
         let headers = patterns(&self.headers, &other.headers, |headers| {
-            tables.push(MatchSpec { headers, ..MatchSpec::default() })
+            tables.push(MatchSpec { headers, ..MatchSpec::default() });
         });
         let query = patterns(&self.query, &other.query, |query| {
-            tables.push(MatchSpec { query, ..MatchSpec::default() })
+            tables.push(MatchSpec { query, ..MatchSpec::default() });
         });
         let (scheme, port) = (self.scheme.or(other.scheme), self.port.or(other.port));
         let mut both =

@@ -122,7 +122,9 @@ pub(super) fn read(
         (None, Some(_)) => upstreams(&to, &transport, backends, notes)?,
         (Some(dynamic), None) => {
             let indices = upstreams(&[&upstream::dynamic(dynamic, notes)?], &transport, backends, notes)?;
-            indices.iter().for_each(|index| backends.pool.make_dynamic(*index));
+            for index in &indices {
+                backends.pool.make_dynamic(*index);
+            }
             indices
         }
         (Some(_), Some(fixed)) => {

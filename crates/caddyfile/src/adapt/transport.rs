@@ -83,7 +83,7 @@ impl Transport {
             // Caddy takes 0 for its default, and for no limit. A route's longest timeouts stand for no limit.
             "dial_timeout" if duration::is_zero(one) => {}
             "response_header_timeout" if duration::is_zero(one) => {
-                self.response_timeout = Some(HumanDuration(HOUR))
+                self.response_timeout = Some(HumanDuration(HOUR));
             }
             "read_timeout" | "write_timeout" if duration::is_zero(one) => {
                 self.body_idle_timeout = Some(HumanDuration(HOUR));

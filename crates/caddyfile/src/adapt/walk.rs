@@ -204,7 +204,7 @@ impl<'a> Walker<'a, '_> {
                 Intersection::Never => {}
                 Intersection::Is(condition) if *condition == way.condition => return Some(None),
                 Intersection::Is(condition) => {
-                    ways.push(Branch { condition: *condition, name, ..way.clone() })
+                    ways.push(Branch { condition: *condition, name, ..way.clone() });
                 }
             }
         }

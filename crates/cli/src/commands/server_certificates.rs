@@ -98,6 +98,9 @@ pub(super) async fn run(command: &ServerCertificateCommand) -> Result<Exit, CliE
 async fn renew(client: &Client, arguments: &RenewalArguments) -> Result<(), CliError> {
     let before = client.server_certificates().await?.certificates;
     client.renew_server_certificates(arguments.hosts.clone()).await?;
+    if arguments.no_wait {
+        return Ok(());
+    }
     let is_awaited = |certificate: &v1::ServerCertificate| {
         let hosts = HostNames::new(&certificate.hosts);
         let is_named = arguments.hosts.is_empty()
@@ -107,11 +110,11 @@ async fn renew(client: &Client, arguments: &RenewalArguments) -> Result<(), CliE
         certificate.next_order_ms.is_some() && is_named && is_old
     };
     let deadline = Instant::now() + RENEWAL_TIMEOUT;
-    while !arguments.no_wait {
+    loop {
         let list = client.server_certificates().await?;
         let awaited: Vec<_> =
             list.certificates.iter().filter(|certificate| is_awaited(certificate)).collect();
-        let Some(first) = awaited.first() else { break };
+        let Some(first) = awaited.first() else { return Ok(()) };
         let latest = TokioRuntime::wall_now().plus(deadline.saturating_duration_since(Instant::now()));
         let is_stuck = |it: &&v1::ServerCertificate| it.failures > 0 || it.next_order_ms > Some(latest.0);
         if awaited.iter().all(is_stuck) || Instant::now() >= deadline {
@@ -124,7 +127,6 @@ async fn renew(client: &Client, arguments: &RenewalArguments) -> Result<(), CliE
         }
         sleep(POLL_INTERVAL).await;
     }
-    Ok(())
 }
 
 fn to_json(list: &v1::ListServerCertificatesResponse) -> Value {

@@ -72,7 +72,7 @@ impl ManagedCertificate {
             return WallTime(0);
         };
         let is_configured = |url: &String| acme.authorities().iter().any(|it| it.directory == *url);
-        // A certificate of a former authority, such as a staging service, is replaced at once.
+        // A certificate of a former authority, such as a staging service, is replaced immediately.
         if !current.authority.as_ref().is_none_or(is_configured) {
             return WallTime(0);
         }

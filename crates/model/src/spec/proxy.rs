@@ -20,7 +20,7 @@ pub struct ProxySpec {
     pub connections_max: u32,
     /// Maximum size of a request body, in bytes; 0 for no limit.
     pub body_bytes_max: u64,
-    /// Maximum number of idle connections per core and upstream.
+    /// Maximum number of idle connections per core and upstream. A burst may leave four times as many, for one second.
     pub idle_per_upstream_max: u32,
     /// Proxies in front of the nodes. Only these are trusted to report a client's address (`X-Forwarded-For`,
     /// read from the right), scheme, host and port.

@@ -43,7 +43,7 @@ pub(super) fn report(state: &State, events: &[Event]) {
                 tracing::info!(%hosts, serial, %expires, "certificate issued");
             }
             Event::CertificateOrderFailed { hosts, error } => {
-                tracing::warn!(%hosts, error, "certificate order failed")
+                tracing::warn!(%hosts, error, "certificate order failed");
             }
             _ => {}
         }

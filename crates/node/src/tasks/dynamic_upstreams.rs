@@ -68,7 +68,7 @@ async fn look_up(upstream: &UpstreamSpec) -> BTreeSet<IpAddr> {
     addresses.filter(|address| !address.is_unspecified() && !address.is_multicast()).collect()
 }
 
-/// Adds new addresses at once, and removes old ones after repeated misses. A failed lookup changes no address.
+/// Adds new addresses immediately, and removes old ones after repeated misses. A failed lookup changes no address.
 fn merge(agreed: &BTreeSet<IpAddr>, found: BTreeSet<IpAddr>, misses: &mut Misses) -> BTreeSet<IpAddr> {
     if found.is_empty() {
         return agreed.clone();

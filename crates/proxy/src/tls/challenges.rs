@@ -66,7 +66,7 @@ fn certificate(
     let mut params = CertificateParams::new([challenge.host.clone()])?;
     let hash = digest(&SHA256, challenge.key_authorization.as_bytes());
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(hash.as_ref())];
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let chain = vec![params.self_signed(&key)?.der().clone()];
     let key = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
     // `from_der` would reject the critical extension.

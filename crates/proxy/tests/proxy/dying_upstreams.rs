@@ -36,7 +36,11 @@ async fn data_before_error(response: Response<Incoming>) -> Vec<u8> {
     assert_eq!(response.status(), 500);
     let is_compressed = response.headers().contains_key("content-encoding");
     let (mut body, mut data) = (response.into_body(), Vec::new());
-    while let Ok(frame) = timeout(SOON, body.frame()).await.unwrap().expect("the body looks complete") {
+    loop {
+        let Some(frame) = timeout(SOON, body.frame()).await.unwrap() else {
+            panic!("the body looks complete")
+        };
+        let Ok(frame) = frame else { break };
         data.extend_from_slice(frame.data_ref().unwrap());
     }
     if !is_compressed {

@@ -68,8 +68,10 @@ pub(super) struct Front {
     pub(super) accounts: usize,
     pub(super) certificates: usize,
     breakpoint: Option<Step>,
-    /// The verdict on the stopped request: `None` while it waits, and then whether it continues.
-    stopped: Option<Option<bool>>,
+    /// Whether a request waits at the breakpoint.
+    is_stopped: bool,
+    /// Whether the stopped request continues, once that is decided.
+    verdict: Option<bool>,
 }
 
 #[derive(Clone)]
@@ -127,8 +129,9 @@ impl Message {
     fn payload(&self) -> Value {
         let alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
         let text = self.value()["payload"].as_str().unwrap_or_default().to_owned();
-        let bits: String =
+        let digits: Vec<_> =
             text.chars().map(|digit| format!("{:06b}", alphabet.find(digit).unwrap())).collect();
+        let bits = digits.concat();
         let bytes: Vec<_> =
             (0..bits.len() / 8).map(|at| u8::from_str_radix(&bits[8 * at..8 * at + 8], 2).unwrap()).collect();
         serde_json::from_slice(&bytes).unwrap_or_default()
@@ -198,22 +201,22 @@ impl Authority {
     pub(super) fn stop_at(&self, step: Step, begin: impl FnOnce()) {
         self.front().breakpoint = Some(step);
         begin();
-        wait_until(&format!("an order at {step:?}"), TIMEOUT, || self.front().stopped.is_some());
+        wait_until(&format!("an order at {step:?}"), TIMEOUT, || self.front().is_stopped);
     }
 
     /// Lets the stopped request continue, or closes its connection.
     pub(super) fn release(&self, continues: bool) {
-        self.front().stopped = Some(Some(continues));
-        wait_until("the release", TIMEOUT, || self.front().stopped.is_none());
+        self.front().verdict = Some(continues);
+        wait_until("the release", TIMEOUT, || !self.front().is_stopped);
     }
 
     fn pass(&self, step: Step) -> io::Result<()> {
         if self.front().breakpoint.take_if(|wanted| *wanted == step).is_none() {
             return Ok(());
         }
-        self.front().stopped = Some(None);
-        let continues = retry("a verdict", TIMEOUT, || self.front().stopped.flatten().ok_or("none"));
-        self.front().stopped = None;
+        self.front().is_stopped = true;
+        let continues = retry("a verdict", TIMEOUT, || self.front().verdict.take().ok_or("none"));
+        self.front().is_stopped = false;
         if continues { Ok(()) } else { Err(io::ErrorKind::ConnectionAborted.into()) }
     }
 

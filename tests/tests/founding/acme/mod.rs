@@ -73,7 +73,7 @@ fn init_leads_to_https_and_keys_reach_only_serving_nodes() {
     assert_eq!(lab.authority.front().accounts, 1);
 }
 
-/// Each round stops a renewal at another step, and kills the node that is issuer, leader and owner at once.
+/// Each round stops a renewal at another step, and kills the node that is issuer, leader and owner.
 #[test]
 fn a_renewal_survives_a_kill_at_each_step_with_one_order() {
     let Some(lab) = AcmeCluster::create("renewals during failovers", SIX_DAYS) else { return };

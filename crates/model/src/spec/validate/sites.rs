@@ -140,7 +140,7 @@ mod tests {
             ("169.254.1.1", true, true),
             ("fe80::1", true, true),
         ] {
-            let spec = from_toml(&samples::SPEC.replacen("192.0.2.10", address, 1)).unwrap();
+            let spec = toml::from_str(&samples::SPEC.replacen("192.0.2.10", address, 1)).unwrap();
             assert_eq!(
                 warnings(&spec).iter().any(|it| it.key.ends_with("announced_ip")),
                 is_warned,

@@ -63,7 +63,7 @@ fn two_sentinels_are_warned_of() {
     let is_warned = |addresses: &str| {
         let text =
             format!("{}\n[redis.sentinel]\nname = 'main'\naddresses = [{addresses}]", crate::samples::SPEC);
-        let warnings = crate::spec::validate::warnings(&crate::spec::from_toml(&text).unwrap());
+        let warnings = crate::spec::validate::warnings(&toml::from_str(&text).unwrap());
         warnings.iter().any(|warning| warning.key == "redis.sentinel.addresses")
     };
     assert!(is_warned("'10.1.0.1:26379', '10.2.0.1:26379'"));
