@@ -26,8 +26,8 @@ use twinsite_model::spec::{FileEncoding, FilesSpec, matches_wildcards, normalize
 #[derive(Debug)]
 pub(crate) struct FileServer {
     spec: FilesSpec,
-    /// Limits the warnings about an unusable root.
-    root_log: LogThrottle,
+    /// Limits the warnings about an unusable root and about denied files.
+    log: LogThrottle,
 }
 
 /// A request for a file.
@@ -53,7 +53,7 @@ struct Selection {
 
 impl FileServer {
     pub(crate) fn new(spec: &FilesSpec) -> Self {
-        Self { spec: spec.clone(), root_log: LogThrottle::new() }
+        Self { spec: spec.clone(), log: LogThrottle::new() }
     }
 
     pub(crate) fn request(self: &Arc<Self>, facts: &MatchInput<'_>) -> FileRequest {
@@ -81,13 +81,21 @@ impl FileServer {
     /// Selects the file for a path. It blocks.
     fn select(&self, path: &str, headers: &HeaderMap) -> io::Result<Selection> {
         let root = self.spec.root.canonicalize().inspect_err(|error| {
-            if self.root_log.should_log() {
+            if self.log.should_log() {
                 let root = self.spec.root.display();
                 tracing::warn!(%root, %error, "root of static files unusable; check that the node's user and unit can read it");
             }
         })?;
         let visible = |path: &str| {
-            if self.hides(path) { Err(io::ErrorKind::NotFound.into()) } else { find(&root, path) }
+            if self.hides(path) {
+                return Err(io::ErrorKind::NotFound.into());
+            }
+            find(&root, path).inspect_err(|error| {
+                if error.kind() == io::ErrorKind::PermissionDenied && self.log.should_log() {
+                    let root = root.display();
+                    tracing::warn!(%root, ?path, "static file denied; if it is public, let all users read it (chmod a+r)");
+                }
+            })
         };
         let regular =
             |path: &str| visible(path).ok().filter(|entry| !entry.is_directory).map(|entry| entry.path);

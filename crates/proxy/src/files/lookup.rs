@@ -3,7 +3,11 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+/// The permission bit that lets all users read a file.
+const READ_BY_ALL: u32 = 0o004;
 
 /// A regular file or a directory, by its path without symbolic links.
 pub(super) struct Entry {
@@ -14,11 +18,16 @@ pub(super) struct Entry {
 /// Finds a decoded path below a root that has no symbolic link. It blocks.
 ///
 /// A link that leads out of the root counts as absent. So does a device or a pipe, which could block indefinitely.
+/// A file that not all users may read is denied. Otherwise a route could publish the node's keys and credentials.
 pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     let path = real_root.join(path.trim_start_matches('/')).canonicalize()?;
-    let kind = path.metadata()?.file_type();
+    let metadata = path.metadata()?;
+    let kind = metadata.file_type();
     if !path.starts_with(real_root) || !(kind.is_file() || kind.is_dir()) {
         return Err(io::ErrorKind::NotFound.into());
+    }
+    if kind.is_file() && metadata.mode() & READ_BY_ALL == 0 {
+        return Err(io::ErrorKind::PermissionDenied.into());
     }
     Ok(Entry { path, is_directory: kind.is_dir() })
 }

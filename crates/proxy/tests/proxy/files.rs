@@ -4,7 +4,7 @@ use crate::bench::{SOON, TestProxy, ask, get, read_until, upstream};
 use crate::routes::{header, with_routes};
 use crate::tls::{Certificate, HOST};
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::sync::atomic::Ordering;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -217,4 +217,16 @@ async fn files_are_served_by_http_2() {
         .await
         .unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "0123456789 2");
+}
+
+#[tokio::test]
+async fn a_file_that_not_all_users_may_read_is_not_served() {
+    let (proxy, folder) = plain().await;
+    for (mode, status) in [(0o600, "403"), (0o640, "403"), (0o644, "200")] {
+        fs::set_permissions(folder.path().join("site/digits.txt"), fs::Permissions::from_mode(mode)).unwrap();
+        for path in ["/digits.txt", "/in.txt"] {
+            let response = ask(proxy.floating, &get(path)).await;
+            assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{mode:o} {path}: {response}");
+        }
+    }
 }
