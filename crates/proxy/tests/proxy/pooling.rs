@@ -30,7 +30,7 @@ async fn connections_of_a_burst_stay_open_until_the_limit_is_enforced() {
     });
     let proxy =
         TestProxy::with(&[("one", upstream.await)], |spec| spec.proxy.idle_per_upstream_max = 1).await;
-    let request = get("/");
+    let request = get("/web/");
     for _ in 0..BURSTS {
         for response in join_all((0..BURST).map(|_| ask(proxy.floating, &request))).await {
             assert!(response.starts_with("HTTP/1.1 204"), "{response}");
