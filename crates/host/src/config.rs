@@ -231,10 +231,10 @@ fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
 /// Points to `cluster.toml` if a key that is unknown in `node.toml` is one of the specification.
 fn with_right_file(mut diagnostic: twinsite_text::Diagnostic) -> twinsite_text::Diagnostic {
     let key = diagnostic.key.as_ref().filter(|_| diagnostic.message.starts_with("unknown key"));
-    let schema = schemars::schema_for!(ClusterSpec);
+    let schema = crate::schemas::cluster();
     let is_known = |key: &String| {
-        let table = |table, name| child_schema(schema.as_value(), table, name);
-        key.split('.').try_fold(schema.as_value(), table).is_some()
+        let table = |table, name| child_schema(&schema, table, name);
+        key.split('.').try_fold(&schema, table).is_some()
     };
     if key.is_some_and(is_known) {
         "this key belongs in cluster.toml; move it there".clone_into(&mut diagnostic.message);

@@ -7,5 +7,6 @@ pub mod identity;
 pub mod live_credentials;
 pub mod recovery_note;
 pub mod redis_settings;
+pub mod schemas;
 pub mod service_manager;
 pub mod telemetry;

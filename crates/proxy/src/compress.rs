@@ -12,7 +12,7 @@ use twinsite_model::spec::Compression;
 const BYTES_MIN: u64 = 512;
 /// Amount of compressed output that is sent without waiting for a flush.
 const CHUNK: usize = 16 * 1024;
-/// A compromise between speed and ratio. The zstd level is its default.
+/// A compromise between speed and ratio. The zstd level is its default; releases leave out higher ones.
 const GZIP_LEVEL: u32 = 5;
 const ZSTD_LEVEL: i32 = 3;
 

@@ -3,10 +3,9 @@
 use crate::error::{CliError, Exit};
 use crate::output;
 use clap::{Args, ValueEnum};
-use schemars::{Schema, schema_for};
+use schemars::Schema;
 use twinsite_drill::scenario;
-use twinsite_host::config::NodeConfig;
-use twinsite_model::ClusterSpec;
+use twinsite_host::schemas;
 
 /// `schema`.
 #[derive(Debug, Args)]
@@ -45,11 +44,11 @@ pub(super) fn run(arguments: &SchemaArguments) -> Result<Exit, CliError> {
 }
 
 fn of_cluster() -> Schema {
-    schema_for!(ClusterSpec)
+    schemas::cluster().try_into().unwrap_or_default()
 }
 
 fn of_node() -> Schema {
-    schema_for!(NodeConfig)
+    schemas::node().try_into().unwrap_or_default()
 }
 
 /// Returns the configuration files: their names without `.toml`, and their schemas.

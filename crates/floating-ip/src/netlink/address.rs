@@ -1,13 +1,14 @@
 //! Adds and removes an address on an interface.
 
+use super::route_message::{Link, RouteMessage};
 use super::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeader, AddressMessage, AddressScope, CacheInfo,
 };
-use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use netlink_packet_route::link::{LinkFlags, LinkHeader};
+use netlink_packet_route::route::{RouteHeader, RouteType};
+use netlink_packet_route::AddressFamily;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::io::Errno;
 use std::io;
@@ -50,20 +51,16 @@ impl AddressHandle {
 
     /// Reads the current state of the interface, which may have been recreated.
     pub(super) fn interface(&mut self) -> io::Result<Interface> {
-        let mut question = LinkMessage::default();
-        question.attributes.push(LinkAttribute::IfName(self.interface.clone()));
-        let answers = self.line.get(RouteNetlinkMessage::GetLink(question))?;
-        let link = answers.into_iter().find_map(|answer| match answer {
-            RouteNetlinkMessage::NewLink(link) => Some(link),
-            _ => None,
-        });
-        let link = link.ok_or_else(|| io::Error::from(Errno::NODEV))?;
-        let hardware = link.attributes.iter().find_map(|attribute| match attribute {
-            LinkAttribute::Address(bytes) => bytes.as_slice().try_into().ok(),
-            _ => None,
-        });
+        let link = self.link(Link { name: Some(self.interface.clone()), ..Link::default() })?;
         let is_up = link.header.flags.contains(LinkFlags::Up);
-        Ok(Interface { index: link.header.index, hardware, is_up })
+        Ok(Interface { index: link.header.index, hardware: link.hardware, is_up })
+    }
+
+    fn link(&mut self, query: Link) -> io::Result<Link> {
+        match self.line.get(RouteMessage::GetLink(query))?.pop() {
+            Some(RouteMessage::NewLink(link)) => Ok(link),
+            _ => Err(Errno::NODEV.into()),
+        }
     }
 
     /// Adds or refreshes the address, with a lifetime slightly above `rest`. The kernel then removes it.
@@ -82,7 +79,7 @@ impl AddressHandle {
         lifetime.ifa_valid = rest.map_or(FOR_EVER, |rest| seconds(rest + OUTLIVES));
         lifetime.ifa_preferred = 0;
         message.attributes.push(AddressAttribute::CacheInfo(lifetime));
-        self.line.change(RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE)
+        self.line.change(RouteMessage::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE)
     }
 
     /// Removes the address, if present.
@@ -92,7 +89,7 @@ impl AddressHandle {
             Err(error) if is_errno(&error, Errno::NODEV) => return Ok(()),
             message => message?,
         };
-        match self.line.change(RouteNetlinkMessage::DelAddress(message), 0) {
+        match self.line.change(RouteMessage::DelAddress(message), 0) {
             Err(error) if is_errno(&error, Errno::ADDRNOTAVAIL) => Ok(()),
             removed => removed,
         }
@@ -157,49 +154,40 @@ impl AddressHandle {
     fn found(&mut self) -> io::Result<Vec<AddressMessage>> {
         let mut question = AddressMessage::default();
         question.header.family = self.family();
-        let answers = self.line.list(RouteNetlinkMessage::GetAddress(question))?;
+        let answers = self.line.list(RouteMessage::GetAddress(question))?;
         let is_it = |attribute: &AddressAttribute| match attribute {
             AddressAttribute::Address(address) | AddressAttribute::Local(address) => *address == self.ip,
             _ => false,
         };
         let found = answers.into_iter().filter_map(|answer| match answer {
-            RouteNetlinkMessage::NewAddress(address) => Some(address),
+            RouteMessage::NewAddress(address) => Some(address),
             _ => None,
         });
         Ok(found.filter(|found| found.attributes.iter().any(is_it)).collect())
     }
 
     fn name_of(&mut self, index: u32) -> io::Result<String> {
-        let mut question = LinkMessage::default();
-        question.header.index = index;
-        let answers = self.line.get(RouteNetlinkMessage::GetLink(question))?;
-        let mut attributes = answers.into_iter().flat_map(|answer| match answer {
-            RouteNetlinkMessage::NewLink(link) => link.attributes,
-            _ => Vec::new(),
-        });
-        let name = attributes.find_map(|attribute| match attribute {
-            LinkAttribute::IfName(name) => Some(name),
-            _ => None,
-        });
-        name.ok_or_else(|| io::Error::from(Errno::NODEV))
+        let header = LinkHeader { index, ..LinkHeader::default() };
+        self.link(Link { header, ..Link::default() })?.name.ok_or_else(|| Errno::NODEV.into())
     }
 
     /// Whether packets to the address are delivered locally. An IPv6 address exists briefly before that,
     /// because the kernel adds its route later. It does so even without duplicate detection
     /// (`addrconf_dad_work` in `net/ipv6/addrconf.c`).
     pub(super) fn is_delivered_here(&mut self) -> io::Result<bool> {
-        let mut question = RouteMessage::default();
-        question.header.address_family = self.family();
-        question.header.destination_prefix_length = self.host_prefix();
-        question.attributes.push(RouteAttribute::Destination(RouteAddress::from(self.ip)));
-        let answers = match self.line.get(RouteNetlinkMessage::GetRoute(question)) {
+        let header = RouteHeader {
+            address_family: self.family(),
+            destination_prefix_length: self.host_prefix(),
+            ..RouteHeader::default()
+        };
+        let answers = match self.line.get(RouteMessage::GetRoute(header, self.ip)) {
             Err(error) if is_errno(&error, Errno::NETUNREACH) || is_errno(&error, Errno::HOSTUNREACH) => {
                 return Ok(false);
             }
             answers => answers?,
         };
         let mut routes = answers.into_iter().filter_map(|answer| match answer {
-            RouteNetlinkMessage::NewRoute(route) => Some(route.header.kind),
+            RouteMessage::NewRoute(route) => Some(route.kind),
             _ => None,
         });
         Ok(routes.any(|kind| kind == RouteType::Local))

@@ -28,6 +28,7 @@ mod layers;
 mod listeners;
 mod nftables;
 mod preflight;
+mod route_message;
 mod rules;
 mod socket;
 mod stale_sockets;

@@ -32,6 +32,9 @@ fn cargo_dist(arguments: &[&str], pgo_flag: String) -> Command {
         // aws-lc copies its AES-GCM context for each TLS record. With GCC's default, `rep movsq`, that was 1 % of a profile.
         c_flags.push("-mstringop-strategy=libcall".to_owned());
     }
+    // The proxy compresses at zstd's level 3. The algorithms of higher levels have 270 kB.
+    let unused = ["GREEDY", "LAZY", "LAZY2", "BTLAZY2", "BTOPT", "BTULTRA"];
+    c_flags.extend(unused.map(|algorithm| format!("-DZSTD_EXCLUDE_{algorithm}_BLOCK_COMPRESSOR")));
     let mut command = cargo(arguments);
     command.args(["--locked", "--profile", "dist"]).env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     command.env("CFLAGS", c_flags.join(" ")).env("CC_SHELL_ESCAPED_FLAGS", "1");

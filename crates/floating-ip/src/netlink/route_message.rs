@@ -1,0 +1,163 @@
+//! The messages of `NETLINK_ROUTE` that this program uses.
+//!
+//! The library's own message type decodes every attribute of every kind of link. That code has 400 kB, and an
+//! attribute that a newer kernel has changed would fail the whole response.
+
+use netlink_packet_core::{
+    DecodeError, DefaultNla, Emitable, NetlinkDeserializable, NetlinkHeader, NetlinkSerializable, NlasIterator,
+    Parseable,
+};
+use netlink_packet_route::address::AddressMessage;
+use netlink_packet_route::link::LinkHeader;
+use netlink_packet_route::route::RouteHeader;
+use std::net::IpAddr;
+
+// Message types, from `include/uapi/linux/rtnetlink.h`.
+const RTM_NEWLINK: u16 = 16;
+const RTM_GETLINK: u16 = 18;
+const RTM_NEWADDR: u16 = 20;
+const RTM_DELADDR: u16 = 21;
+const RTM_GETADDR: u16 = 22;
+const RTM_NEWROUTE: u16 = 24;
+const RTM_GETROUTE: u16 = 26;
+// Attribute types, from the same file and `if_link.h`.
+const IFLA_ADDRESS: u16 = 1;
+const IFLA_IFNAME: u16 = 3;
+const RTA_DST: u16 = 1;
+
+/// A network interface.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Link {
+    pub(super) header: LinkHeader,
+    pub(super) name: Option<String>,
+    pub(super) hardware: Option<[u8; 6]>,
+}
+
+/// A request or a response.
+#[derive(Debug, Clone)]
+pub(super) enum RouteMessage {
+    /// Asks for an interface by its name, or else by its index.
+    GetLink(Link),
+    NewLink(Link),
+    GetAddress(AddressMessage),
+    NewAddress(AddressMessage),
+    DelAddress(AddressMessage),
+    /// Asks for the route to an address.
+    GetRoute(RouteHeader, IpAddr),
+    NewRoute(RouteHeader),
+}
+
+impl RouteMessage {
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut append = |part: &dyn Emitable| {
+            let start = bytes.len();
+            bytes.resize(start + part.buffer_len(), 0);
+            part.emit(&mut bytes[start..]);
+        };
+        match self {
+            Self::GetLink(link) | Self::NewLink(link) => {
+                append(&link.header);
+                if let Some(name) = &link.name {
+                    append(&DefaultNla::new(IFLA_IFNAME, format!("{name}\0").into_bytes()));
+                }
+            }
+            Self::GetAddress(address) | Self::NewAddress(address) | Self::DelAddress(address) => append(address),
+            Self::GetRoute(header, destination) => {
+                let octets = match destination {
+                    IpAddr::V4(address) => address.octets().to_vec(),
+                    IpAddr::V6(address) => address.octets().to_vec(),
+                };
+                append(header);
+                append(&DefaultNla::new(RTA_DST, octets));
+            }
+            Self::NewRoute(header) => append(header),
+        }
+        bytes
+    }
+}
+
+impl NetlinkSerializable for RouteMessage {
+    fn message_type(&self) -> u16 {
+        match self {
+            Self::GetLink(_) => RTM_GETLINK,
+            Self::NewLink(_) => RTM_NEWLINK,
+            Self::GetAddress(_) => RTM_GETADDR,
+            Self::NewAddress(_) => RTM_NEWADDR,
+            Self::DelAddress(_) => RTM_DELADDR,
+            Self::GetRoute(..) => RTM_GETROUTE,
+            Self::NewRoute(_) => RTM_NEWROUTE,
+        }
+    }
+
+    fn buffer_len(&self) -> usize {
+        self.encode().len()
+    }
+
+    fn serialize(&self, buffer: &mut [u8]) {
+        let bytes = self.encode();
+        buffer[..bytes.len()].copy_from_slice(&bytes);
+    }
+}
+
+impl NetlinkDeserializable for RouteMessage {
+    type Error = DecodeError;
+    fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> Result<Self, DecodeError> {
+        match header.message_type {
+            RTM_NEWLINK => link(payload).map(Self::NewLink),
+            RTM_NEWADDR => AddressMessage::parse(payload).map(Self::NewAddress),
+            RTM_NEWROUTE => RouteHeader::parse(payload).map(Self::NewRoute),
+            other => Err(format!("unexpected message type {other}").into()),
+        }
+    }
+}
+
+fn link(payload: &[u8]) -> Result<Link, DecodeError> {
+    let mut link = Link { header: LinkHeader::parse(payload)?, ..Link::default() };
+    for attribute in NlasIterator::new(payload.get(link.header.buffer_len()..).unwrap_or_default()) {
+        let attribute = attribute?;
+        match attribute.kind() {
+            IFLA_ADDRESS => link.hardware = attribute.value().try_into().ok(),
+            IFLA_IFNAME => {
+                link.name = Some(String::from_utf8_lossy(attribute.value()).trim_end_matches('\0').to_owned());
+            }
+            _ => {}
+        }
+    }
+    Ok(link)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use netlink_packet_route::link::{LinkAttribute, LinkMessage};
+    use proptest::prelude::*;
+    use twinsite_fuzz::{config, mutated};
+
+    fn sample() -> Vec<u8> {
+        let mut message = LinkMessage::default();
+        message.header.index = 7;
+        message.attributes =
+            vec![LinkAttribute::Mtu(1_500), LinkAttribute::IfName("eth0".to_owned()), LinkAttribute::Address(vec![2; 6])];
+        let mut bytes = vec![0; message.buffer_len()];
+        message.emit(&mut bytes);
+        bytes
+    }
+
+    #[test]
+    fn a_link_has_its_index_name_and_hardware_address() {
+        let link = link(&sample()).unwrap();
+        assert_eq!((link.header.index, link.name.as_deref(), link.hardware), (7, Some("eth0"), Some([2; 6])));
+    }
+
+    proptest! {
+        #![proptest_config(config())]
+
+        #[test]
+        fn fuzz_links(bytes in mutated(vec![sample()])) {
+            if let Ok(Link { name: Some(name), .. }) = link(&bytes) {
+                prop_assert!(!name.ends_with('\0'));
+            }
+        }
+    }
+}
