@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_announce::{Announcement, FloatingIpObservation, ObservedLocation, ReconcileResult, decide};
 use twinsite_consensus::Consensus;
-use twinsite_controller::OutsideView;
+use twinsite_controller::{OutsideView, RoutingView};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
     ClusterName, ClusterSpec, DisabledRule, DisabledRules, FloatingIpName, NodeId, SiteName, State, Token,
@@ -129,7 +129,12 @@ impl<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> AnnouncementTask<M, I
                 self.ip_driver.of(ip).and_then(|ip_driver| ip_driver.observe().attached)
             },
             outside: self.outside.answers(&spec.cluster),
-            routed_to: |ip: &FloatingIpName| match self.provider_statuses.of::<M>(ip).routing {
+            routed_to: |ip: &FloatingIpName| match self
+                .provider_statuses
+                .of::<M>(ip)
+                .routing
+                .filter(RoutingView::is_current)
+            {
                 Some(seen) => seen.to,
                 None => self.routes.of::<M>(ip, spec.timing().lease),
             },

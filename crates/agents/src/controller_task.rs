@@ -17,7 +17,7 @@ use twinsite_controller::{
     CallId, Controller, ControllerEffect, Input, NodeReport, Notice, OperatorAnswer, OperatorRefusal,
     OperatorRequest, ProposalFailure, ProposalId, QuorumRoundError, Release, Renewal, RenewalAnswer, RoundId,
 };
-use twinsite_model::{FloatingIpName, NodeId, Proposal};
+use twinsite_model::{NodeId, Proposal};
 
 /// Capacity of each input queue. Reports and renewals are rejected when it is full, and their senders retry.
 const INPUTS_MAX: usize = 1_024;
@@ -114,16 +114,16 @@ impl ControllerHandle {
 
     /// Returns the node to which each routed address points, according to all reports. Empty while another
     /// node is the leader.
-    pub async fn routes<M: NodeRuntime>(
+    pub async fn provider_digest<M: NodeRuntime>(
         &self,
         raft: &Consensus<M>,
-    ) -> Result<BTreeMap<FloatingIpName, NodeId>, ControllerBusy> {
+    ) -> Result<twinsite_controller::ProviderDigest, ControllerBusy> {
         let state = raft.state();
         let mut ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
         if !ips.any(|ip| ip.provider.is_routed()) {
-            return Ok(BTreeMap::new());
+            return Ok(twinsite_controller::ProviderDigest::default());
         }
-        self.inspect(move |controller| controller.routes(M::boot_now(), M::wall_now(), &state)).await
+        self.inspect(move |controller| controller.provider_digest(M::boot_now(), M::wall_now(), &state)).await
     }
 
     /// Runs a read-only closure on the controller, for `explain` and `plan`.

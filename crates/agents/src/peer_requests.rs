@@ -5,10 +5,11 @@ use crate::machine::NodeRuntime;
 use crate::peers::{PeerRpc, ReleaseAck, ReportAck};
 use crate::quorum::confirmed_ago;
 use crate::redis::{self, PermitGrant};
-use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_consensus::Consensus;
-use twinsite_controller::{NodeReport, Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
+use twinsite_controller::{
+    NodeReport, ProviderDigest, Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal,
+};
 use twinsite_model::{NodeId, Profile, Timing};
 
 /// Timeout for forwarding a release to the leader. The guardian retries it.
@@ -44,9 +45,12 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
         let leads = self.leads();
         let fresh = 2 * self.timing().lease;
         let has_quorum = leads && confirmed_ago(&self.raft).is_some_and(|age| age < fresh);
-        let routes =
-            if leads { self.controller_task.routes::<M>(&self.raft).await? } else { BTreeMap::new() };
-        Ok(ReportAck { leads, has_quorum, routes })
+        let providers = if leads {
+            self.controller_task.provider_digest::<M>(&self.raft).await?
+        } else {
+            ProviderDigest::default()
+        };
+        Ok(ReportAck { leads, has_quorum, providers })
     }
 
     /// Handles an owner's lease renewal.

@@ -1,11 +1,10 @@
 //! Client interface to the other nodes.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 use twinsite_consensus::LogIndex;
-use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
-use twinsite_model::{FloatingIpName, NodeId, Token};
+use twinsite_controller::{NodeReport, ProviderDigest, Release, Renewal, RenewalAnswer};
+use twinsite_model::{NodeId, Token};
 
 /// A node's response to a report.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,8 +13,8 @@ pub struct ReportAck {
     pub leads: bool,
     /// Whether the node is the leader and a quorum confirmed that recently.
     pub has_quorum: bool,
-    /// The node to which each routed address points, according to all reports. Filled only by the leader.
-    pub routes: BTreeMap<FloatingIpName, NodeId>,
+    /// The summary of all reports about providers. Filled only by the leader.
+    pub providers: ProviderDigest,
 }
 
 /// A node's response to a release.

@@ -5,102 +5,37 @@
 //! starts and a running one is abandoned. A leader that cancels the call and waits that long therefore knows
 //! that none is in flight.
 
+mod schedule;
+mod status;
+#[cfg(test)]
+mod tests;
+
+pub use status::{ProviderCallStatus, ProviderStatusMap};
+
 use crate::machine::NodeRuntime;
 use crate::peers::PeerRpc;
 use crate::quorum::{confirmed_state, wait_for_change};
 use crate::timing::timing;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use schedule::{PollIntervals, PollSchedule};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 use twinsite_consensus::Consensus;
-use twinsite_controller::{ProviderView, RoutingView};
+use twinsite_controller::RoutingView;
 use twinsite_floating_ip::routed::{RoutedApi, RoutedError};
 use twinsite_model::{
     BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, ProviderCall, ProviderCallId,
     ProviderCallOutcome, State,
 };
 
-#[cfg(test)]
-mod tests;
-
-/// Idle polling interval, as a divisor of the provider call timeout.
+/// Shortest idle polling interval, as a divisor of the provider call timeout.
 const LOOK_SHARE: u32 = 2;
-/// Polling interval while a routing change is expected, as a divisor of the provider call timeout.
+/// Shortest polling interval while a routing change is expected, as a divisor of the provider call timeout.
 const LOOK_SOON_SHARE: u32 = 8;
-
-/// This node's provider call results and routing observations, by address. Clones share them.
-#[derive(Clone, Default)]
-pub struct ProviderStatusMap(Arc<Mutex<BTreeMap<FloatingIpName, ProviderCallStatus>>>);
-
-/// Provider status of one address.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ProviderCallStatus {
-    /// Routing returned by the last query, if it succeeded.
-    pub routing: Option<RoutingView>,
-    /// End of the validity of `routing`. A running node has queried the provider again by then; a suspended one has not.
-    routing_expires: BootTime,
-    /// The last finished provider call and its outcome.
-    pub call: Option<(ProviderCallId, ProviderCallOutcome)>,
-    /// Error of the last routing query.
-    unseen: Option<String>,
-    /// Error of the last provider call. Cleared once the address is routed to its owner.
-    undone: Option<String>,
-    /// Findings of the preflight check: reasons why the next call would fail.
-    found: Vec<String>,
-}
-
-impl ProviderCallStatus {
-    /// Returns a copy without expired routing.
-    fn at(&self, now: BootTime) -> Self {
-        Self { routing: self.routing.clone().filter(|_| now < self.routing_expires), ..self.clone() }
-    }
-
-    /// Returns whether this node expects to be able to move the address.
-    pub fn provider(&self) -> ProviderView {
-        let why: Vec<_> =
-            self.unseen.iter().chain(&self.undone).chain(&self.found).map(String::as_str).collect();
-        if why.is_empty() { ProviderView::Able } else { ProviderView::Unable { why: why.join("; ") } }
-    }
-}
-
-impl ProviderStatusMap {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, ProviderCallStatus>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the status of one address.
-    pub fn of<M: NodeRuntime>(&self, ip: &FloatingIpName) -> ProviderCallStatus {
-        self.all().get(ip).map(|status| status.at(M::boot_now())).unwrap_or_default()
-    }
-
-    /// Returns the status of every address for which this node has a provider client.
-    pub fn each<M: NodeRuntime>(&self) -> BTreeMap<FloatingIpName, ProviderCallStatus> {
-        self.all().iter().map(|(ip, status)| (ip.clone(), status.at(M::boot_now()))).collect()
-    }
-
-    /// Stores the findings of a preflight check; an empty list means that it passed. Returns whether the status changed.
-    pub fn set_findings(&self, ip: &FloatingIpName, findings: Vec<String>) -> bool {
-        self.update_status(ip, |status| status.found = findings)
-    }
-
-    /// Clears the status of an address whose provider client was removed. Keeps the outcome of the last call.
-    pub fn forget(&self, ip: &FloatingIpName) {
-        if let Some(status) = self.all().get_mut(ip) {
-            *status = ProviderCallStatus { call: status.call, ..ProviderCallStatus::default() };
-        }
-    }
-
-    fn update_status(&self, ip: &FloatingIpName, change: impl FnOnce(&mut ProviderCallStatus)) -> bool {
-        let mut all = self.all();
-        let status = all.entry(ip.clone()).or_default();
-        let before = status.clone();
-        change(status);
-        *status != ProviderCallStatus { routing_expires: status.routing_expires, ..before }
-    }
-}
+/// Time allowed for a read at a provider with a rate limit, before the next node takes over.
+const READ_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// Makes the provider calls for one address during one incarnation of a node.
 pub struct ProviderCallRunner<M: NodeRuntime, P: PeerRpc> {
@@ -126,6 +61,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
     /// Polls the provider and makes assigned calls until cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let (_, mut changes) = self.raft.subscribe();
+        let mut schedule = PollSchedule { last_call: (ProviderCallId(0), M::boot_now()), attempt: None };
+        self.update_status(|_| {}); // only listed addresses adopt the other nodes' views
         loop {
             let state = self.raft.state();
             if let Some(call) = self.assigned_call(&state) {
@@ -135,30 +72,86 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 self.update_status(|status| status.call = Some((call.id, end)));
                 continue;
             }
-            // Without a committed specification, a query has no use and its timeout is unknown.
-            let is_agreed = state.spec.is_some();
-            let call = timing(&self.raft).provider_call;
-            if is_agreed {
-                self.poll_routing(&state, call).await;
-            }
-            let awaited = self.is_change_expected(&state);
-            let again = call / if awaited { LOOK_SOON_SHARE } else { LOOK_SHARE };
-            let again = again.max(self.api.poll_interval(awaited));
-            // Only a change that affects the provider calls of this address triggers an early poll.
+            let wait = self.poll_if_due(&state, &mut schedule).await;
             let is_as_before = |now: &State| {
-                now.spec.is_some() == is_agreed && self.call_state(now) == self.call_state(&state)
+                now.spec.is_some() == state.spec.is_some() && self.call_state(now) == self.call_state(&state)
             };
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 () = wait_for_change(&self.raft, &mut changes, is_as_before) => {}
-                () = M::sleep(again) => {}
+                () = M::sleep(wait) => {}
             }
         }
     }
 
+    /// Reads the routing if it is this node's turn. Returns the time until the next decision.
+    async fn poll_if_due(&self, state: &State, schedule: &mut PollSchedule) -> Duration {
+        let intervals = self.intervals();
+        // Another node's view may change the schedule at any time.
+        let recheck = intervals.awaited.min(intervals.stagger);
+        let (last_call, pending, owner) = self.call_state(state);
+        // Without a committed specification the timeout is unknown. A read during a call would not show its result.
+        if state.spec.is_none() || pending.is_some() {
+            return recheck;
+        }
+        let is_at_owner =
+            |view: &RoutingView| view.after >= last_call && view.to.is_some() && view.to == owner;
+        self.update_status(|status| {
+            status.call_error.take_if(|_| status.routing.as_ref().is_some_and(is_at_owner));
+        });
+        let (status, now) = (self.provider_statuses.of::<M>(&self.ip), M::boot_now());
+        if schedule.last_call.0 != last_call {
+            *schedule = PollSchedule { last_call: (last_call, now), attempt: schedule.attempt };
+            // The caller reads its result without a back-off.
+            schedule.attempt.take_if(|_| status.call.is_some_and(|(call, _)| call == last_call));
+        }
+        if let (Some((_, failures)), None) = (&mut schedule.attempt, &status.read_error) {
+            *failures = 0;
+        }
+        let due = schedule.due(status.routing.as_ref(), self.rank(state, &status), intervals, now);
+        if now < due {
+            return due.since(now).min(recheck);
+        }
+        let has_failed = self.poll_routing(last_call, schedule.is_awaited(status.routing.as_ref())).await;
+        let failures = schedule.attempt.map_or(0, |(_, failures)| failures);
+        schedule.attempt = Some((now, if has_failed { failures.saturating_add(1) } else { 0 }));
+        Duration::ZERO
+    }
+
+    fn intervals(&self) -> PollIntervals {
+        let timing = timing(&self.raft);
+        let (idle, after_call) = (self.api.poll_interval(false), self.api.poll_interval(true));
+        let shortest = timing.provider_call / LOOK_SOON_SHARE;
+        PollIntervals {
+            idle: idle.max(timing.provider_call / LOOK_SHARE),
+            awaited: if after_call.is_zero() { shortest } else { after_call },
+            after_call,
+            stagger: timing.lease / 2 + idle.min(READ_ALLOWANCE),
+        }
+    }
+
+    /// Returns this node's place in the order of readers. The last caller or reader is first.
+    fn rank(&self, state: &State, status: &ProviderCallStatus) -> u32 {
+        let (last_call, ..) = self.call_state(state);
+        let is_reader = match &status.routing {
+            Some(view) if view.after >= last_call => view.by == self.me,
+            Some(_) | None => status.call.is_some_and(|(call, _)| call == last_call),
+        };
+        let voters_first = [true, false].into_iter().flat_map(|votes| {
+            state.spec.iter().flat_map(|spec| &spec.nodes).filter(move |node| node.kind.votes() == votes)
+        });
+        let earlier = voters_first.take_while(|node| node.id != self.me).count();
+        let has_reader = status.routing.is_some() || last_call > ProviderCallId(0);
+        if is_reader {
+            0
+        } else {
+            u32::try_from(earlier).unwrap_or(u32::MAX).saturating_add(has_reader.into())
+        }
+    }
+
     fn update_status(&self, change: impl FnOnce(&mut ProviderCallStatus)) {
-        if self.provider_statuses.update_status(&self.ip, change) {
+        if self.provider_statuses.update(&self.ip, change) {
             self.changed.notify_one();
         }
     }
@@ -179,39 +172,35 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         (entry.map_or(ProviderCallId(0), |entry| entry.last_call), pending, owner)
     }
 
-    /// Whether a routing change is in progress or about to be requested.
-    fn is_change_expected(&self, state: &State) -> bool {
-        let Some(entry) = state.floating_ips.get(&self.ip) else { return false };
-        let owner = entry.owner.as_ref().map(|owner| owner.node);
-        let seen = self.provider_statuses.of::<M>(&self.ip).routing;
-        entry.call.is_some() || seen.is_none_or(|seen| seen.busy || seen.to != owner)
-    }
-
-    async fn poll_routing(&self, state: &State, timeout: Duration) {
-        let (last_call, under_way, owner) = self.call_state(state);
-        // Routing observed during a call does not show the result of that call.
-        let after =
-            if under_way.is_some() { ProviderCallId(last_call.0.saturating_sub(1)) } else { last_call };
+    /// Reads the routing after the call `after`. Returns whether the provider failed.
+    async fn poll_routing(&self, after: ProviderCallId, is_awaited: bool) -> bool {
+        let (timeout, started) = (timing(&self.raft).provider_call, M::boot_now());
         // Time for this query, the pause, a call and the next query.
-        let expires = M::boot_now() + (3 * timeout + self.api.poll_interval(false).max(timeout / LOOK_SHARE));
-        let seen = match M::timeout(timeout, self.api.routing()).await {
-            Ok(Ok(routing)) => Ok(RoutingView { to: routing.to, busy: routing.busy, after }),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("the provider did not respond within {} ms", timeout.as_millis())),
+        let lifetime = 3 * timeout + self.intervals().idle;
+        let read = async {
+            if is_awaited { self.api.follow_move(after).await } else { self.api.routing().await.map(Some) }
         };
-        self.update_status(|status| {
-            // Log only the first failure, because the error text may differ each time.
-            if let Some(why) = seen.as_ref().err().filter(|_| status.unseen.is_none()) {
-                tracing::warn!(ip = %self.ip, %why, "cannot read the route of a floating IP from its provider");
+        let late = || RoutedError::Unanswered(format!("within {} ms", timeout.as_millis()));
+        let read = M::timeout(timeout, read).await.unwrap_or_else(|_| Err(late()));
+        self.update_status(|status| match &read {
+            Ok(routing) => {
+                // During a move, the address stays at its last known server.
+                let last = status.routing.as_ref().and_then(|view| view.to);
+                let (to, busy) = routing.as_ref().map_or((last, true), |routing| (routing.to, routing.busy));
+                let view = RoutingView { to, busy, after, by: self.me, age: Duration::ZERO, lifetime };
+                (status.routing, status.routing_at, status.read_error) = (Some(view), started, None);
             }
-            let is_done = seen.as_ref().is_ok_and(|seen| seen.to.is_some() && seen.to == owner);
-            status.undone = status.undone.take().filter(|_| !is_done);
-            status.routing_expires = expires;
-            (status.routing, status.unseen) = match seen {
-                Ok(seen) => (Some(seen), None),
-                Err(why) => (None, Some(why)),
-            };
+            Err(error) => {
+                if status.call == Some((after, ProviderCallOutcome::Refused)) {
+                    keep_routing(status, after);
+                }
+                // Log only the first failure, because the error text may differ each time.
+                if !matches!(error, RoutedError::Deferred(_)) && status.read_error.replace(error.to_string()).is_none() {
+                    tracing::warn!(ip = %self.ip, why = %error, "cannot read the route of a floating IP from its provider");
+                }
+            }
         });
+        read.is_err()
     }
 
     /// Makes one provider call, if it is still wanted.
@@ -220,7 +209,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         if !DisabledRules::for_thread().has(DisabledRule::ProviderCallWithoutRecheck)
             && !self.is_still_wanted(call, until).await
         {
-            return ProviderCallOutcome::NotMade;
+            return self.skip(call);
         }
         let until = if DisabledRules::for_thread().has(DisabledRule::ProviderCallWithoutEnd) {
             until + 20 * call.timeout
@@ -229,19 +218,26 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         };
         let rest = until.since(M::boot_now());
         if rest.is_zero() {
-            return ProviderCallOutcome::NotMade;
+            return self.skip(call);
         }
         let late = || RoutedError::Unanswered(format!("within {} ms", call.timeout.as_millis()));
         let called = M::timeout(rest, self.api.route(call, until)).await.unwrap_or_else(|_| Err(late()));
         if let Err(error) = &called {
             tracing::warn!(ip = %self.ip, errand = %call.id, %error, "provider call failed");
         }
-        self.update_status(|status| status.undone = called.as_ref().err().map(ToString::to_string));
+        self.update_status(|status| status.call_error = called.as_ref().err().map(ToString::to_string));
         match called {
             Ok(()) => ProviderCallOutcome::Accepted,
             Err(RoutedError::Refused(_)) => ProviderCallOutcome::Refused,
             Err(RoutedError::Unanswered(_)) => ProviderCallOutcome::Unanswered,
+            Err(RoutedError::Deferred(_)) => self.skip(call),
         }
+    }
+
+    /// Ends a call that sent no request, and therefore needs no read.
+    fn skip(&self, call: &ProviderCall) -> ProviderCallOutcome {
+        self.update_status(|status| keep_routing(status, call.id));
+        ProviderCallOutcome::NotMade
     }
 
     /// Checks through a fresh quorum round that the call is not cancelled and that its token is still the owner's.
@@ -254,5 +250,12 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let known = entry.call.as_ref().is_some_and(|known| known.id == call.id && !known.recalled);
         let owned = entry.owner.as_ref().is_some_and(|owner| owner.token == call.token && !owner.revoked);
         known && owned
+    }
+}
+
+/// Marks the known routing as still valid after a call without effect. Its age stays.
+fn keep_routing(status: &mut ProviderCallStatus, call: ProviderCallId) {
+    if let Some(view) = status.routing.as_mut().filter(|view| view.after.0 + 1 == call.0) {
+        view.after = call;
     }
 }

@@ -3,6 +3,7 @@
 use crate::controller_task::ControllerHandle;
 use crate::machine::NodeRuntime;
 use crate::peers::PeerRpc;
+use crate::provider_calls::ProviderStatusMap;
 use crate::quorum::QuorumWatch;
 use crate::routes::Routes;
 use crate::timing::timing;
@@ -12,8 +13,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus};
-use twinsite_controller::NodeReport;
 use twinsite_controller::report::report_interval;
+use twinsite_controller::{NodeReport, ProviderDigest};
 use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, State, Timing};
 
 /// Every n-th report carries the full list of upstream health votes.
@@ -114,6 +115,8 @@ pub struct Reporter<M: NodeRuntime, P: PeerRpc, O: ProbeSource> {
     pub quorum: QuorumWatch,
     /// Stores the provider routing from the leader's responses.
     pub routes: Routes,
+    /// Exchanges views and request counts with the other nodes.
+    pub provider_statuses: ProviderStatusMap,
     /// Source of the observations.
     pub observations: O,
 }
@@ -138,7 +141,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             let full = is_due && M::boot_now() >= next_full;
             // Take the version before collecting the votes, so that a change in between is sent again.
             let sent = full.then(|| tracker.sending(leader_term));
-            let report = self.observations.report(&self.raft.state(), seq, full);
+            let mut report = self.observations.report(&self.raft.state(), seq, full);
+            *report.provider_requests = self.provider_statuses.requests::<M>();
             if let Some(opinions) = &report.upstreams {
                 let count = u32::try_from(opinions.len()).unwrap_or(u32::MAX);
                 next_full = M::boot_now() + PAUSE_PER_OPINION.saturating_mul(count);
@@ -173,15 +177,20 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
     /// Sends a report to the leader. `full` tracks the acknowledgement if the report carries all health votes.
     fn send(&self, leader: Option<NodeId>, report: NodeReport, full: Option<PendingVotes>, timing: &Timing) {
         let Some(leader) = leader else { return };
-        let (routes, requested) = (self.routes.clone(), M::boot_now());
+        let (routes, statuses, requested) =
+            (self.routes.clone(), self.provider_statuses.clone(), M::boot_now());
+        let adopt = move |digest: ProviderDigest| {
+            statuses.adopt(requested, &digest);
+            routes.update(requested, digest.routes);
+        };
         if leader == self.me {
             if let (Ok(()), Some(full)) = (self.controller_task.report(report), full) {
                 full.taken();
             }
             let (controller_task, raft) = (self.controller_task.clone(), self.raft.clone());
             drop(M::spawn(async move {
-                if let Ok(to) = controller_task.routes(&raft).await {
-                    routes.update(requested, to);
+                if let Ok(digest) = controller_task.provider_digest(&raft).await {
+                    adopt(digest);
                 }
             }));
             return;
@@ -196,7 +205,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 if let Some(full) = full {
                     full.taken();
                 }
-                routes.update(requested, heard.routes);
+                adopt(heard.providers);
             }
         }));
     }

@@ -1318,7 +1318,7 @@ pub struct UnableNode {
 /// One node's view of a provider.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProviderSight {
-    /// The node that queried the provider.
+    /// The reporting node, which has credentials for the provider.
     #[prost(string, tag = "1")]
     pub asked_by: ::prost::alloc::string::String,
     /// The node to which the address is routed; unset if the target is unknown or is not a node.
@@ -1326,7 +1326,7 @@ pub struct ProviderSight {
     pub node: ::core::option::Option<u64>,
     #[prost(string, tag = "3")]
     pub node_name: ::prost::alloc::string::String,
-    /// Whether the provider answered.
+    /// Whether the node knows a current answer of the provider.
     #[prost(bool, tag = "4")]
     pub answered: bool,
     /// Whether a change is in progress at the provider.
@@ -1335,6 +1335,12 @@ pub struct ProviderSight {
     /// Why this node could not move the address; empty if it could.
     #[prost(string, tag = "6")]
     pub trouble: ::prost::alloc::string::String,
+    /// The node that read the last answer. One node reads for all, to keep within the provider's rate limit.
+    #[prost(string, tag = "7")]
+    pub read_by: ::prost::alloc::string::String,
+    /// Age of the last answer; unset if there is none. An old answer counts until a new one arrives.
+    #[prost(uint64, optional, tag = "8")]
+    pub age_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MediaProbe {

@@ -120,13 +120,13 @@ impl Controller {
         self.with_view(now, wall, state, |view, leads| explain::explain(view, self.me, leads, ip)).flatten()
     }
 
-    /// Returns the node to which each routed address points, according to all reports. Empty on a follower.
-    pub fn routes(&self, now: BootTime, wall: WallTime, state: &State) -> BTreeMap<FloatingIpName, NodeId> {
+    /// Returns the summary of all reports about providers. Empty on a follower.
+    pub fn provider_digest(&self, now: BootTime, wall: WallTime, state: &State) -> crate::ProviderDigest {
         let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
-            return BTreeMap::new();
+            return crate::ProviderDigest::default();
         };
         let wall = self.wall(now, wall);
-        provider_calls::routes(&View {
+        provider_calls::digest(&View {
             leader_term,
             index: &self.index,
             state,

@@ -7,6 +7,7 @@ use crate::lease_messages::{Release, ReleaseSource, Renewal};
 use crate::report::{FloatingIpView, NodeReport, ProviderView, RoutingView};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
     ApplyResult, BootTime, ClusterSpec, Command, Event, FloatingIpName, Format, Incarnation, NodeId,
@@ -178,7 +179,8 @@ impl ProviderCalls {
         view: &mut FloatingIpView,
     ) {
         let after = ProviderCallId(entry.last_call.0 - u64::from(entry.call.is_some()));
-        view.routing = Some(RoutingView { to, busy, after });
+        view.routing =
+            Some(RoutingView { to, busy, after, by: node, age: Duration::ZERO, lifetime: Duration::MAX });
         view.call = self.0.get(&node).copied();
         view.provider = Some(ProviderView::Able);
     }

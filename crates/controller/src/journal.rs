@@ -20,8 +20,7 @@ const SHORT_DRAIN: Duration = Duration::from_secs(1);
 /// Timeout for the target to report that it holds the address. The move then continues anyway.
 pub(crate) fn observe_limit(view: &View<'_>, routed: bool) -> Duration {
     let held = (2 * view.timing.lease).max(Duration::from_secs(2));
-    // A provider's routing task takes about a minute, sometimes several (see its documentation). A call takes seconds.
-    if routed { held.max(12 * view.timing.provider_call) } else { held }
+    if routed { held.max(provider_calls::move_limit(view)) } else { held }
 }
 
 /// Timeout for the announcements to settle. The move then continues anyway.

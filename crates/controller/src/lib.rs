@@ -59,8 +59,9 @@ pub use plan::{MovePlanStep, Plan};
 pub use prediction::Prediction;
 pub use report::CertificateView;
 pub use report::{
-    AnnouncedView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport, OutsideView, ProviderView,
-    RedisRole, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView,
+    AnnouncedView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport, OutsideView,
+    ProviderDigest, ProviderView, RedisRole, RedisServerView, RedisView, RoutingView, StoreView,
+    UpstreamView,
 };
 pub use rule_result::RuleResult;
 pub use verdicts::ProbeEvidence;

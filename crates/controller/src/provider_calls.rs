@@ -4,12 +4,11 @@
 //!
 //! At most one call is in flight. The next call is assigned once the last one has ended and a node has
 //! queried the provider since. The provider may still be busy with that call, or with one made from its
-//! console.
+//! console. The newest view of any node counts, regardless of its age, so that a rate limit on reads blocks no move.
 
 use crate::next::NextAction;
-use crate::report::{ProviderView, RoutingView};
+use crate::report::{ProviderDigest, ProviderView, RoutingView};
 use crate::view::View;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
@@ -17,9 +16,14 @@ use twinsite_model::{
     ProviderCallId, ProviderCallOutcome,
 };
 
-/// Pause between provider calls, so that a rejecting provider is not flooded.
-fn pause(view: &View<'_>) -> Duration {
-    view.timing.provider_call / 4
+/// Pause between provider calls, so that a rejecting provider is not flooded. It is longer once every node has failed.
+fn pause(view: &View<'_>, is_any_able: bool) -> Duration {
+    view.timing.provider_call / if is_any_able { 4 } else { 1 }
+}
+
+/// Time allowed for a provider to move an address. A task takes about a minute, sometimes several.
+pub(crate) fn move_limit(view: &View<'_>) -> Duration {
+    12 * view.timing.provider_call
 }
 
 /// Returns the next action for the routing of an address.
@@ -83,13 +87,31 @@ fn reported_outcome(
     (report.incarnation == call.incarnation && id == call.id).then_some(end)
 }
 
-/// Returns each node with a fresh report that has queried the provider, and the routing that it observed.
+/// Returns each node with a fresh report that has credentials and knows a routing, with that routing at its present age.
 fn routing_reports<'a>(
     view: &'a View<'a>,
     ip: &'a FloatingIpName,
-) -> impl Iterator<Item = (NodeId, &'a RoutingView)> + use<'a> {
-    let nodes = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
-    nodes.filter_map(move |report| Some((report.node, report.floating_ips.get(ip)?.routing.as_ref()?)))
+) -> impl Iterator<Item = (NodeId, RoutingView)> + use<'a> {
+    view.spec.nodes.iter().filter_map(move |node| {
+        let routing = view.fresh_report(node.id)?.floating_ips.get(ip)?.routing.as_ref()?;
+        let (arrived, _) = view.leader_term.report(node.id)?;
+        Some((node.id, routing.older_by(view.now.since(arrived))))
+    })
+}
+
+fn last_call(view: &View<'_>, ip: &FloatingIpName) -> ProviderCallId {
+    view.state.floating_ips.get(ip).map_or(ProviderCallId(0), |entry| entry.last_call)
+}
+
+/// Returns the newest routing that any node knows.
+fn newest(view: &View<'_>, ip: &FloatingIpName) -> Option<RoutingView> {
+    let known =
+        routing_reports(view, ip).map(|(_, seen)| seen).filter(|seen| seen.after <= last_call(view, ip));
+    known.max_by_key(RoutingView::rank)
+}
+
+fn is_unable(view: &View<'_>, ip: &FloatingIpName, node: NodeId) -> bool {
+    unable(view, ip).any(|(unable, _)| unable == node)
 }
 
 /// Returns the nodes that have credentials but could not move the address, each with the reason.
@@ -107,7 +129,8 @@ pub(crate) fn unable<'a>(
 /// Returns the reason why no node can reach the provider of an address. Returns `None` if one can, or if the
 /// address is not routed.
 pub(crate) fn no_caller_reason(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
-    if !ip.provider.is_routed() || routing_reports(view, &ip.name).next().is_some() {
+    let is_reached = |(node, seen): (_, RoutingView)| seen.is_current() || !is_unable(view, &ip.name, node);
+    if !ip.provider.is_routed() || routing_reports(view, &ip.name).any(is_reached) {
         return None;
     }
     let why: Vec<_> =
@@ -159,50 +182,57 @@ pub(crate) enum Route {
     To(NodeId),
     /// Routed to a target outside the cluster.
     Elsewhere,
-    /// Unknown: no node has queried the provider since the last call, the provider is busy, or the reports disagree.
+    /// Unknown: no node has queried the provider since the last call, or the provider is busy.
     Unsettled,
 }
 
-/// Returns the routing of an address according to all queries since the last provider call.
+/// Returns the routing of an address according to the newest query since the last provider call.
 pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
-    let last = view.state.floating_ips.get(ip).map_or(ProviderCallId(0), |entry| entry.last_call);
-    let mut current = routing_reports(view, ip).map(|(_, seen)| seen).filter(|seen| seen.after >= last);
-    let Some(first) = current.next() else { return Route::Unsettled };
-    if first.busy || current.any(|other| other.busy || other.to != first.to) {
-        return Route::Unsettled;
+    match newest(view, ip).filter(|seen| !seen.busy && seen.after == last_call(view, ip)) {
+        Some(seen) => seen.to.map_or(Route::Elsewhere, Route::To),
+        None => Route::Unsettled,
     }
-    first.to.map_or(Route::Elsewhere, Route::To)
 }
 
-/// Returns the node to which each routed address points. Addresses with unknown routing are omitted.
-pub(crate) fn routes(view: &View<'_>) -> BTreeMap<FloatingIpName, NodeId> {
-    let routed = view.spec.floating_ips.iter().filter(|ip| ip.provider.is_routed());
-    let to = routed.filter_map(|ip| match route(view, &ip.name) {
-        Route::To(node) => Some((ip.name.clone(), node)),
-        Route::Elsewhere | Route::Unsettled => None,
-    });
-    to.collect()
+/// Returns the summary of all reports about providers.
+pub(crate) fn digest(view: &View<'_>) -> ProviderDigest {
+    let mut digest = ProviderDigest::default();
+    for ip in view.spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
+        let Some(seen) = newest(view, &ip.name) else { continue };
+        if let (true, Route::To(node)) = (seen.is_current(), route(view, &ip.name)) {
+            digest.routes.insert(ip.name.clone(), node);
+        }
+        digest.views.insert(ip.name.clone(), seen);
+    }
+    for (_, report) in view.leader_term.reports() {
+        digest.requests.merge(&report.provider_requests);
+    }
+    digest.requests.prune(view.wall());
+    digest
 }
 
 fn compare(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, last: ProviderCallId) -> NextAction {
+    let since = view.leader_term.provider_call_since(ip);
     match route(view, ip) {
         Route::To(node) if node == owner.node => return NextAction::default(),
         Route::To(_) | Route::Elsewhere => {}
         Route::Unsettled => {
-            return NextAction::wait(None, "the provider to report that its previous call is done");
+            // If no node can read, the last call counts as done after the usual duration of a move.
+            let is_unread = newest(view, ip).is_some_and(|seen| seen.after < last || !seen.is_current());
+            let overdue = since.filter(|_| is_unread).map(|since| since + move_limit(view));
+            if overdue.is_none_or(|overdue| view.now < overdue) {
+                return NextAction::wait(overdue, "the provider to report that its previous call is done");
+            }
         }
-    }
-    let may_ask =
-        view.leader_term.provider_call_since(ip).map_or(BootTime::default(), |since| since + pause(view));
-    if last > ProviderCallId(0) && view.now < may_ask {
-        return NextAction::wait(Some(may_ask), "the minimum interval between provider calls to pass");
     }
     // Rotate through the nodes, starting with the owner, so that a failing node is not chosen every time. A
     // node that reports a problem is chosen only if there is no other.
     let mut able: Vec<_> = routing_reports(view, ip).map(|(node, _)| node).collect();
-    let says_no = |node: &NodeId| unable(view, ip).any(|(unable, _)| unable == *node);
-    if !able.iter().all(says_no) {
-        able.retain(|node| !says_no(node));
+    let is_any_able = able.iter().any(|node| !is_unable(view, ip, *node));
+    able.retain(|node| !is_any_able || !is_unable(view, ip, *node));
+    let may_ask = since.map_or(BootTime::default(), |since| since + pause(view, is_any_able));
+    if last > ProviderCallId(0) && view.now < may_ask {
+        return NextAction::wait(Some(may_ask), "the minimum interval between provider calls to pass");
     }
     able.sort_by_key(|node| (*node != owner.node, *node));
     let Some(by) = able.get(last.0 as usize % able.len().max(1)).copied() else {

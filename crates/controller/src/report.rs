@@ -1,11 +1,13 @@
 //! A node's report to the leader. It carries observations, never conclusions.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_model::{
     CertificateSerial, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId,
-    ProviderCallOutcome, RedisIncarnation, Revision, RoomKey, Timing, Token, UpstreamName, WallTime,
+    ProviderCallOutcome, RedisIncarnation, RequestLog, Revision, RoomKey, Timing, Token, UpstreamName,
+    WallTime,
 };
 
 /// Maximum length of a detail line that is kept from a report, in characters.
@@ -69,6 +71,8 @@ pub struct NodeReport {
     pub redis: RedisView,
     /// The certificate that the node uses; `None` if it is not reported.
     pub certificate: Option<CertificateView>,
+    /// Recent requests of all nodes to providers, as far as this node knows them.
+    pub provider_requests: Box<RequestLog>,
 }
 
 /// A node's observations of the managed Redis.
@@ -164,7 +168,7 @@ pub struct FloatingIpView {
     pub held: Option<Token>,
     /// The token for which the drain has completed, with no traffic left in flight.
     pub drained: Option<Token>,
-    /// The provider's routing, if the address is routed and the provider responded.
+    /// The newest routing that the node knows, if it has credentials for the address.
     pub routing: Option<RoutingView>,
     /// This incarnation's last finished provider call and its outcome.
     pub call: Option<(ProviderCallId, ProviderCallOutcome)>,
@@ -217,6 +221,41 @@ pub struct RoutingView {
     pub busy: bool,
     /// The latest provider call that the node knew to have ended before its query.
     pub after: ProviderCallId,
+    /// The node that queried the provider.
+    pub by: NodeId,
+    /// Time since the query.
+    pub age: Duration,
+    /// Age up to which announcements may follow this view. The next query is due long before.
+    pub lifetime: Duration,
+}
+
+impl RoutingView {
+    /// Returns the view as it is some time later.
+    #[must_use]
+    pub fn older_by(&self, time: Duration) -> Self {
+        Self { age: self.age.saturating_add(time), ..*self }
+    }
+
+    /// Whether the view is within its lifetime.
+    pub fn is_current(&self) -> bool {
+        self.age < self.lifetime
+    }
+
+    /// Returns a key by which a newer view is greater.
+    pub fn rank(&self) -> (ProviderCallId, Reverse<Duration>) {
+        (self.after, Reverse(self.age))
+    }
+}
+
+/// The leader's summary of all reports about providers. Every node receives it in response to its own report.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ProviderDigest {
+    /// The node to which each address is routed. Unsettled and expired routings are omitted.
+    pub routes: BTreeMap<FloatingIpName, NodeId>,
+    /// The newest view of each address.
+    pub views: BTreeMap<FloatingIpName, RoutingView>,
+    /// Recent requests of all nodes.
+    pub requests: RequestLog,
 }
 
 /// Result of an external probe of an address.
@@ -291,6 +330,7 @@ impl NodeReport {
             load: LoadView::default(),
             redis: RedisView::default(),
             certificate: None,
+            provider_requests: Box::default(),
         }
     }
 }

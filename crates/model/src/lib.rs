@@ -24,6 +24,7 @@ pub mod principal;
 pub mod provider_call;
 pub mod redis;
 pub mod rendezvous;
+mod request_log;
 mod schema;
 pub mod spec;
 pub mod state;
@@ -56,6 +57,7 @@ pub use provider_call::{ProviderCall, ProviderCallOutcome};
 pub use redis::{
     RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
 };
+pub use request_log::{RequestLog, RequestSlot};
 pub use spec::ClusterSpec;
 pub use state::{EarlierSpec, Pin, State, Verdict};
 pub use ticket_keys::{TicketKey, TicketSecret};

@@ -56,6 +56,31 @@ pub struct ReportRequest {
     /// Whether an upstream of the node's site accepts connections.
     #[prost(bool, tag = "42")]
     pub site_reachable: bool,
+    #[prost(message, optional, tag = "43")]
+    pub provider_requests: ::core::option::Option<ProviderRequests>,
+}
+/// Recent requests of all nodes to providers. Copies merge by keeping the larger value of each entry.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProviderRequests {
+    #[prost(message, repeated, tag = "1")]
+    pub counts: ::prost::alloc::vec::Vec<ProviderRequestCount>,
+    /// End of the pause that a provider has demanded for a budget, in milliseconds since 1970.
+    #[prost(map = "string, uint64", tag = "2")]
+    pub pauses_ms: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProviderRequestCount {
+    /// Name of the rate limit.
+    #[prost(string, tag = "1")]
+    pub budget: ::prost::alloc::string::String,
+    /// Random number of the sending process.
+    #[prost(fixed64, tag = "2")]
+    pub sender: u64,
+    /// Time at which the requests no longer count, in milliseconds since 1970.
+    #[prost(uint64, tag = "3")]
+    pub expires_ms: u64,
+    #[prost(uint32, tag = "4")]
+    pub count: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnannouncedInstance {
@@ -208,6 +233,15 @@ pub struct ReportedRouting {
     /// The newest provider call that had ended before this query.
     #[prost(uint64, tag = "3")]
     pub after: u64,
+    /// The node that queried the provider; 0 for the reporting node.
+    #[prost(uint64, tag = "4")]
+    pub by: u64,
+    /// Time since the query, in nanoseconds.
+    #[prost(uint64, tag = "5")]
+    pub age_ns: u64,
+    /// Age up to which announcements may follow this routing, in nanoseconds; 0 if the sender reports only current ones.
+    #[prost(uint64, tag = "6")]
+    pub lifetime_ns: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedAnnouncement {
@@ -229,6 +263,14 @@ pub struct ReportResponse {
     /// Set by the leader: the node to which each floating IP is routed, according to all nodes that queried the provider.
     #[prost(map = "string, uint64", tag = "3")]
     pub routes: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+    /// Set by the leader: the newest routing of each floating IP.
+    #[prost(map = "string, message", tag = "4")]
+    pub routings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ReportedRouting,
+    >,
+    #[prost(message, optional, tag = "5")]
+    pub provider_requests: ::core::option::Option<ProviderRequests>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewRequest {

@@ -1,7 +1,7 @@
 //! The provider's clock, which may run faster than real time.
 //!
-//! Tasks, hourly rate limits and key lifetimes use this clock. The time of day that the provider reports and
-//! checks signatures against is real time, because its clients' clocks are real.
+//! Tasks and key lifetimes use this clock. Rate limits, login blocks and the time of day are in real time, because the
+//! clients' clocks are real.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -85,6 +85,11 @@ impl Clock {
 
     pub(crate) fn now(&self) -> ScaledInstant {
         ScaledInstant(self.started.elapsed().mul_f64(self.scale.0))
+    }
+
+    /// Returns the real time since the start, for limits.
+    pub(crate) fn uptime(&self) -> Duration {
+        self.started.elapsed()
     }
 
     /// Converts a scaled instant to real time.

@@ -180,6 +180,8 @@ pub struct OvhAccessConfig {
     pub clock_tolerance: HumanDuration,
     /// Lifetime of a token.
     pub token_lasts: HumanDuration,
+    /// Number of calls per minute of real time that one consumer key may make; 0 for no limit.
+    pub requests_per_minute: u32,
 }
 
 impl Default for OvhAccessConfig {
@@ -189,6 +191,7 @@ impl Default for OvhAccessConfig {
             accounts: Vec::new(),
             clock_tolerance: HumanDuration(Duration::from_secs(30)),
             token_lasts: HumanDuration(Duration::from_hours(1)),
+            requests_per_minute: 60,
         }
     }
 }
@@ -246,11 +249,21 @@ pub struct RobotConfig {
     pub password: Option<SimulatorSecret>,
     /// When a move is answered.
     pub answers: RobotResponseMode,
+    /// Whether a move is cancelled when its caller disconnects. Hetzner does not document this, so the worse case is the default.
+    pub cancels_on_disconnect: bool,
+    /// Duration of the block after three wrong passwords, in real time.
+    pub login_block: HumanDuration,
 }
 
 impl Default for RobotConfig {
     fn default() -> Self {
-        Self { user: "#ws+simulator".to_owned(), password: None, answers: RobotResponseMode::WhenRouted }
+        Self {
+            user: "#ws+simulator".to_owned(),
+            password: None,
+            answers: RobotResponseMode::WhenRouted,
+            cancels_on_disconnect: true,
+            login_block: HumanDuration(Duration::from_mins(10)),
+        }
     }
 }
 

@@ -3,7 +3,6 @@
 
 use crate::block::AddressBlock;
 use crate::call::{ApiRequest, ApiResponse, CallContext, Reply, path_segments};
-use crate::clock::ScaledInstant;
 use crate::config::{Config, RobotResponseMode, SimulatedServer};
 use crate::faults::ApiFault;
 use crate::ovh::basic;
@@ -16,13 +15,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_model::spec::ServerName;
 
-/// Hourly limits for reads and writes.
+/// Hourly limits for reads, writes and the list of servers.
 const READS_MAX: u32 = 100;
 const WRITES_MAX: u32 = 50;
+const SERVER_LISTS_MAX: u32 = 200;
 const HOUR: Duration = Duration::from_hours(1);
-/// Number of wrong passwords that blocks a client address, and the duration of the block.
+/// Number of wrong passwords that blocks a client address.
 const WRONG_MAX: u32 = 3;
-const BLOCKED_FOR: Duration = Duration::from_mins(10);
 /// Maximum number of client addresses whose failed logins are tracked.
 const WATCHED_MAX: usize = 1_000;
 
@@ -30,7 +29,7 @@ const WATCHED_MAX: usize = 1_000;
 pub(crate) struct RobotAuthenticator {
     user: String,
     password: SimulatorSecret,
-    wrong: BTreeMap<IpAddr, (u32, ScaledInstant)>,
+    wrong: BTreeMap<IpAddr, (u32, Duration)>,
 }
 
 impl RobotAuthenticator {
@@ -38,11 +37,12 @@ impl RobotAuthenticator {
         Self { user: user.to_owned(), password, wrong: BTreeMap::new() }
     }
 
-    fn check(&mut self, call: &ApiRequest, call_context: &CallContext<'_>) -> Result<(), ApiResponse> {
+    fn check(&mut self, call: &ApiRequest, call_context: &mut CallContext<'_>) -> Result<(), ApiResponse> {
         let refused = || error(401, "UNAUTHORIZED", "Unauthorized");
         let (count, since) = self.wrong.get(&call.from).copied().unwrap_or_default();
-        let (has_waited, is_blocked) = (since.until(call_context.now) >= BLOCKED_FOR, count >= WRONG_MAX);
-        if is_blocked && !has_waited {
+        let (now, is_blocked) = (call_context.clock.uptime(), count >= WRONG_MAX);
+        if is_blocked && now.saturating_sub(since) < call_context.config.robot.login_block.0 {
+            call_context.limits.violations += 1;
             return Err(refused());
         }
         let expired = call_context.schedule.now(call_context.now).any(|trouble| match trouble {
@@ -60,7 +60,7 @@ impl RobotAuthenticator {
             self.wrong.pop_first();
         }
         let count = if is_blocked { 1 } else { count + 1 };
-        self.wrong.insert(call.from, (count, call_context.now));
+        self.wrong.insert(call.from, (count, now));
         Err(refused())
     }
 }
@@ -84,6 +84,10 @@ fn dispatch(
     let pieces = path_segments(&call.path);
     let pieces: Vec<&str> = pieces.iter().map(String::as_str).collect();
     let block = match pieces[..] {
+        ["", "server"] if call.method == Method::GET => {
+            rate("GET server", SERVER_LISTS_MAX, call_context)?;
+            return Ok(Reply::Now(ApiResponse::json(StatusCode::OK, &servers(call_context.config))));
+        }
         ["", "failover"] => None,
         ["", "failover", ip] => {
             let ip: Option<IpAddr> = ip.parse().ok();
@@ -92,7 +96,8 @@ fn dispatch(
         }
         _ => return Err(error(404, "NOT_FOUND", "Not found")),
     };
-    let rate = |call_context: &mut CallContext<'_>, most| rate(call, block.is_some(), most, call_context);
+    let endpoint = format!("{} {}", call.method, if block.is_some() { "address" } else { "list" });
+    let rate = |call_context: &mut CallContext<'_>, most| rate(&endpoint, most, call_context);
     match (&call.method, block) {
         (&Method::GET, None) => {
             rate(call_context, READS_MAX)?;
@@ -176,21 +181,21 @@ fn begin(
     Ok(Reply::Now(ApiResponse::json(StatusCode::OK, &described)))
 }
 
-/// Counts a call against the hourly limit. The list endpoint and the single-address endpoint are counted separately.
-fn rate(
-    call: &ApiRequest,
-    is_one: bool,
-    most: u32,
-    call_context: &mut CallContext<'_>,
-) -> Result<(), ApiResponse> {
+fn servers(config: &Config) -> Value {
+    let describe = |server: &SimulatedServer| json!({ "server": { "server_ip": server.ip, "server_ipv6_net": server.ipv6_net, "server_number": server.number } });
+    config.servers.iter().map(describe).collect()
+}
+
+/// Counts a call against the hourly limit of its endpoint.
+fn rate(endpoint: &str, most: u32, call_context: &mut CallContext<'_>) -> Result<(), ApiResponse> {
     let other = call_context.schedule.now(call_context.now).find_map(|trouble| match trouble {
         ApiFault::RateLimit { most, per } => Some((*most, per.0)),
         _ => None,
     });
     let (most, per) = other.unwrap_or((most, HOUR));
-    let counted =
-        call_context.limits.count(&format!("{} {is_one}", call.method), most, per, call_context.now);
-    counted.map_err(|_| limited(most, call_context.clock.real_duration(per)))
+    let counted = call_context.limits.count(endpoint, most, per, call_context.clock.uptime());
+    call_context.limits.violations += u64::from(counted.is_err() && other.is_none());
+    counted.map_err(|_| limited(most, per))
 }
 
 /// The server that a move names, by its main address.

@@ -7,7 +7,7 @@ use crate::config::Config;
 use crate::faults::{ApiFault, UnreachableMode};
 use crate::limit::RateLimiter;
 use crate::schedule::Schedule;
-use crate::world::{ProviderState, TaskId, seeded_rng};
+use crate::world::{ProviderState, Status, TaskId, seeded_rng};
 use crate::{ovh, robot};
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -163,11 +163,23 @@ impl SimulatorContext {
 
     /// Waits for a task to end and returns the response to the call that started it.
     pub(crate) async fn answer_after(&self, id: TaskId) -> ApiResponse {
+        let _cancels = self.config.robot.cancels_on_disconnect.then(|| CancelOnDrop(self, id));
         self.wait_while(|state, _| state.world.task(id).is_some_and(|task| !task.status.is_final())).await;
         let state = self.state();
         match state.world.task(id) {
             Some(task) => robot::answer_after(task, &state.world, &self.config),
             None => robot::simulated(500),
+        }
+    }
+}
+
+/// Cancels a task that is unfinished when its caller disconnects.
+struct CancelOnDrop<'a>(&'a SimulatorContext, TaskId);
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        if self.0.state().world.end(self.1, Status::Cancelled, self.0.clock.now()) {
+            self.0.changed();
         }
     }
 }

@@ -31,6 +31,9 @@ pub struct View {
     pub calls: u64,
     /// Number of rejected calls.
     pub refused: u64,
+    /// Number of calls that broke a rate limit or hit a login block, without an injected fault.
+    #[serde(default)]
+    pub over_limit: u64,
 }
 
 /// An address.
@@ -87,5 +90,6 @@ pub(crate) fn view(shared: &SimulatorContext) -> View {
         troubles: state.schedule.view(now),
         calls: state.calls,
         refused: state.refused,
+        over_limit: state.limits.violations,
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use twinsite_model::NodeName;
 use twinsite_model::spec::ServerName;
 use twinsite_provider_simulator::{
-    Address, Config, PORT, SimulatedProvider as Api, SimulatedServer, Simulator, SimulatorStartError,
+    Address, Config, Delay, PORT, SimulatedProvider as Api, SimulatedServer, Simulator, SimulatorStartError,
 };
 
 /// An error of the simulated provider.
@@ -78,7 +78,12 @@ impl LabProvider {
             return Err(LabProviderError::Name("no node may own the address".to_owned()));
         };
         let block = layout.floating.ip().to_string().parse().map_err(|error| wrong(&error))?;
+        let mut tasks = Config::default().tasks;
+        if plan.api == Api::HetznerRobot {
+            tasks.takes = Delay::Between(Duration::from_secs(40), Duration::from_mins(1));
+        }
         let config = Config {
+            tasks,
             listen: SocketAddr::new(layout.gateway(), PORT),
             time_scale: plan.time_scale,
             namespace: Some(lab.clients()),
@@ -142,6 +147,12 @@ impl LabProvider {
             !address.is_busy
                 && address.routed_to.as_ref().and_then(|server| self.nodes.get(server)) == Some(node)
         })
+    }
+
+    /// Returns the number of all calls, and of those that broke one of the provider's limits.
+    pub fn calls(&self) -> (u64, u64) {
+        let view = self.simulator.view();
+        (view.calls, view.over_limit)
     }
 
     /// Returns how much of a period the provider spent on moves.

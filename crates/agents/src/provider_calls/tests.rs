@@ -3,6 +3,7 @@
 use super::*;
 use crate::single_node::{NoPeers, SingleNode, wait_until};
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use tokio::sync::watch;
 use twinsite_consensus::TokioRuntime;
@@ -23,6 +24,8 @@ struct FakeProvider {
     calls: Mutex<Vec<ProviderCallId>>,
     /// Calls are rejected while this is set.
     refuses: AtomicBool,
+    /// Reads are rejected while this is set.
+    is_limited: AtomicBool,
     /// Calls hang while this is set.
     hangs: watch::Sender<bool>,
 }
@@ -36,6 +39,9 @@ impl FakeProvider {
 impl RoutedApi for FakeProvider {
     fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
         self.looks.fetch_add(1, Ordering::Relaxed);
+        if self.is_limited.load(Ordering::Relaxed) {
+            return Box::pin(std::future::ready(Err(RoutedError::Refused("429".to_owned()))));
+        }
         let to = *self.to.lock().unwrap();
         Box::pin(std::future::ready(Ok(Routing { to, busy: false })))
     }
@@ -238,14 +244,17 @@ async fn cancelled_or_revoked_calls_are_not_made() {
     assert_eq!(away.provider.calls().len(), 2);
 }
 
-/// A host that resumes from a suspend must not announce an address based on stale routing.
-#[test]
-fn routing_expires_and_the_result_of_a_call_does_not() {
-    let at = |seconds| BootTime(Duration::from_secs(seconds));
-    let routing = Some(RoutingView { to: Some(NodeId(1)), busy: false, after: ProviderCallId(1) });
-    let call = Some((ProviderCallId(1), ProviderCallOutcome::Accepted));
-    let status =
-        ProviderCallStatus { routing, routing_expires: at(35), call, ..ProviderCallStatus::default() };
-    assert_eq!(status.at(at(34)), status);
-    assert_eq!(status.at(at(35)), ProviderCallStatus { routing: None, ..status });
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_read_keeps_the_last_routing_across_a_rejected_call() {
+    let away = RunnerFixture::start().await;
+    wait_until("a read", || away.status().routing.is_some()).await;
+    away.provider.is_limited.store(true, Ordering::Relaxed);
+    away.provider.refuses.store(true, Ordering::Relaxed);
+    let call = away.send(LONG).await;
+    away.ends(call, ProviderCallOutcome::Refused).await;
+    away.end(call, ProviderCallOutcome::Refused).await;
+    wait_until("the kept routing", || away.status().routing.is_some_and(|seen| seen.after == call)).await;
+    assert!(away.status().read_error.unwrap().contains("429"));
+    away.provider.is_limited.store(false, Ordering::Relaxed);
+    wait_until("the end of the error", || away.status().read_error.is_none()).await;
 }

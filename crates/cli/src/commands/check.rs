@@ -10,7 +10,7 @@ use crate::error::{CliError, Exit};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
-use twinsite_floating_ip::routed::preflight_check_routed;
+use twinsite_floating_ip::routed::{RoutedError, preflight_check_routed};
 use twinsite_floating_ip::{HostFinding, packets_are_not_forwarded, preflight_check};
 use twinsite_host::config::{self, HostConfig};
 use twinsite_host::identity::TlsCredentials;
@@ -171,6 +171,9 @@ fn check_floating_ips(loaded: &HostConfig) -> Vec<(FloatingIpName, HostFinding)>
     found.collect()
 }
 
+/// Finding for an address whose check the rate limit has prevented.
+const NOT_CHECKED: &str = "its servers were not checked, to keep within the provider's rate limit";
+
 /// Asks the providers where the addresses are routed and whether they can be moved. Read-only.
 fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
     let provider_clients = ProviderClients::new(&loaded.node.provider)?;
@@ -186,8 +189,12 @@ fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
         for (ip, way) in ways {
             match timeout(RESPONSE_TIMEOUT, way.routing()).await {
                 Ok(Ok(_)) => {
-                    let findings = timeout(RESPONSE_TIMEOUT, way.preflight_check()).await.unwrap_or_default();
+                    let findings =
+                        way.preflight_check().await.unwrap_or_else(|| vec![NOT_CHECKED.to_owned()]);
                     found.warnings.extend(findings.iter().map(|what| format!("floating IP `{ip}`: {what}")));
+                }
+                Ok(Err(RoutedError::Deferred(_))) => {
+                    found.warnings.push(format!("floating IP `{ip}`: {NOT_CHECKED}"));
                 }
                 Ok(Err(error)) => found.problems.push(format!("floating IP `{ip}`: {error}")),
                 Err(_) => found.problems.push(format!("floating IP `{ip}`: its provider does not respond")),

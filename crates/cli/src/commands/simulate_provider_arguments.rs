@@ -44,7 +44,7 @@ sets real kernel routes to it, which needs root.")]
   twinsite simulate-provider hetzner-robot --config simulator.toml --time-scale 10
 
 As at Hetzner, a move call returns once the address is routed, and the limit is 50 moves per hour.
---time-scale also shortens that hour.")]
+--time-scale speeds up moves, but does not shorten that hour.")]
     HetznerRobot(SimulatorArguments),
     /// Show the routing of addresses, the tasks and the injected faults
     #[command(after_help = "Examples:

@@ -393,17 +393,16 @@ impl StatusSnapshot {
     }
 }
 
-/// Formats the routing that each node reads from the provider, and the nodes that failed to move the address.
+/// Formats the newest routing, and the nodes that failed to move the address.
 fn provider_text(sights: &[v1::ProviderSight]) -> String {
-    let mut seen = std::collections::BTreeMap::<String, Vec<&str>>::new();
-    for sight in sights.iter().filter(|sight| sight.answered) {
+    let mut text = String::new();
+    let known = sights.iter().filter(|sight| sight.answered || sight.age_ms.is_some());
+    if let Some(sight) = known.min_by_key(|sight| sight.age_ms) {
         let to = if sight.node.is_some() { &*sight.node_name } else { "no node" };
         let busy = if sight.busy { " (being changed)" } else { "" };
-        seen.entry(format!("routes it to {to}{busy}")).or_default().push(&sight.asked_by);
-    }
-    let mut text = String::new();
-    for (what, by) in seen {
-        text.push_str(&format!("  provider   {what}, seen by {}\n", by.join(" ")));
+        let by = if sight.read_by.is_empty() { &sight.asked_by } else { &sight.read_by };
+        let age = sight.age_ms.map(|age| format!(" {} s ago", age / 1_000)).unwrap_or_default();
+        text.push_str(&format!("  provider   routes it to {to}{busy}, seen by {by}{age}\n"));
     }
     for sight in sights.iter().filter(|sight| !sight.trouble.is_empty()) {
         text.push_str(&format!("  PROVIDER   {} could not move it: {}\n", sight.asked_by, sight.trouble));
@@ -417,6 +416,8 @@ fn provider_json(sight: &v1::ProviderSight) -> Value {
         "answered": sight.answered,
         "node": sight.node.map(|_| &sight.node_name),
         "busy": sight.busy,
+        "read_by": (!sight.read_by.is_empty()).then_some(&sight.read_by),
+        "age_ms": sight.age_ms,
         "trouble": (!sight.trouble.is_empty()).then_some(&sight.trouble),
     })
 }
@@ -504,6 +505,8 @@ mod tests {
             answered: trouble.is_empty(),
             busy: false,
             trouble: trouble.to_owned(),
+            read_by: "wit-1".to_owned(),
+            age_ms: node.map(|_| 12_345),
         };
         let all = [
             sight("gra-1", Some(1), ""),
@@ -512,7 +515,7 @@ mod tests {
         ];
         assert_eq!(
             provider_text(&all),
-            "  provider   routes it to gra-1, seen by gra-1 wit-1\n  PROVIDER   sbg-1 could not move it: the key has ended\n"
+            "  provider   routes it to gra-1, seen by wit-1 12 s ago\n  PROVIDER   sbg-1 could not move it: the key has ended\n"
         );
         assert_eq!(provider_text(&[]), "");
     }

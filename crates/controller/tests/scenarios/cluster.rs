@@ -51,6 +51,8 @@ pub(crate) struct Provider {
     pub(crate) busy: bool,
     /// Nodes that cannot reach the provider.
     pub(crate) unseen_by: BTreeSet<NodeId>,
+    /// The last routing that the nodes could read, while a rate limit rejects all reads.
+    pub(crate) last_read: Option<twinsite_controller::RoutingView>,
     /// Nodes with read-only credentials.
     pub(crate) bars: BTreeSet<NodeId>,
     /// Whether calls reach the provider and get a response.
@@ -132,6 +134,9 @@ impl Provider {
             to => self.to = to.or(self.to),
         }
         self.calls.report(node, entry, self.to, self.busy, view);
+        if self.last_read.is_some() {
+            view.routing.clone_from(&self.last_read);
+        }
         if self.bars.contains(&node) {
             view.provider = unable("the key may not move it");
         }
@@ -398,7 +403,11 @@ impl Cluster {
 
     /// Returns the routing that the leader reports to the nodes.
     pub(crate) fn route(&self) -> Option<NodeId> {
-        self.core.leader.routes(BootTime(self.now), self.wall(), &self.core.state).remove(&ip())
+        self.core
+            .leader
+            .provider_digest(BootTime(self.now), self.wall(), &self.core.state)
+            .routes
+            .remove(&ip())
     }
 
     pub(crate) fn owner(&self) -> Option<Owner> {

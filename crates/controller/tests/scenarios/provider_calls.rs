@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;
-use twinsite_controller::{Alarm, Forecast, NoMoveReason, Notice, OperatorAction};
+use twinsite_controller::{Alarm, Forecast, NoMoveReason, Notice, OperatorAction, RoutingView};
 use twinsite_model::spec::{NodeKind, ProviderKind};
 use twinsite_model::{
     Command, Format, Generation, MoveKind, MoveTarget, NodeId, Outcome, ProviderCall, ProviderCallId,
@@ -268,4 +268,24 @@ fn provider_routing_verifies_a_move_without_external_probes() {
     cluster.run_until("the move", |cluster| cluster.is_settled() && cluster.owner_node() == Some(SBG_1));
     let last = cluster.core.state.history.back().unwrap();
     assert_eq!(last.ended.map(|(_, outcome)| outcome), Some(Outcome::Verified), "{last:?}");
+}
+
+#[test]
+fn the_last_routing_counts_while_no_node_may_read() {
+    let mut cluster = routed();
+    let (after, age, lifetime) = (ProviderCallId(1), Duration::from_mins(30), Duration::from_mins(1));
+    cluster.provider.last_read =
+        Some(RoutingView { to: Some(GRA_1), busy: false, after, by: GRA_1, age, lifetime });
+    cluster.run(Duration::from_secs(1));
+    assert_eq!((cluster.route(), pending(&cluster)), (None, None), "too old for announcements only");
+    move_to(&mut cluster, SBG_1);
+    cluster.run_until("the call", |cluster| cluster.provider.to == Some(SBG_1));
+
+    // The result of that call is unknown. The next call waits for the usual duration of a move, and no longer.
+    cluster.provider.to = None;
+    let limit = 12 * cluster.core.state.spec.as_ref().unwrap().timing().provider_call;
+    cluster.run(limit.saturating_sub(Duration::from_secs(1)));
+    assert_eq!(sent(&cluster).len(), 2);
+    cluster.run(Duration::from_secs(3));
+    assert_eq!((sent(&cluster).len(), cluster.provider.to), (3, Some(SBG_1)));
 }

@@ -18,6 +18,7 @@ use twinsite_testbed::measure::announced::SettledPeriod;
 use twinsite_testbed::measure::hosts::{Period, find as who_answered};
 use twinsite_testbed::measure::{Kind, Recording, gap};
 use twinsite_testbed::process::ProcessName;
+use twinsite_testbed::provider::LabProvider;
 
 /// How long after the end of a move the last instance may take to announce the right address.
 const ANNOUNCE_GRACE: Duration = Duration::from_millis(500);
@@ -318,7 +319,7 @@ impl Run<'_> {
             return Vec::new();
         };
         let moves = super::verdict::moves(&self.journal.items());
-        let checks = super::verdict::expectations(
+        let mut checks = super::verdict::expectations(
             &self.scenario.expect,
             |node| self.layout.node(node).map(|node| &node.site),
             &self.before,
@@ -326,6 +327,12 @@ impl Run<'_> {
             &self.roles.other_site,
             moves,
         );
+        if let Some((calls, over_limit)) = self.backend.provider().map(LabProvider::calls) {
+            let line = format!(
+                "{over_limit} of {calls} provider calls so far broke a rate limit or hit a login block"
+            );
+            checks.push(Check { name: "provider_limits".into(), holds: over_limit == 0, line });
+        }
         self.broken.extend(checks.iter().filter(|check| !check.holds).map(|check| check.line.clone()));
         checks
     }

@@ -72,6 +72,7 @@ exercises![
     "provider-site-loss",
     "provider-switchover",
     "provider-hetzner",
+    "provider-hetzner-switchover",
     "provider-foreign-move",
     "provider-key-expired",
     "provider-witness-only",

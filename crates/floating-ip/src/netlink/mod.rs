@@ -8,7 +8,7 @@
 //!    during the lease (milliseconds).
 //! 2. A wall-clock deadline in the next rule, written in the same transaction. It covers a stall between
 //!    checking the lease and writing the element (milliseconds).
-//! 3. The lifetime of the address (seconds). It covers a flush of the packet filter.
+//! 3. The lifetime of the address (seconds, or longer on an idle processor). It covers a flush of the packet filter.
 //!
 //! A blocked ("dark") address is not on the interface. The rules drop packets from and to it, ARP with it as
 //! the sender, advertisements, and duplicate address detection.

@@ -4,8 +4,8 @@
 //! attribute that a newer kernel has changed would fail the whole response.
 
 use netlink_packet_core::{
-    DecodeError, DefaultNla, Emitable, NetlinkDeserializable, NetlinkHeader, NetlinkSerializable, NlasIterator,
-    Parseable,
+    DecodeError, DefaultNla, Emitable, NetlinkDeserializable, NetlinkHeader, NetlinkSerializable,
+    NlasIterator, Parseable,
 };
 use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::link::LinkHeader;
@@ -62,7 +62,9 @@ impl RouteMessage {
                     append(&DefaultNla::new(IFLA_IFNAME, format!("{name}\0").into_bytes()));
                 }
             }
-            Self::GetAddress(address) | Self::NewAddress(address) | Self::DelAddress(address) => append(address),
+            Self::GetAddress(address) | Self::NewAddress(address) | Self::DelAddress(address) => {
+                append(address);
+            }
             Self::GetRoute(header, destination) => {
                 let octets = match destination {
                     IpAddr::V4(address) => address.octets().to_vec(),
@@ -119,7 +121,8 @@ fn link(payload: &[u8]) -> Result<Link, DecodeError> {
         match attribute.kind() {
             IFLA_ADDRESS => link.hardware = attribute.value().try_into().ok(),
             IFLA_IFNAME => {
-                link.name = Some(String::from_utf8_lossy(attribute.value()).trim_end_matches('\0').to_owned());
+                link.name =
+                    Some(String::from_utf8_lossy(attribute.value()).trim_end_matches('\0').to_owned());
             }
             _ => {}
         }
@@ -137,8 +140,11 @@ mod tests {
     fn sample() -> Vec<u8> {
         let mut message = LinkMessage::default();
         message.header.index = 7;
-        message.attributes =
-            vec![LinkAttribute::Mtu(1_500), LinkAttribute::IfName("eth0".to_owned()), LinkAttribute::Address(vec![2; 6])];
+        message.attributes = vec![
+            LinkAttribute::Mtu(1_500),
+            LinkAttribute::IfName("eth0".to_owned()),
+            LinkAttribute::Address(vec![2; 6]),
+        ];
         let mut bytes = vec![0; message.buffer_len()];
         message.emit(&mut bytes);
         bytes

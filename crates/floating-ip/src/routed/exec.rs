@@ -206,7 +206,9 @@ impl Route {
     async fn findings(&self) -> Vec<String> {
         match self.call(&self.request("check", self.config.timeout), None).await {
             Ok(answer) => answer.findings.into_iter().take(8).collect(),
-            Err(RoutedError::Refused(why) | RoutedError::Unanswered(why)) => vec![why],
+            Err(RoutedError::Refused(why) | RoutedError::Unanswered(why) | RoutedError::Deferred(why)) => {
+                vec![why]
+            }
         }
     }
 }
@@ -224,10 +226,12 @@ impl RoutedApi for Route {
         Box::pin(self.request_move(call, until))
     }
 
-    fn preflight_check(&self) -> ProviderFuture<'_, Vec<String>> {
-        Box::pin(self.findings())
+    fn preflight_check(&self) -> ProviderFuture<'_, Option<Vec<String>>> {
+        Box::pin(async { Some(self.findings().await) })
     }
 }
 
+#[cfg(test)]
+mod hetzner_cloud_tests;
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,9 @@ mod connect;
 
 pub use connect::{ProviderEndpoint, ProviderEndpointError};
 
+use super::RoutedError;
+use super::budget::{Budget, Priority};
+use crate::clock::boot_now;
 use bytes::Bytes;
 use connect::DeadlineStream;
 use http::{HeaderValue, Request, StatusCode, header};
@@ -31,6 +34,42 @@ pub(super) enum HttpsError {
     /// The request was at least partly sent, and may have taken effect.
     #[error("{0}")]
     Lost(String),
+    /// The budget allows no request now.
+    #[error("{0}")]
+    Deferred(String),
+}
+
+impl From<HttpsError> for RoutedError {
+    fn from(error: HttpsError) -> Self {
+        match error {
+            HttpsError::NotSent(_) => Self::Refused(error.to_string()),
+            HttpsError::Lost(why) => Self::Unanswered(why),
+            HttpsError::Deferred(why) => Self::Deferred(why),
+        }
+    }
+}
+
+/// Limits of one request.
+#[derive(Debug, Clone)]
+pub(super) struct SendOptions<'a> {
+    /// Timeout of the whole exchange.
+    pub(super) timeout: Duration,
+    /// No data is sent after this time. The boot clock is checked before every write.
+    pub(super) until: Option<BootTime>,
+    /// The rate limit that counts the request.
+    pub(super) budget: Option<(&'a Budget, Priority)>,
+    /// Set when the first byte is written.
+    pub(super) is_sent: Arc<AtomicBool>,
+}
+
+impl<'a> SendOptions<'a> {
+    pub(super) fn within(timeout: Duration) -> Self {
+        Self { timeout, until: None, budget: None, is_sent: Arc::default() }
+    }
+
+    pub(super) fn counted(self, budget: &'a Budget, priority: Priority) -> Self {
+        Self { budget: Some((budget, priority)), ..self }
+    }
 }
 
 /// A complete response.
@@ -67,17 +106,17 @@ impl HttpsClient {
         &self.endpoint
     }
 
-    /// Sends a request and reads the response, with the overall timeout `timeout`. `path` is appended to the
-    /// endpoint's path. No data is sent after `until`, if given: the boot clock is checked before every
-    /// write.
+    /// Sends a request and reads the response. `path` is appended to the endpoint's path.
     pub(super) async fn send(
         &self,
         request: http::request::Builder,
         path: &str,
         body: impl Into<Bytes>,
-        timeout: Duration,
-        until: Option<BootTime>,
+        options: SendOptions<'_>,
     ) -> Result<HttpResponse, HttpsError> {
+        if let Some((budget, priority)) = options.budget {
+            budget.admit(priority).map_err(HttpsError::Deferred)?;
+        }
         let host = self.endpoint.host_and_port();
         let request = request
             .uri(format!("{}{path}", self.endpoint.path()))
@@ -87,8 +126,8 @@ impl HttpsClient {
             .header(header::USER_AGENT, concat!("twinsite/", env!("CARGO_PKG_VERSION")))
             .body(Full::new(body.into()))
             .map_err(|error| HttpsError::NotSent(error.to_string()))?;
-        let is_sent = Arc::new(AtomicBool::new(false));
-        let answered = tokio::time::timeout(timeout, self.exchange(request, timeout, until, &is_sent)).await;
+        let SendOptions { timeout, is_sent, .. } = &options;
+        let answered = tokio::time::timeout(*timeout, self.exchange(request, &options)).await;
         let failed = match answered {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(why)) => why,
@@ -101,15 +140,21 @@ impl HttpsClient {
     async fn exchange(
         &self,
         request: Request<Full<Bytes>>,
-        timeout: Duration,
-        until: Option<BootTime>,
-        is_sent: &Arc<AtomicBool>,
+        options: &SendOptions<'_>,
     ) -> Result<HttpResponse, String> {
-        let host = self.endpoint.host();
-        let stream = self.connector.connect_tcp(host, self.endpoint.port(), timeout).await;
-        let stream = stream.map_err(|error| format!("cannot connect: {error}"))?;
-        let stream = start_tls(Box::new(stream), host, Arc::clone(&self.tls)).await?;
-        let line = Box::new(DeadlineStream::new(stream, until, Arc::clone(is_sent)));
+        let (host, SendOptions { timeout, until, budget, is_sent }) = (self.endpoint.host(), options);
+        let connect = async {
+            let stream = self.connector.connect_tcp(host, self.endpoint.port(), *timeout).await;
+            let stream = stream.map_err(|error| format!("cannot connect: {error}"))?;
+            start_tls(Box::new(stream), host, Arc::clone(&self.tls)).await
+        };
+        let connected =
+            tokio::time::timeout(until.map_or(*timeout, |until| until.since(boot_now())), connect).await;
+        let stream = connected.map_err(|_| "cannot connect: the deadline has passed".to_owned())??;
+        if let Some((budget, _)) = budget {
+            budget.spend();
+        }
+        let line = Box::new(DeadlineStream::new(stream, *until, Arc::clone(is_sent)));
         send_request(line, request, |response| async {
             let (head, body) = response.into_parts();
             let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;

@@ -6,6 +6,7 @@
 //! for each provider ([`RoutedApi`]), and the host's side of a routed address ([`RoutedAddress`]).
 
 mod bound_address;
+mod budget;
 mod exec;
 mod hetzner;
 mod https;
@@ -17,6 +18,7 @@ mod servers;
 mod strict_server;
 
 pub use bound_address::{Admission, RoutedAddress, ServePermit, preflight_check_routed};
+pub use budget::RequestBudgets;
 pub use exec::{ExecClient, ExecConfig};
 pub use hetzner::{HetznerConfig, HetznerRobot};
 pub use https::{ProviderEndpoint, ProviderEndpointError};
@@ -26,8 +28,9 @@ pub use servers::{NodeServer, RouteTargets};
 pub use twinsite_connector::TlsSetupError;
 
 use crate::provider::ProviderFuture;
-use std::time::Duration;
-use twinsite_model::{BootTime, NodeId, ProviderCall};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId};
 
 /// The routing state of an address, as the provider reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,6 +50,9 @@ pub enum RoutedError {
     /// No valid response arrived. The call may still have taken effect.
     #[error("the provider did not respond: {0}")]
     Unanswered(String),
+    /// The request was held back, to keep within the provider's limits. The routing is unchanged.
+    #[error("not sent: {0}")]
+    Deferred(String),
 }
 
 impl RoutedError {
@@ -60,6 +66,15 @@ impl RoutedError {
 pub trait RoutedApi: Send + Sync + 'static {
     /// Returns where the address is routed, and whether a change is in progress.
     fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>>;
+
+    /// Like [`Self::routing`], while a move waits for the result. It may use the reserve of the rate limit. `after` is the
+    /// last ended call. Returns `None` if the move is still in progress and the route was not read.
+    fn follow_move(
+        &self,
+        _after: ProviderCallId,
+    ) -> ProviderFuture<'_, Result<Option<Routing>, RoutedError>> {
+        Box::pin(async { self.routing().await.map(Some) })
+    }
 
     /// Makes a provider call that routes the address to `call.to`. Completes when the provider has accepted
     /// the task, before it is carried out. A cancelled call may still take effect.
@@ -77,9 +92,23 @@ pub trait RoutedApi: Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// Returns the problems that would keep this host from moving the address now, one line each with the
-    /// remedy. Read-only.
-    fn preflight_check(&self) -> ProviderFuture<'_, Vec<String>> {
-        Box::pin(std::future::ready(Vec::new()))
+    /// Interval between preflight checks that pass.
+    fn check_interval(&self) -> Duration {
+        Duration::from_mins(1)
     }
+
+    /// Returns the time of the last change of a secret file.
+    fn credentials_modified(&self) -> Option<SystemTime> {
+        None
+    }
+
+    /// Returns the problems that would keep this host from moving the address now, one line each with the
+    /// remedy. Read-only. Returns `None` if the rate limit allows no check now.
+    fn preflight_check(&self) -> ProviderFuture<'_, Option<Vec<String>>> {
+        Box::pin(std::future::ready(Some(Vec::new())))
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

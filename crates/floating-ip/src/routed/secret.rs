@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 use tokio::io::AsyncReadExt;
 
 /// Size limit of a secret, in bytes. Provider keys have a few dozen.
@@ -20,6 +21,11 @@ impl SecretFile {
     /// The file.
     pub fn path(&self) -> &Path {
         &self.0
+    }
+
+    /// Returns the time of the file's last change.
+    pub(super) fn modified(&self) -> Option<SystemTime> {
+        self.0.metadata().and_then(|metadata| metadata.modified()).ok()
     }
 
     /// Reads the secret, or returns a one-line error.

@@ -13,6 +13,11 @@ use twinsite_model::spec::HumanDuration;
 
 const OVH_ENDPOINT: &str = "https://eu.api.ovh.com/1.0";
 const OVH_TOKENS: &str = "https://www.ovh.com/auth/oauth2/token";
+/// The token endpoints of OVH's other regions, by the beginning of the API's URL.
+const OVH_REGIONAL_TOKENS: [(&str, &str); 2] = [
+    ("https://ca.api.ovh.com/", "https://ca.ovh.com/auth/oauth2/token"),
+    ("https://api.us.ovhcloud.com/", "https://us.ovhcloud.com/auth/oauth2/token"),
+];
 const HETZNER_ENDPOINT: &str = "https://robot-ws.your-server.de";
 
 /// The providers that this host can call.
@@ -49,10 +54,10 @@ struct OvhSection {
     client_id: Option<String>,
     /// File with the service account's secret.
     client_secret_file: Option<PathBuf>,
-    /// URL at which a service account gets its access tokens.
-    #[serde(default = "ovh_tokens")]
+    /// URL at which a service account gets its access tokens. With the `endpoint` of Canada or the US, the default is that region's.
+    #[serde(default)]
     #[schemars(with = "String", extend("default" = OVH_TOKENS))]
-    token_endpoint: ProviderEndpoint,
+    token_endpoint: Option<ProviderEndpoint>,
 }
 
 /// `[provider.hetzner-robot]`.
@@ -94,8 +99,9 @@ fn ovh_endpoint() -> ProviderEndpoint {
     constant(OVH_ENDPOINT)
 }
 
-fn ovh_tokens() -> ProviderEndpoint {
-    constant(OVH_TOKENS)
+fn ovh_tokens(endpoint: &ProviderEndpoint) -> ProviderEndpoint {
+    let regional = OVH_REGIONAL_TOKENS.iter().find(|(api, _)| endpoint.to_string().starts_with(api));
+    constant(regional.map_or(OVH_TOKENS, |(_, tokens)| tokens))
 }
 
 fn hetzner_endpoint() -> ProviderEndpoint {
@@ -143,7 +149,7 @@ impl ProvidersConfig {
             ((None, None, None), (Some(id), Some(secret))) => OvhLogin::ServiceAccount {
                 id,
                 secret: SecretFile::in_file(secret),
-                tokens: section.token_endpoint,
+                tokens: section.token_endpoint.unwrap_or_else(|| ovh_tokens(&section.endpoint)),
             },
             _ => {
                 return Err("write `application_key`, `application_secret_file` and `consumer_key_file`, or `client_id` \
@@ -215,6 +221,24 @@ mod tests {
             assert!(read(half).ovh().is_err(), "{half}");
         }
         assert!(read("").ovh().unwrap().is_none());
+    }
+
+    #[test]
+    fn the_token_endpoint_follows_the_region() {
+        for (keys, expected) in [
+            ("endpoint = 'https://ca.api.ovh.com/1.0'", "https://ca.ovh.com/auth/oauth2/token"),
+            ("endpoint = 'https://api.us.ovhcloud.com/1.0'", "https://us.ovhcloud.com/auth/oauth2/token"),
+            (
+                "endpoint = 'https://ca.api.ovh.com/1.0'\ntoken_endpoint = 'https://a.example/t'",
+                "https://a.example/t",
+            ),
+        ] {
+            let config = read(&format!("[ovh]\nclient_id = 'a'\nclient_secret_file = 's'\n{keys}"));
+            let OvhLogin::ServiceAccount { tokens, .. } = config.ovh().unwrap().unwrap().login else {
+                panic!()
+            };
+            assert_eq!(tokens.to_string(), expected);
+        }
     }
 
     #[test]

@@ -14,9 +14,9 @@ pub enum ProviderKind {
     /// An address in one machine's loopback range, for the demo and for tests.
     Loopback,
     /// An address on the owner's interface, in a network that all hosts share: a LAN, or one that spans the
-    /// sites (a vRack).
+    /// sites. A public block in a vRack of OVH is lost with its region.
     Netlink,
-    /// An address that OVH routes to one server at a time. The OVH API moves it.
+    /// An IPv4 address that OVH routes to one server at a time. The OVH API moves it.
     Ovh,
     /// A failover address of Hetzner's dedicated servers. The Robot API moves it.
     HetznerRobot,

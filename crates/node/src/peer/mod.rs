@@ -5,6 +5,7 @@ mod client;
 mod drill_wire;
 #[cfg(test)]
 mod fuzz;
+mod provider_wire;
 mod report_wire;
 mod server;
 #[cfg(test)]

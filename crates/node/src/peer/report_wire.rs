@@ -1,6 +1,7 @@
 //! Converts reports and their answers to and from protobuf. Incoming values are checked and bounded.
 
 use super::pb;
+use super::provider_wire::{requests, requests_to_pb, routing, routing_to_pb};
 use super::wire::{
     LIST_MAX, MalformedMessage, bounded, ip_name, nanos, required_token, room, token, token_to_pb,
     upstream_name,
@@ -10,7 +11,8 @@ use twinsite_agents::ReportAck;
 use twinsite_controller::report::{DETAIL_LENGTH_MAX, REPORT_MEDIA_MAX};
 use twinsite_controller::{
     AnnouncedView, CertificateView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport,
-    OutsideView, ProviderView, RedisRole, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView,
+    OutsideView, ProviderDigest, ProviderView, RedisRole, RedisServerView, RedisView, StoreView,
+    UpstreamView,
 };
 use twinsite_model::{
     FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId, ProviderCallOutcome,
@@ -66,6 +68,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
             ends_ms: certificate.ends.0,
             authority_ends_ms: certificate.authority_ends.0,
         }),
+        provider_requests: Some(requests_to_pb(*report.provider_requests)),
     }
 }
 
@@ -82,11 +85,7 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
         outside_node,
         outside_token,
         outside_silent,
-        routing: view.routing.map(|seen| pb::ReportedRouting {
-            to: seen.to.map(|node| node.0),
-            busy: seen.busy,
-            after: seen.after.0,
-        }),
+        routing: view.routing.map(routing_to_pb),
         errand: view.call.map_or(0, |(call, _)| call.0),
         errand_end: view
             .call
@@ -187,16 +186,31 @@ const fn call_outcome(end: pb::ReportedErrandEnd) -> Option<ProviderCallOutcome>
 }
 
 pub(super) fn report_ack_to_pb(heard: ReportAck) -> pb::ReportResponse {
-    let routes = heard.routes.into_iter().map(|(ip, node)| (ip.to_string(), node.0)).collect();
-    pb::ReportResponse { leads: heard.leads, has_quorum: heard.has_quorum, routes }
+    let ProviderDigest { routes, views, requests } = heard.providers;
+    let mut m = pb::ReportResponse {
+        leads: heard.leads,
+        has_quorum: heard.has_quorum,
+        ..pb::ReportResponse::default()
+    };
+    m.routes.extend(routes.into_iter().map(|(ip, node)| (ip.to_string(), node.0)));
+    m.routings.extend(views.into_iter().map(|(ip, view)| (ip.to_string(), routing_to_pb(view))));
+    m.provider_requests = Some(requests_to_pb(requests));
+    m
 }
 
 pub(super) fn report_ack(m: pb::ReportResponse) -> Result<ReportAck, MalformedMessage> {
-    if m.routes.len() > LIST_MAX {
+    if m.routes.len().max(m.routings.len()) > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
-    let routes = m.routes.into_iter().map(|(ip, node)| Ok((ip_name(ip)?, NodeId(node))));
-    Ok(ReportAck { leads: m.leads, has_quorum: m.has_quorum, routes: routes.collect::<Result<_, _>>()? })
+    let mut providers =
+        ProviderDigest { requests: requests(m.provider_requests)?, ..ProviderDigest::default() };
+    for (ip, node) in m.routes {
+        providers.routes.insert(ip_name(ip)?, NodeId(node));
+    }
+    for (ip, view) in m.routings {
+        providers.views.insert(ip_name(ip)?, routing(view, NodeId(0)));
+    }
+    Ok(ReportAck { leads: m.leads, has_quorum: m.has_quorum, providers })
 }
 
 pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessage> {
@@ -242,7 +256,11 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
         store,
         peers_heard: m.peers_heard.into_iter().map(NodeId).collect(),
         upstreams: m.has_upstreams.then_some(upstreams),
-        floating_ips: m.addresses.into_iter().map(address).collect::<Result<_, _>>()?,
+        floating_ips: m
+            .addresses
+            .into_iter()
+            .map(|view| address(view, NodeId(m.node)))
+            .collect::<Result<_, _>>()?,
         announced: m.announced.into_iter().map(announcement).collect::<Result<_, MalformedMessage>>()?,
         rooms_in_use: m.rooms_in_use.iter().map(|key| room(key)).collect::<Result<_, _>>()?,
         unannounced: m
@@ -254,6 +272,7 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
         load: LoadView { rooms: m.rooms, tunnels: m.tunnels },
         redis: m.redis.map(redis).unwrap_or_default(),
         certificate: m.certificate.map(certificate).transpose()?,
+        provider_requests: Box::new(requests(m.provider_requests)?),
     })
 }
 
@@ -269,7 +288,10 @@ fn port_number(number: u32) -> Result<u16, MalformedMessage> {
     u16::try_from(number).map_err(|_| MalformedMessage("not a port"))
 }
 
-fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), MalformedMessage> {
+fn address(
+    m: pb::ReportedAddress,
+    reporter: NodeId,
+) -> Result<(FloatingIpName, FloatingIpView), MalformedMessage> {
     let ended = call_outcome(m.errand_end());
     let outside = match (m.outside_node, m.outside_token, m.outside_silent) {
         (Some(node), Some(seen), _) => Some(OutsideView::Answered { node: NodeId(node), token: token(seen) }),
@@ -281,11 +303,7 @@ fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), M
     let view = FloatingIpView {
         held: m.held.map(token),
         drained: m.drained.map(token),
-        routing: m.routing.map(|seen| RoutingView {
-            to: seen.to.map(NodeId),
-            busy: seen.busy,
-            after: ProviderCallId(seen.after),
-        }),
+        routing: m.routing.map(|seen| routing(seen, reporter)),
         call: ended.map(|end| (ProviderCallId(m.errand), end)),
         outside,
         provider: m

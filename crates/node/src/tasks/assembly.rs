@@ -142,6 +142,7 @@ pub(super) async fn run_until_stopped(
         peers: shared.peers.clone(),
         quorum: shared.quorum.clone(),
         routes,
+        provider_statuses: shared.provider_statuses.clone(),
         observations: ObservationSources {
             me: shared.me,
             incarnation: shared.incarnation,

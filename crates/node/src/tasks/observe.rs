@@ -72,6 +72,7 @@ impl ProbeSource for ObservationSources {
         let peers_heard = self.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let (announced, unannounced) = self.announcements(state);
         NodeReport {
+            provider_requests: Box::default(), // filled by the reporter
             node: self.me,
             incarnation: self.incarnation,
             seq,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use twinsite_floating_ip::routed::{
-    ExecClient, HetznerRobot, OvhClient, RouteTargets, RoutedApi, TlsSetupError,
+    ExecClient, HetznerRobot, OvhClient, RequestBudgets, RouteTargets, RoutedApi, TlsSetupError,
 };
 use twinsite_host::config::ProvidersConfig;
 use twinsite_model::spec::ProviderKind;
@@ -14,6 +14,7 @@ pub struct ProviderClients {
     pub(super) hetzner_robot: Option<HetznerRobot>,
     pub(super) exec: Option<ExecClient>,
     pub(super) dns: Option<ExecClient>,
+    pub(super) budgets: RequestBudgets,
 }
 
 /// A provider's settings in `node.toml` are unusable.
@@ -34,15 +35,17 @@ impl ProviderClients {
         let problem = |provider, problem| ProviderSetupError { provider, problem };
         let map_tls_error = |provider| move |error: TlsSetupError| problem(provider, error.to_string());
         let ovh = config.ovh().map_err(|why| problem("ovh", why))?;
+        let budgets = RequestBudgets::default();
         Ok(Self {
-            ovh: ovh.map(OvhClient::new).transpose().map_err(map_tls_error("ovh"))?,
+            ovh: ovh.map(|ovh| OvhClient::new(ovh, &budgets)).transpose().map_err(map_tls_error("ovh"))?,
             hetzner_robot: config
                 .hetzner_robot()
-                .map(HetznerRobot::new)
+                .map(|robot| HetznerRobot::new(robot, &budgets))
                 .transpose()
                 .map_err(map_tls_error("hetzner-robot"))?,
             exec: config.exec().map(ExecClient::new),
             dns: config.dns().map(ExecClient::new),
+            budgets,
         })
     }
 

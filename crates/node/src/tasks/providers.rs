@@ -8,19 +8,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::ProviderCallRunner;
+use twinsite_agents::{ProviderCallRunner, ProviderStatusMap};
 use twinsite_floating_ip::ProviderFuture;
 use twinsite_floating_ip::routed::{NodeServer, RouteTargets, RoutedApi, RoutedError, Routing};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
-use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, ProviderCall};
+use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, ProviderCall, ProviderCallId};
 
-/// Interval for checking credentials, permissions and destinations. An expired key would otherwise go
-/// unnoticed until a failover.
-const EXAMINE_EVERY: Duration = Duration::from_mins(1);
-/// Timeout for one such check.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval for repeating a preflight check that has failed.
+const RECHECK_INTERVAL: Duration = Duration::from_mins(1);
+/// Interval for deciding whether a check is due. The first check waits as well, until the node knows the others' requests.
+const TICK: Duration = Duration::from_secs(2);
+/// Timeout for one check.
+const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Returns an address with the servers that it may be routed to.
 pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> RouteTargets {
@@ -91,29 +92,56 @@ fn spawn_tasks(
         changed: Arc::clone(&shared.report_soon),
     };
     tokio::spawn(shared.supervisor.permanent("the provider call runner", runner.run(stop.clone())).boxed());
-    let (way, provider_statuses, soon) =
-        (Arc::clone(way), shared.provider_statuses.clone(), Arc::clone(&shared.report_soon));
+    let checks = check_periodically(
+        ip,
+        Arc::clone(way),
+        shared.provider_statuses.clone(),
+        Arc::clone(&shared.report_soon),
+    );
     let stop = stop.clone();
-    let examining = async move {
-        loop {
-            if let Some(api) = way.api() {
-                let late = || vec!["the provider does not respond to queries".to_owned()];
-                let findings = timeout(CHECK_TIMEOUT, api.preflight_check()).await.unwrap_or_else(|_| late());
-                for finding in &findings {
-                    tracing::warn!(%ip, "provider preflight failed: {finding}");
-                }
-                if provider_statuses.set_findings(&ip, findings) {
-                    soon.notify_one();
-                }
-            }
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = sleep(EXAMINE_EVERY) => {}
-                () = way.changed.notified() => {}
+    let checks = async move {
+        stop.run_until_cancelled(checks).await;
+    };
+    tokio::spawn(shared.supervisor.permanent("the provider preflight check", checks).boxed());
+}
+
+/// Checks credentials, permissions and destinations. An expired key would otherwise go unnoticed until a failover.
+async fn check_periodically(
+    ip: FloatingIpName,
+    way: Arc<SwappableRoutedApi>,
+    statuses: ProviderStatusMap,
+    report_soon: Arc<Notify>,
+) {
+    let (mut due, mut checked_credentials) = (Instant::now(), None);
+    loop {
+        sleep(TICK).await;
+        if way.changed.notified().now_or_never().is_some() {
+            // The findings concern other servers, and the budget may defer the next check.
+            due = Instant::now();
+            if statuses.set_findings(&ip, Vec::new()) {
+                report_soon.notify_one();
             }
         }
-    };
-    tokio::spawn(shared.supervisor.permanent("the provider preflight check", examining).boxed());
+        let Some(api) = way.api() else { continue };
+        let credentials = api.credentials_modified();
+        if Instant::now() < due && credentials == checked_credentials {
+            continue;
+        }
+        let late = || Some(vec!["the provider does not respond to queries".to_owned()]);
+        let Some(findings) = timeout(CHECK_TIMEOUT, api.preflight_check()).await.unwrap_or_else(|_| late())
+        else {
+            sleep(RECHECK_INTERVAL / 4).await;
+            continue;
+        };
+        for finding in &findings {
+            tracing::warn!(%ip, "provider preflight failed: {finding}");
+        }
+        due = Instant::now() + if findings.is_empty() { api.check_interval() } else { RECHECK_INTERVAL };
+        checked_credentials = credentials;
+        if statuses.set_findings(&ip, findings) {
+            report_soon.notify_one();
+        }
+    }
 }
 
 /// The current provider API of one address. The API is swapped under a single runner, because two runners
@@ -167,17 +195,12 @@ impl RoutedApi for SwappableRoutedApi {
         Box::pin(async move { self.api().ok_or_else(no_provider_error)?.route(call, until).await })
     }
 
-    fn poll_interval(&self, awaited: bool) -> Duration {
-        self.api().map_or(EXAMINE_EVERY, |api| api.poll_interval(awaited))
+    fn follow_move(&self, after: ProviderCallId) -> ProviderFuture<'_, Result<Option<Routing>, RoutedError>> {
+        Box::pin(async move { self.api().ok_or_else(no_provider_error)?.follow_move(after).await })
     }
 
-    fn preflight_check(&self) -> ProviderFuture<'_, Vec<String>> {
-        Box::pin(async move {
-            match self.api() {
-                Some(api) => api.preflight_check().await,
-                None => Vec::new(),
-            }
-        })
+    fn poll_interval(&self, awaited: bool) -> Duration {
+        self.api().map_or(RECHECK_INTERVAL, |api| api.poll_interval(awaited))
     }
 }
 

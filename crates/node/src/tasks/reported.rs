@@ -116,7 +116,13 @@ pub(super) fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingI
                 asked_by: api_convert::node_name(state, report.node),
                 node: node.map(|node| node.0),
                 node_name: node.map(|node| api_convert::node_name(state, node)).unwrap_or_default(),
-                answered: view.routing.is_some(),
+                answered: view.routing.as_ref().is_some_and(twinsite_controller::RoutingView::is_current),
+                read_by: view
+                    .routing
+                    .as_ref()
+                    .map(|seen| api_convert::node_name(state, seen.by))
+                    .unwrap_or_default(),
+                age_ms: view.routing.as_ref().map(|seen| api_convert::millis(seen.age)),
                 busy: view.routing.as_ref().is_some_and(|seen| seen.busy),
                 trouble,
             })

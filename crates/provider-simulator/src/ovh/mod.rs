@@ -124,18 +124,19 @@ fn dispatch(
     }
 }
 
-/// Applies a rate limit only while that fault is injected, because OVH publishes no limit.
+/// Counts a call against the limit of its consumer key, or against an injected limit.
 fn rate(call: &ApiRequest, call_context: &mut CallContext<'_>) -> Result<(), Refusal> {
-    let limit = call_context.schedule.now(call_context.now).find_map(|trouble| match trouble {
+    let injected = call_context.schedule.now(call_context.now).find_map(|trouble| match trouble {
         ApiFault::RateLimit { most, per } => Some((*most, per.0)),
         _ => None,
     });
-    let Some((most, per)) = limit else { return Ok(()) };
-    // The limit is per credential, as OVH staff describe it.
-    let caller =
-        call.header("x-ovh-application").or_else(|| call.header("authorization")).unwrap_or_default();
-    let counted = call_context.limits.count(caller, most, per, call_context.now);
-    counted.map_err(|wait| Refusal::TooMany(call_context.clock.real_duration(wait)))
+    // All tokens share one limit. Calls without credentials have none.
+    let caller = call.header("x-ovh-consumer").or_else(|| call.header("authorization").map(|_| "token"));
+    let own = (call_context.config.ovh.requests_per_minute, std::time::Duration::from_mins(1));
+    let ((most @ 1.., per), Some(caller)) = (injected.unwrap_or(own), caller) else { return Ok(()) };
+    let counted = call_context.limits.count(caller, most, per, call_context.clock.uptime());
+    call_context.limits.violations += u64::from(counted.is_err() && injected.is_none());
+    counted.map_err(Refusal::TooMany)
 }
 
 /// Looks up a block by name. Only a single address may omit the prefix length.

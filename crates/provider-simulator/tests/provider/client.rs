@@ -65,6 +65,9 @@ routed_to = "ns1.ip-203-0-113.eu"
 [tasks]
 listed_after = "0s"
 
+[ovh]
+requests_per_minute = 0
+
 [[ovh.key]]
 application_key = "TDPKJdwZwAQPwKX2"
 application_secret = "9ufkBmLaTQ9nz5yMUlg79taH0GNnzDjk"

@@ -125,7 +125,18 @@ async fn too_many_calls_are_refused_for_a_while() {
     let statuses: Vec<_> = seen.iter().map(|answer| answer.status.as_u16()).collect();
     assert_eq!(statuses, [200, 200, 429]);
     let wait: u64 = seen[2].headers["retry-after"].to_str().unwrap().parse().unwrap();
-    assert!((1..=8).contains(&wait), "two hours are 7.2 s here: {wait}");
+    assert!((7_100..=7_200).contains(&wait), "the time scale shortens no limit: {wait}");
+    assert_eq!(simulator.view().over_limit, 0, "the limit was injected");
+}
+
+#[tokio::test]
+async fn a_consumer_key_may_make_sixty_calls_a_minute() {
+    let simulator = simulator(SimulatedProvider::Ovh, &[("requests_per_minute = 0", "")]).await;
+    let client = Client::new(&simulator);
+    for _ in 0..60 {
+        assert_eq!(client.get(PATH).await.status, 200);
+    }
+    assert_eq!((client.get(PATH).await.status.as_u16(), simulator.view().over_limit), (429, 1));
 }
 
 #[tokio::test]

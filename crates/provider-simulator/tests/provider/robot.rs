@@ -77,6 +77,11 @@ async fn subnets_of_ipv6_go_to_a_servers_subnet() {
     let simulator = simulator(SimulatedProvider::HetznerRobot, &[]).await;
     let robot = Robot::new(&simulator);
     let path = "/failover/2001:db8:f::";
+    let listed = robot.get("/server").await.json()[1]["server"].clone();
+    assert_eq!(
+        (&listed["server_ip"], &listed["server_ipv6_net"]),
+        (&json!("203.0.113.2"), &json!("2001:db8:2::"))
+    );
     let wrong = robot.post(path, "active_server_ip=203.0.113.2").await;
     refused(&wrong, 404, "FAILOVER_NEW_SERVER_NOT_FOUND");
     let moved = robot.post(path, "active_server_ip=2001%3Adb8%3A2%3A%3A").await.json();
@@ -88,7 +93,7 @@ async fn every_documented_error_is_given() {
     let simulator = simulator(SimulatedProvider::HetznerRobot, &[]).await;
     let robot = Robot::new(&simulator);
     refused(&robot.get("/failover/198.51.100.99").await, 404, "NOT_FOUND");
-    refused(&robot.get("/server").await, 404, "NOT_FOUND");
+    refused(&robot.get("/boot").await, 404, "NOT_FOUND");
     let missing = refused(&robot.post(ONE, "").await, 400, "INVALID_INPUT");
     assert_eq!((&missing["missing"], &missing["invalid"]), (&json!(["active_server_ip"]), &json!(null)));
     let invalid = refused(&robot.post(ONE, "active_server_ip=here").await, 400, "INVALID_INPUT");
@@ -106,9 +111,15 @@ async fn every_documented_error_is_given() {
         simulator.heal(None).unwrap();
     }
     simulator.trouble(trouble("task-ends how=stuck")).unwrap();
-    let stuck = robot.call(Method::POST, ONE, "active_server_ip=203.0.113.2");
-    assert!(is_silent(stuck).await, "it is answered when it is routed");
+    let mut stuck = Box::pin(robot.call(Method::POST, ONE, "active_server_ip=203.0.113.2"));
+    assert!(is_silent(&mut stuck).await, "it is answered when it is routed");
     refused(&robot.post(ONE, "active_server_ip=203.0.113.2").await, 409, "FAILOVER_LOCKED");
+    drop(stuck);
+    let disconnected = Instant::now();
+    while simulator.view().addresses[0].is_busy {
+        assert!(disconnected.elapsed() < SOON, "the move outlives its caller");
+        tokio::task::yield_now().await;
+    }
 }
 
 #[tokio::test]
@@ -124,8 +135,7 @@ async fn a_move_responds_immediately_if_configured() {
 
 #[tokio::test]
 async fn moves_are_limited_to_fifty_an_hour() {
-    let real_time = [("time_scale = 1000", "time_scale = 1")];
-    let simulator = simulator(SimulatedProvider::HetznerRobot, &real_time).await;
+    let simulator = simulator(SimulatedProvider::HetznerRobot, &[]).await;
     let robot = Robot::new(&simulator);
     for _ in 0..50 {
         refused(&robot.post(ONE, "active_server_ip=203.0.113.1").await, 409, "FAILOVER_ALREADY_ROUTED");
@@ -137,8 +147,9 @@ async fn moves_are_limited_to_fifty_an_hour() {
 }
 
 #[tokio::test]
-async fn three_wrong_passwords_block_an_address_for_ten_minutes() {
-    let simulator = simulator(SimulatedProvider::HetznerRobot, &[]).await;
+async fn three_wrong_passwords_block_an_address_in_real_time() {
+    let block = [("password = \"secret\"", "password = \"secret\"\nlogin_block = \"600ms\"")];
+    let simulator = simulator(SimulatedProvider::HetznerRobot, &block).await;
     let (right, wrong) = (Robot::new(&simulator), Robot { password: "wrong", ..Robot::new(&simulator) });
     for _ in 0..3 {
         refused(&wrong.get(ONE).await, 401, "UNAUTHORIZED");
@@ -148,6 +159,6 @@ async fn three_wrong_passwords_block_an_address_for_ten_minutes() {
     while right.get(ONE).await.status != 200 {
         assert!(blocked.elapsed() < SOON);
     }
-    // Ten minutes are 0.6 s here; some of them had passed when the clock was read.
+    // A part of the block had passed when the clock was read.
     assert!(blocked.elapsed().as_millis() > 300, "{:?}", blocked.elapsed());
 }

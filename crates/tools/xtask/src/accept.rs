@@ -43,6 +43,8 @@ const LAB_RUNS: u32 = 3;
 const WITH_A_PROVIDER: [&str; 2] = ["provider-site-loss", "provider-switchover"];
 /// Number of consecutive runs of each provider scenario.
 const PROVIDER_RUNS: u32 = 100;
+/// The same for Hetzner, which allows 50 moves an hour. A run moves the address twice.
+const HETZNER_RUNS: u32 = 10;
 
 /// Scenarios in which a healthy standby must take over within the limit of the liveness rule.
 const AVAILABILITY: [&str; 6] = [
@@ -234,7 +236,11 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
             "busy_host::",
             ("TWINSITE_STRESS_SECONDS", "600"),
         )],
-        "provider" => scenarios(PROVIDER_RUNS, |name| WITH_A_PROVIDER.contains(&name))?,
+        "provider" => {
+            let mut all = scenarios(PROVIDER_RUNS, |name| WITH_A_PROVIDER.contains(&name))?;
+            all.extend(scenarios(HETZNER_RUNS, |name| name.starts_with("provider-hetzner"))?);
+            all
+        }
         "rooms" => vec![tests("rooms, 20", E2E, "rooms::", ("TWINSITE_ROUNDS", "20"))],
         "logins" => {
             let rounds = ("TWINSITE_ROUNDS", "50");

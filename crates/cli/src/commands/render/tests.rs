@@ -34,6 +34,9 @@ fn an_instance_gets_its_own_ports_and_node_settings() {
 fn an_instance_uses_the_endpoint_of_its_host_and_not_the_store() {
     let mut known = known(true);
     let endpoint = twinsite_host::config::RedisEndpointConfig {
+        sentinel_username_file: None,
+        sentinel_password_file: None,
+        sentinel_tls: false,
         listen: "127.1.0.1:6399".parse().unwrap(),
         socket: None,
     };

@@ -10,7 +10,7 @@ use twinsite_model::{Incarnation, NodeId, ProviderCallId, Token, WallTime};
 
 const SOON: Duration = Duration::from_secs(10);
 
-fn provider_call(to: u64) -> ProviderCall {
+pub(super) fn provider_call(to: u64) -> ProviderCall {
     ProviderCall {
         id: ProviderCallId(3),
         by: NodeId(1),
@@ -59,7 +59,7 @@ async fn sends_complete_requests_and_parses_the_responses() {
     assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(1)), busy: false }));
     assert_eq!(api.route(&provider_call(2), boot_now() + SOON).await, Ok(()));
     assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(2)), busy: false }));
-    assert_eq!(api.preflight_check().await, ["the key ends tomorrow"]);
+    assert_eq!(api.preflight_check().await.unwrap(), ["the key ends tomorrow"]);
 
     let route = saved_request(&folder, "route");
     let servers =

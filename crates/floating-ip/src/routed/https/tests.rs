@@ -1,7 +1,6 @@
 //! Tests against a server with a self-signed certificate.
 
 use super::*;
-use crate::clock::boot_now;
 use crate::routed::strict_server::{MockResponse, StrictServer};
 
 const SOON: Duration = Duration::from_secs(10);
@@ -11,7 +10,14 @@ async fn ask(
     timeout: Duration,
     until: Option<BootTime>,
 ) -> Result<HttpResponse, HttpsError> {
-    https.send(Request::builder().method("POST"), "/move?a=b", "body", timeout, until).await
+    https
+        .send(
+            Request::builder().method("POST"),
+            "/move?a=b",
+            "body",
+            SendOptions { until, ..SendOptions::within(timeout) },
+        )
+        .await
 }
 
 fn https(server: &StrictServer) -> HttpsClient {

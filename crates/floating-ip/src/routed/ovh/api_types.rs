@@ -1,6 +1,8 @@
 //! The needed parts of the API's responses. Unknown fields are ignored, because OVH adds new ones.
 
+use super::credential::seconds;
 use serde::Deserialize;
+use std::time::Duration;
 
 /// `ip.Ip`.
 #[derive(Debug, Deserialize)]
@@ -30,6 +32,7 @@ pub(super) struct Task {
     id: u64,
     status: String,
     comment: Option<String>,
+    start_date: Option<String>,
 }
 
 impl Task {
@@ -41,6 +44,12 @@ impl Task {
     /// Whether the task has finished. An unknown status counts as unfinished.
     pub(super) fn has_ended(&self) -> bool {
         matches!(&*self.status, "done" | "cancelled" | "customerError" | "ovhError")
+    }
+
+    /// Returns the time since the task's start; zero if that is unknown. `now` is in seconds since 1970.
+    pub(super) fn age(&self, now: u64) -> Duration {
+        let start = self.start_date.as_deref().and_then(seconds);
+        Duration::from_secs(start.map_or(0, |start| now.saturating_sub(start)))
     }
 
     /// Returns the reason if the task failed.

@@ -4,28 +4,35 @@ use super::api_types::{AccessToken, ErrorBody};
 use super::credential::{Credential, findings};
 use super::signature::{ServerClockOffset, sign};
 use crate::clock::boot_now;
-use crate::routed::https::{HttpResponse, HttpsClient, HttpsError, ProviderEndpoint, secret_header};
-use crate::routed::{RoutedError, SecretFile};
+use crate::routed::budget::{Budget, Priority, RequestBudgets, wall_now};
+use crate::routed::https::{
+    HttpResponse, HttpsClient, HttpsError, ProviderEndpoint, SendOptions, secret_header,
+};
+use crate::routed::{RoutedError, SecretFile, locked};
 use http::{Method, Request, StatusCode, header};
 use serde::de::DeserializeOwned;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep};
 use twinsite_connector::TlsSetupError;
 use twinsite_model::BootTime;
 
-/// Timeout of one read, including retries.
+/// Number of requests per minute that OVH's maintainers call safe for one consumer key. The real limit is not published.
+const REQUESTS_PER_MINUTE: u32 = 60;
+/// Timeout of a read of the routing, including retries. One attempt may take half of it.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
-/// Timeout of one attempt.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The same for a preflight check. No move waits for it, and OVH computes some of its responses slowly.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(50);
+/// Number of attempts of one read. Each counts against the rate limit.
+const ATTEMPTS_MAX: u32 = 3;
 /// Delay before the first retry. It doubles for each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 /// Pause after a rate limit response without `Retry-After`.
-const RATE_LIMITED_FOR: Duration = Duration::from_secs(10);
+const RATE_LIMITED_FOR: Duration = Duration::from_secs(20);
 /// Upper limit for `Retry-After`.
-const RATE_LIMITED_MAX: Duration = Duration::from_mins(5);
+const RATE_LIMITED_MAX: Duration = Duration::from_mins(15);
 /// A token is discarded this long before it expires.
 const TOKEN_SPARE: Duration = Duration::from_mins(1);
 
@@ -86,6 +93,10 @@ impl CallError {
         matches!(self, Self::Said { status: StatusCode::NOT_FOUND, .. })
     }
 
+    pub(super) const fn is_deferred(&self) -> bool {
+        matches!(self, Self::NoAnswer(HttpsError::Deferred(_)))
+    }
+
     fn code(&self) -> &str {
         if let Self::Said { error_body, .. } = self { error_body.code() } else { "" }
     }
@@ -93,7 +104,7 @@ impl CallError {
     /// Whether a plain retry may succeed.
     fn is_transient(&self) -> bool {
         match self {
-            Self::NoAnswer(_) | Self::NotUnderstood { .. } => true,
+            Self::NoAnswer(_) | Self::NotUnderstood { .. } => !self.is_deferred(),
             Self::Said { status, .. } => status.is_server_error(),
         }
     }
@@ -133,12 +144,11 @@ impl From<HttpsError> for CallError {
 /// Classifies a failed call by whether it may have taken effect.
 impl From<CallError> for RoutedError {
     fn from(error: CallError) -> Self {
-        let is_no = match &error {
-            CallError::NoAnswer(HttpsError::NotSent(_)) => true,
-            CallError::Said { status, .. } => status.is_client_error(),
-            CallError::NoAnswer(HttpsError::Lost(_)) | CallError::NotUnderstood { .. } => false,
-        };
-        if is_no { Self::Refused(error.to_string()) } else { Self::Unanswered(error.to_string()) }
+        match error {
+            CallError::NoAnswer(why) => why.into(),
+            CallError::Said { status, .. } if status.is_client_error() => Self::Refused(error.to_string()),
+            CallError::Said { .. } | CallError::NotUnderstood { .. } => Self::Unanswered(error.to_string()),
+        }
     }
 }
 
@@ -155,39 +165,79 @@ pub(super) struct Client {
     /// OVH's clock, once fetched.
     time: Mutex<Option<ServerClockOffset>>,
     bearer: Mutex<Option<Bearer>>,
-    /// End of the pause after a rate limit response.
-    limited_until: Mutex<Option<Instant>>,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    budget: Budget,
 }
 
 impl Client {
-    pub(super) fn new(config: OvhClientConfig) -> Result<Self, TlsSetupError> {
+    pub(super) fn new(config: OvhClientConfig, budgets: &RequestBudgets) -> Result<Self, TlsSetupError> {
+        // A consumer key is secret, so all keys of one application share a budget.
+        let (OvhLogin::Application { key: account, .. } | OvhLogin::ServiceAccount { id: account, .. }) =
+            &config.login;
         Ok(Self {
+            budget: budgets.budget(format!("ovh {account}"), REQUESTS_PER_MINUTE, Duration::from_mins(1)),
             https: HttpsClient::new(config.endpoint, config.authorities.as_deref())?,
             login: config.login,
             time: Mutex::default(),
             bearer: Mutex::default(),
-            limited_until: Mutex::default(),
         })
     }
 
+    /// Returns OVH's time of day, or this host's if OVH's is unknown, in seconds since 1970.
+    pub(super) fn now(&self) -> u64 {
+        locked(&self.time).map_or_else(|| wall_now().0 / 1_000, ServerClockOffset::now)
+    }
+
+    /// Returns the time of the last change of a secret file.
+    pub(super) fn credentials_modified(&self) -> Option<SystemTime> {
+        match &self.login {
+            OvhLogin::Application { secret, consumer, .. } => secret.modified().max(consumer.modified()),
+            OvhLogin::ServiceAccount { secret, .. } => secret.modified(),
+        }
+    }
+
     /// Sends a GET request, and retries transient failures.
-    pub(super) async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
-        let deadline = Instant::now() + READ_TIMEOUT;
-        let (mut pause, mut renewed) = (FIRST_PAUSE, false);
-        self.wait_for_limit(deadline).await?;
+    pub(super) async fn read<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        priority: Priority,
+    ) -> Result<T, CallError> {
+        let (response, query) = self.get(path, priority, READ_TIMEOUT).await?;
+        parse_body(&response, query).map(|(value, _)| value)
+    }
+
+    /// Like [`Self::read`], for a preflight check.
+    pub(super) async fn check<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        priority: Priority,
+    ) -> Result<T, CallError> {
+        let (response, query) = self.get(path, priority, CHECK_TIMEOUT).await?;
+        parse_body(&response, query).map(|(value, _)| value)
+    }
+
+    async fn get(
+        &self,
+        path: &str,
+        priority: Priority,
+        timeout: Duration,
+    ) -> Result<(HttpResponse, String), CallError> {
+        let deadline = Instant::now() + timeout;
+        let (mut pause, mut renewed, mut attempts) = (FIRST_PAUSE, false, 0);
         loop {
             let rest = deadline.saturating_duration_since(Instant::now());
-            let called = self.call(&Method::GET, path, String::new(), rest.min(ATTEMPT_TIMEOUT), None).await;
-            let error = match called.and_then(|(answer, query)| parse_body(&answer, query)) {
-                Ok((value, _)) => return Ok(value),
+            let error = match self
+                .call(&Method::GET, path, String::new(), priority, rest.min(timeout / 2), None)
+                .await
+            {
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
+            attempts += 1;
             let is_new = self.renew_after(&error) && !std::mem::replace(&mut renewed, true);
-            if !is_new && !error.is_transient() || Instant::now() + pause >= deadline {
+            if !is_new && !error.is_transient()
+                || attempts == ATTEMPTS_MAX
+                || Instant::now() + pause >= deadline
+            {
                 return Err(error);
             }
             if !is_new {
@@ -205,7 +255,7 @@ impl Client {
         until: BootTime,
     ) -> Result<(T, String), CallError> {
         let timeout = until.since(boot_now());
-        let called = self.call(&Method::POST, path, body, timeout, Some(until)).await;
+        let called = self.call(&Method::POST, path, body, Priority::Move, timeout, Some(until)).await;
         let called = called.and_then(|(answer, query)| parse_body(&answer, query));
         if let Err(error) = &called {
             tracing::warn!(path, %error, "OVH API call failed");
@@ -216,38 +266,26 @@ impl Client {
 
     /// Sends a request once, and ignores the body of its response.
     pub(super) async fn send(&self, method: &Method, path: &str, body: String) -> Result<(), CallError> {
-        let called = self.call(method, path, body, READ_TIMEOUT, None).await;
+        let called = self.call(method, path, body, Priority::Awaited, READ_TIMEOUT, None).await;
         called.map(drop).inspect_err(|error| {
             self.renew_after(error);
         })
     }
 
-    /// Returns findings about the consumer key's permissions and expiry.
-    pub(super) async fn check_credential(&self, moves: &str) -> Vec<String> {
+    /// Returns findings about the consumer key's permissions and expiry; `None` if the budget allows no check.
+    pub(super) async fn check_credential(&self, moves: &str) -> Option<Vec<String>> {
         if matches!(self.login, OvhLogin::ServiceAccount { .. }) {
-            return Vec::new(); // it never expires, and its permissions show only in use
+            return Some(Vec::new()); // it never expires, and its permissions show only in use
         }
-        match self.read::<Credential>("/auth/currentCredential").await {
-            Ok(credential) => {
-                let now = locked(&self.time).map_or(0, ServerClockOffset::now);
-                findings(&credential, moves, now)
-            }
+        match self.check::<Credential>("/auth/currentCredential", Priority::Awaited).await {
+            Ok(credential) => Some(findings(&credential, moves, self.now())),
+            Err(error) if error.is_deferred() => None,
             // Not every key may read its own details. Other checks reveal its permissions.
             Err(error) => {
                 tracing::debug!(%error, "reading the OVH consumer key's permissions failed");
-                Vec::new()
+                Some(Vec::new())
             }
         }
-    }
-
-    async fn wait_for_limit(&self, deadline: Instant) -> Result<(), CallError> {
-        let Some(until) = *locked(&self.limited_until) else { return Ok(()) };
-        if until >= deadline {
-            let why = "OVH has asked for a pause: too many calls".to_owned();
-            return Err(HttpsError::NotSent(why).into());
-        }
-        tokio::time::sleep_until(until).await;
-        Ok(())
     }
 
     /// Drops the cached clock or token if the error invalidates it. Returns whether one was dropped.
@@ -267,6 +305,7 @@ impl Client {
         method: &Method,
         path: &str,
         body: String,
+        priority: Priority,
         timeout: Duration,
         until: Option<BootTime>,
     ) -> Result<(HttpResponse, String), CallError> {
@@ -294,14 +333,15 @@ impl Client {
                 request = request.header(header::AUTHORIZATION, secret_header(&format!("Bearer {token}"))?);
             }
         }
-        let answer = self.https.send(request, path, body, rest(), until).await?;
+        let options = SendOptions { until, ..SendOptions::within(rest()) }.counted(&self.budget, priority);
+        let answer = self.https.send(request, path, body, options).await?;
         let query = query(&answer);
         let error = refusal(&answer, &query);
         if error.as_ref().is_some_and(CallError::is_rate_limit) {
             let retry_after =
                 answer.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
             let pause = retry_after.map_or(RATE_LIMITED_FOR, Duration::from_secs).min(RATE_LIMITED_MAX);
-            *locked(&self.limited_until) = Some(Instant::now() + pause);
+            self.budget.pause(pause);
         }
         error.map_or(Ok((answer, query)), Err)
     }
@@ -312,7 +352,11 @@ impl Client {
         }
         let request = Request::builder().method(Method::GET);
         // A failure here means that the actual call was not sent.
-        let answer = self.https.send(request, "/auth/time", "", timeout, None).await.map_err(not_sent)?;
+        let answer = self
+            .https
+            .send(request, "/auth/time", "", SendOptions::within(timeout))
+            .await
+            .map_err(not_sent)?;
         let query = query(&answer);
         if let Some(error) = refusal(&answer, &query) {
             return Err(HttpsError::NotSent(format!("cannot read OVH's server time: {error}")).into());
@@ -345,8 +389,12 @@ impl Client {
         let request = Request::builder()
             .method(Method::POST)
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
-        let answer =
-            self.https.at(tokens.clone()).send(request, "", form, timeout, None).await.map_err(not_sent)?;
+        let answer = self
+            .https
+            .at(tokens.clone())
+            .send(request, "", form, SendOptions::within(timeout))
+            .await
+            .map_err(not_sent)?;
         if !answer.status.is_success() {
             let why = format!(
                 "{} issued no token (it answers {}): check that the id and secret are those of the service account",
@@ -367,7 +415,8 @@ impl Client {
 /// Converts the error of a preparatory request: the call itself was not sent.
 fn not_sent(error: HttpsError) -> HttpsError {
     match error {
-        HttpsError::NotSent(why) | HttpsError::Lost(why) => HttpsError::NotSent(why),
+        HttpsError::Lost(why) => HttpsError::NotSent(why),
+        HttpsError::NotSent(_) | HttpsError::Deferred(_) => error,
     }
 }
 

@@ -72,7 +72,7 @@ fn fits(rule: &str, path: &str) -> bool {
 }
 
 /// Parses a time such as `2026-01-01T00:00:00+01:00` into seconds since 1970.
-fn seconds(text: &str) -> Option<u64> {
+pub(super) fn seconds(text: &str) -> Option<u64> {
     let (local, zone) = (text.get(..19)?, text.get(19..)?);
     let local = humantime::parse_rfc3339_weak(local).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs();
     let zone = zone.trim_start_matches(|c: char| c == '.' || c.is_ascii_digit());

@@ -2,6 +2,7 @@
 
 use super::OvhClient;
 use super::client::CallError;
+use crate::routed::budget::Priority;
 use crate::routed::https::segment;
 use http::{Method, StatusCode};
 use serde::Deserialize;
@@ -22,7 +23,13 @@ impl OvhClient {
         // A key may have rights for one zone only, so each parent domain is tried instead of listing the zones.
         for (dot, _) in name.match_indices('.') {
             let (subdomain, zone) = (&name[..dot], format!("/domain/zone/{}", segment(&name[dot + 1..])));
-            match self.0.read(&format!("{zone}/record?fieldType=TXT&subDomain={}", segment(subdomain))).await
+            match self
+                .0
+                .read(
+                    &format!("{zone}/record?fieldType=TXT&subDomain={}", segment(subdomain)),
+                    Priority::Awaited,
+                )
+                .await
             {
                 Ok(ids) => {
                     return self.set_in_zone(&zone, subdomain, ids, value, is_present).await.map_err(failed);
@@ -47,7 +54,7 @@ impl OvhClient {
         let mut exists = false;
         for id in ids {
             let path = format!("{zone}/record/{id}");
-            if self.0.read::<Record>(&path).await?.target.trim_matches('"') == value {
+            if self.0.read::<Record>(&path, Priority::Awaited).await?.target.trim_matches('"') == value {
                 exists = true;
                 if !is_present {
                     self.0.send(&Method::DELETE, &path, String::new()).await?;
@@ -121,7 +128,7 @@ mod tests {
             authorities: Some(server.authorities()),
             login,
         };
-        let client = OvhClient::new(config).unwrap();
+        let client = OvhClient::new(config, &crate::routed::RequestBudgets::default()).unwrap();
         for (value, is_present, published) in [
             ("a", true, &["a"][..]),
             ("a", true, &["a"]),

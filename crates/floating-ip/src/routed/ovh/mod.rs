@@ -22,25 +22,31 @@ mod tests;
 
 pub use client::{OvhClientConfig, OvhLogin};
 
+use super::budget::{Priority, RequestBudgets};
 use super::https::segment;
 use super::pending_call::PendingCall;
 use super::servers::{RouteTargets, is_same, unnamed};
-use super::{RoutedApi, RoutedError, Routing};
+use super::{RoutedApi, RoutedError, Routing, locked};
 use crate::provider::ProviderFuture;
 use api_types::{IpView, MoveDestinations, Task};
 use client::{CallError, Client};
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
 use twinsite_connector::TlsSetupError;
-use twinsite_model::{BootTime, ProviderCall};
+use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId};
 
 /// Time allowed for a task to be listed after its call returned. Users have seen more than three seconds.
 const SHOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time in which an unanswered call may still take effect.
 const TAKEN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Number of an address's most recent tasks that are checked.
-const TASKS_MAX: usize = 16;
+/// Age at which an unfinished task no longer blocks another call. OVH's Terraform provider uses the same limit.
+const TASK_TIMEOUT: Duration = Duration::from_mins(5);
+/// Polling interval while no change is expected. A poll takes two requests.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+/// Polling interval during a task. A poll takes one request.
+const TASK_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between preflight checks. A check takes three requests.
+const CHECK_INTERVAL: Duration = Duration::from_mins(10);
 /// The function of a task that moves an address.
 const MOVES: &str = "genericMoveFloatingIp";
 
@@ -54,15 +60,22 @@ impl OvhClient {
     /// # Errors
     ///
     /// See [`TlsSetupError`].
-    pub fn new(config: OvhClientConfig) -> Result<Self, TlsSetupError> {
-        Ok(Self(Arc::new(Client::new(config)?)))
+    pub fn new(config: OvhClientConfig, budgets: &RequestBudgets) -> Result<Self, TlsSetupError> {
+        Ok(Self(Arc::new(Client::new(config, budgets)?)))
     }
 
     /// Returns the API for one address.
     pub fn route(&self, to: RouteTargets) -> Arc<dyn RoutedApi> {
         let path = format!("/ip/{}", segment(&to.prefix()));
         let client = Arc::clone(&self.0);
-        Arc::new(Route { client, to, path, settling: PendingCall::default(), ended: Mutex::default() })
+        Arc::new(Route {
+            client,
+            to,
+            path,
+            settling: PendingCall::default(),
+            running: Mutex::default(),
+            ended: Mutex::default(),
+        })
     }
 }
 
@@ -74,64 +87,81 @@ struct Route {
     path: String,
     /// This node's last call, with its task ID if it was answered.
     settling: PendingCall<Option<u64>>,
-    /// Tasks known to have finished. A task never restarts.
-    ended: Mutex<BTreeSet<u64>>,
+    /// The unfinished task, and the last provider call at the time. A later call makes the entry obsolete.
+    running: Mutex<Option<(ProviderCallId, u64)>>,
+    /// The newest task that is known to have finished. A task never restarts.
+    ended: Mutex<Option<u64>>,
 }
 
 impl Route {
-    async fn read_routing(&self) -> Result<Routing, CallError> {
+    /// Returns the routing, and the unfinished task. Tasks run in order, so only the newest one is read.
+    async fn read_routing(&self, priority: Priority) -> Result<(Routing, Option<u64>), CallError> {
         // Read the tasks first, so that the routing reflects any task that finishes in between.
-        let busy = self.is_busy().await?;
-        let view: IpView = self.client.read(&self.path).await?;
+        let tasks: Vec<u64> =
+            self.client.read(&format!("{}/task?function={MOVES}", self.path), priority).await?;
+        let newest = tasks.iter().max().copied();
+        let running = match newest {
+            Some(task) if !self.has_ended(task, priority).await? => Some(task),
+            Some(_) | None => None,
+        };
+        if self.settling.call().is_some_and(|call| call.response.is_some() && call.response <= newest) {
+            self.settling.clear(); // the list shows its task now
+        }
+        let busy = running.is_some() || self.settling.call().is_some();
+        Ok((Routing { to: self.routed_to(priority).await?, busy }, running))
+    }
+
+    async fn routed_to(&self, priority: Priority) -> Result<Option<NodeId>, CallError> {
+        let view: IpView = self.client.read(&self.path, priority).await?;
         let to = view.routed_to().and_then(|server| self.to.node_on(server));
         if to.is_some() && to == self.settling.call().map(|call| call.to) {
             self.settling.clear();
         }
-        Ok(Routing { to, busy })
+        Ok(to)
     }
 
-    async fn is_busy(&self) -> Result<bool, CallError> {
-        let mut tasks: Vec<u64> = self.client.read(&format!("{}/task?function={MOVES}", self.path)).await?;
-        tasks.sort_unstable();
-        tasks.drain(..tasks.len().saturating_sub(TASKS_MAX));
-        self.ended().retain(|task| tasks.contains(task));
-        let mut busy = false;
-        for task in &tasks {
-            if !self.ended().contains(task) {
-                busy |= !self.has_ended(*task).await?;
-            }
+    /// Reads only the known task until it ends, and then the route.
+    async fn follow(&self, after: ProviderCallId) -> Result<Option<Routing>, CallError> {
+        let known = locked(&self.running).filter(|(call, _)| *call == after);
+        let Some((_, task)) = known else {
+            let (routing, running) = self.read_routing(Priority::Awaited).await?;
+            *locked(&self.running) = running.map(|task| (after, task));
+            return Ok(Some(routing));
+        };
+        if !self.has_ended(task, Priority::Awaited).await? {
+            return Ok(None);
         }
-        match self.settling.call() {
-            // An answered call is settled when its task has been listed and has finished.
-            Some(call) if call.response.is_some_and(|task| tasks.contains(&task)) => {
-                if !busy {
-                    self.settling.clear();
-                }
-                Ok(busy)
-            }
-            settling => Ok(busy || settling.is_some()),
-        }
+        let to = self.routed_to(Priority::Awaited).await?;
+        self.settling.clear();
+        *locked(&self.running) = None;
+        Ok(Some(Routing { to, busy: false }))
     }
 
-    async fn has_ended(&self, task: u64) -> Result<bool, CallError> {
-        let ended = match self.client.read::<Task>(&format!("{}/task/{task}", self.path)).await {
+    async fn has_ended(&self, task: u64, priority: Priority) -> Result<bool, CallError> {
+        if *locked(&self.ended) == Some(task) {
+            return Ok(true);
+        }
+        let ended = match self.client.read::<Task>(&format!("{}/task/{task}", self.path), priority).await {
+            Ok(seen) if !seen.has_ended() && seen.age(self.client.now()) >= TASK_TIMEOUT => {
+                tracing::warn!(ip = %self.to.ip, task, "OVH move task hangs for five minutes; it no longer blocks moves");
+                true
+            }
             Ok(seen) => {
                 if let Some(trouble) = seen.failure() {
                     tracing::warn!(ip = %self.to.ip, task, "OVH move task failed: {trouble}");
                 }
                 seen.has_ended()
             }
-            Err(error) if error.is_not_found() => true,
+            // A new task may be unknown for some seconds.
+            Err(error) if error.is_not_found() => {
+                self.settling.call().is_none_or(|call| call.response != Some(task))
+            }
             Err(error) => return Err(error),
         };
         if ended {
-            self.ended().insert(task);
+            *locked(&self.ended) = Some(task);
         }
         Ok(ended)
-    }
-
-    fn ended(&self) -> std::sync::MutexGuard<'_, BTreeSet<u64>> {
-        self.ended.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn call(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
@@ -143,6 +173,7 @@ impl Route {
         match self.client.change::<Task>(&format!("{}/move", self.path), body, until).await {
             Ok((task, query)) => {
                 self.settling.begin(call.to, Some(task.id()), SHOWN_TIMEOUT);
+                *locked(&self.running) = Some((call.id, task.id()));
                 tracing::info!(
                     ip = %self.to.ip, errand = %call.id, server = %target.server, task = task.id(), %query,
                     "OVH is moving a floating IP"
@@ -151,7 +182,7 @@ impl Route {
             }
             Err(error) => {
                 let error = RoutedError::from(error);
-                if matches!(error, RoutedError::Refused(_)) {
+                if !error.retryable() {
                     self.settling.clear();
                 }
                 Err(error)
@@ -159,14 +190,16 @@ impl Route {
         }
     }
 
-    async fn findings(&self) -> Vec<String> {
+    /// Runs the preflight check. Only its first request is routine, because an abandoned check wastes the budget.
+    async fn findings(&self) -> Option<Vec<String>> {
         let address = self.to.prefix();
-        let view: IpView = match self.client.read(&self.path).await {
+        let view: IpView = match self.client.check(&self.path, Priority::Routine).await {
             Ok(view) => view,
-            Err(error) => return vec![format!("{address}: {error}")],
+            Err(error) if error.is_deferred() => return None,
+            Err(error) => return Some(vec![format!("{address}: {error}")]),
         };
-        let mut findings = self.client.check_credential(&format!("{}/move", self.path)).await;
-        match self.client.read::<MoveDestinations>(&format!("{}/move", self.path)).await {
+        let mut findings = self.client.check_credential(&format!("{}/move", self.path)).await?;
+        match self.client.check::<MoveDestinations>(&format!("{}/move", self.path), Priority::Awaited).await {
             Ok(movable) => {
                 let here = view.routed_to();
                 let candidates = self.to.servers.iter().filter(|server| server.is_candidate);
@@ -181,15 +214,20 @@ impl Route {
                     )
                 }));
             }
+            Err(error) if error.is_deferred() => return None,
             Err(error) => findings.push(format!("cannot query where {address} may move: {error}")),
         }
-        findings
+        Some(findings)
     }
 }
 
 impl RoutedApi for Route {
     fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
-        Box::pin(async move { self.read_routing().await.map_err(RoutedError::from) })
+        Box::pin(async { Ok(self.read_routing(Priority::Routine).await?.0) })
+    }
+
+    fn follow_move(&self, after: ProviderCallId) -> ProviderFuture<'_, Result<Option<Routing>, RoutedError>> {
+        Box::pin(async move { Ok(self.follow(after).await?) })
     }
 
     fn route<'a>(
@@ -200,7 +238,19 @@ impl RoutedApi for Route {
         Box::pin(self.call(call, until))
     }
 
-    fn preflight_check(&self) -> ProviderFuture<'_, Vec<String>> {
+    fn poll_interval(&self, awaited: bool) -> Duration {
+        if awaited { TASK_INTERVAL } else { IDLE_INTERVAL }
+    }
+
+    fn check_interval(&self) -> Duration {
+        CHECK_INTERVAL
+    }
+
+    fn credentials_modified(&self) -> Option<SystemTime> {
+        self.client.credentials_modified()
+    }
+
+    fn preflight_check(&self) -> ProviderFuture<'_, Option<Vec<String>>> {
         Box::pin(self.findings())
     }
 }

@@ -7,7 +7,7 @@ use crate::routed::servers::destination;
 use crate::routed::strict_server::{MockResponse, RecordedRequest, StrictServer, json_response};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
-use twinsite_model::{Incarnation, NodeId, ProviderCallId, Token, WallTime};
+use twinsite_model::{Incarnation, Token, WallTime};
 
 const NOW: u64 = 1_457_018_875;
 const IP: &str = "/1.0/ip/198.51.100.7%2F32";
@@ -54,7 +54,7 @@ impl MockApi {
         }
         let tasks = self.tasks.lock().unwrap();
         let task = |(id, status): &(u64, &str)| {
-            json!({ "taskId": id, "function": MOVES, "status": status, "startDate": "2026-01-01T00:00:00+01:00",
+            json!({ "taskId": id, "function": MOVES, "status": status, "startDate": "2016-03-03T16:27:55+01:00",
                     "lastUpdate": null, "doneDate": null, "comment": null, "destination": null })
         };
         let rest = request.path.strip_prefix(IP).unwrap_or("?");
@@ -127,7 +127,9 @@ async fn fixture() -> Fixture {
 fn route(server: &StrictServer, login: OvhLogin) -> Arc<dyn RoutedApi> {
     let config =
         OvhClientConfig { endpoint: server.endpoint("/1.0"), authorities: Some(server.authorities()), login };
-    OvhClient::new(config).unwrap().route(destination("198.51.100.7", &["ns1.example.eu", "ns2.example.eu"]))
+    OvhClient::new(config, &RequestBudgets::default())
+        .unwrap()
+        .route(destination("198.51.100.7", &["ns1.example.eu", "ns2.example.eu"]))
 }
 
 #[tokio::test]
@@ -142,6 +144,14 @@ async fn reports_the_routing_and_is_busy_during_a_task() {
         *set.contract.tasks.lock().unwrap() = vec![(1, "done"), (2, status)];
         assert_eq!(set.api.routing().await, seen(Some(1), true), "{status}");
     }
+    assert_eq!(set.server.lines().iter().filter(|line| line.ends_with("/auth/time")).count(), 1);
+}
+
+#[tokio::test]
+async fn an_ended_task_is_read_once() {
+    let set = fixture().await;
+    let seen = |to: Option<u64>, busy| Ok(Routing { to: to.map(NodeId), busy });
+    *set.contract.routed_to.lock().unwrap() = Some("ns1.example.eu");
     for (task, status) in (3..).zip(["done", "cancelled", "customerError", "ovhError"]) {
         *set.contract.tasks.lock().unwrap() = vec![(1, "done"), (task, status)];
         assert_eq!(set.api.routing().await, seen(Some(1), false), "{status}");
@@ -154,7 +164,6 @@ async fn reports_the_routing_and_is_busy_during_a_task() {
         [format!("GET {IP}/task?function={MOVES}"), format!("GET {IP}")],
         "ended tasks are known"
     );
-    assert_eq!(set.server.lines().iter().filter(|line| line.ends_with("/auth/time")).count(), 1);
 }
 
 #[tokio::test]
@@ -189,7 +198,6 @@ async fn only_a_rejection_proves_no_change() {
         (403, "FORBIDDEN"),
         (404, ""),
         (409, ""),
-        (429, ""),
         (460, "EXPIRED"),
     ];
     for (status, code) in documented {
@@ -243,14 +251,53 @@ async fn reads_are_retried_only_after_transient_errors() {
     let refused = set.api.routing().await.unwrap_err().to_string();
     assert!(refused.contains("unlimited validity"), "{refused}");
     assert_eq!(set.server.requests().len(), before + 1);
+}
 
+#[tokio::test]
+async fn retry_after_pauses_every_kind_of_request() {
+    let set = fixture().await;
     let pause = vec![("retry-after", "60".to_owned())];
     set.contract.instead.lock().unwrap().push(MockResponse::Answer(429, String::new(), pause));
-    assert!(set.api.routing().await.is_err());
+    assert!(matches!(set.api.routing().await, Err(RoutedError::Refused(_))));
     let before = set.server.requests().len();
-    assert!(set.api.routing().await.unwrap_err().to_string().contains("asked for a pause"));
-    assert_eq!(set.server.requests().len(), before, "the pause is kept");
-    assert_eq!(set.api.route(&provider_call(2), soon()).await, Ok(()), "a move is tried all the same");
+    assert!(set.api.routing().await.unwrap_err().to_string().contains("no request for 6"));
+    assert!(matches!(set.api.route(&provider_call(2), soon()).await, Err(RoutedError::Deferred(_))));
+    assert_eq!(set.api.preflight_check().await, None);
+    assert_eq!(set.server.requests().len(), before);
+}
+
+#[tokio::test]
+async fn a_task_that_hangs_for_five_minutes_is_over() {
+    let set = fixture().await;
+    *set.contract.tasks.lock().unwrap() = vec![(2, "doing")];
+    assert!(set.api.routing().await.unwrap().busy);
+    set.contract.is_ahead.store(true, Ordering::Relaxed);
+    assert!(!set.api.routing().await.unwrap().busy);
+}
+
+#[tokio::test]
+async fn following_a_move_reads_only_its_task() {
+    let set = fixture().await;
+    let call = provider_call(2);
+    set.api.route(&call, soon()).await.unwrap();
+    let before = set.server.lines().len();
+    assert_eq!(set.api.follow_move(call.id).await, Ok(None), "its task is not shown yet");
+    *set.contract.tasks.lock().unwrap() = vec![(123_456, "doing")];
+    assert_eq!(set.api.follow_move(call.id).await, Ok(None));
+    *set.contract.tasks.lock().unwrap() = vec![(123_456, "done")];
+    *set.contract.routed_to.lock().unwrap() = Some("ns2.example.eu");
+    assert_eq!(set.api.follow_move(call.id).await, Ok(Some(Routing { to: Some(NodeId(2)), busy: false })));
+    let task = format!("GET {IP}/task/123456");
+    assert_eq!(set.server.lines()[before..], [task.clone(), task.clone(), task, format!("GET {IP}")]);
+}
+
+#[tokio::test]
+async fn routine_reads_leave_a_reserve_for_a_move() {
+    let set = fixture().await;
+    while set.api.routing().await.is_ok() {}
+    assert!(set.server.requests().len() < 30);
+    assert_eq!(set.api.route(&provider_call(2), soon()).await, Ok(()));
+    assert_eq!(set.api.follow_move(provider_call(2).id).await, Ok(None));
 }
 
 #[tokio::test]
@@ -274,14 +321,14 @@ async fn a_rejected_timestamp_refetches_the_server_time() {
 async fn preflight_finds_obstacles_to_a_move() {
     let set = fixture().await;
     *set.contract.routed_to.lock().unwrap() = Some("ns1.example.eu");
-    let found = set.api.preflight_check().await;
+    let found = set.api.preflight_check().await.unwrap();
     assert!(found.len() == 1 && found[0].contains("move to ns2.example.eu (node-2)"), "{found:?}");
     set.contract
         .instead
         .lock()
         .unwrap()
         .push(json_response(403, &json!({ "errorCode": "NOT_GRANTED_CALL" })));
-    let found = set.api.preflight_check().await;
+    let found = set.api.preflight_check().await.unwrap();
     assert!(found.len() == 1 && found[0].contains("may GET /ip/*"), "{found:?}");
 }
 

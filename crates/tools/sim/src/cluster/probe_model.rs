@@ -192,6 +192,7 @@ impl ProbeSource for SimProbes {
             (ip.clone(), view)
         });
         NodeReport {
+            provider_requests: Box::default(), // filled by the reporter
             node: self.rooms.me,
             incarnation: self.incarnation,
             seq,

@@ -137,7 +137,7 @@ pub(super) async fn begin(
         raft: raft.clone(),
         quorum: quorum.clone(),
         ip_driver,
-        provider_statuses,
+        provider_statuses: provider_statuses.clone(),
         routes: routes.clone(),
         instances: Writer { me, site, files, sight, soon: read_soon, random: Executor::random() },
         outside: SimExternalProbes(outside),
@@ -153,6 +153,7 @@ pub(super) async fn begin(
         peers: process_start.end.clone(),
         quorum,
         routes,
+        provider_statuses,
         observations,
     };
     drop(SimRuntime::spawn(supervisor.permanent("the reporter", reporter.run(stop.clone()))));

@@ -1,0 +1,140 @@
+//! Request budgets: the rate limit of one account, shared by all nodes that use it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use twinsite_model::{RequestLog, WallTime};
+
+/// This process's copy of the cluster's [`RequestLog`]. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct RequestBudgets(Arc<Mutex<RequestLog>>);
+
+impl RequestBudgets {
+    fn lock(&self) -> MutexGuard<'_, RequestLog> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the current log, for the other nodes.
+    pub fn log(&self, now: WallTime) -> RequestLog {
+        let mut log = self.lock();
+        log.prune(now);
+        log.clone()
+    }
+
+    /// Adds the requests of other nodes.
+    pub fn merge(&self, other: &RequestLog) {
+        self.lock().merge(other);
+    }
+
+    /// Returns the budget of one rate limit. `name` is equal on all nodes that share the limit, and is no secret.
+    pub(super) fn budget(&self, name: String, requests: u32, window: Duration) -> Budget {
+        Budget { budgets: self.clone(), sender: fastrand::u64(..), name, requests, window }
+    }
+}
+
+/// Importance of a request. Each level leaves a reserve for the higher ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Priority {
+    /// A periodic read or check.
+    Routine,
+    /// A read that a move or a running check waits for.
+    Awaited,
+    /// The call that moves an address.
+    Move,
+}
+
+impl Priority {
+    /// Share of the limit up to which such a request is sent. The last percent cover requests that this node has not heard of yet.
+    const fn percent(self) -> u32 {
+        match self {
+            Self::Routine => 45,
+            Self::Awaited => 85,
+            Self::Move => 97,
+        }
+    }
+}
+
+/// One rate limit.
+#[derive(Debug)]
+pub(super) struct Budget {
+    budgets: RequestBudgets,
+    sender: u64,
+    name: String,
+    requests: u32,
+    window: Duration,
+}
+
+impl Budget {
+    /// Checks that a request may be sent now. The error is the reason why not.
+    pub(super) fn admit(&self, priority: Priority) -> Result<(), String> {
+        let (log, now) = (self.budgets.lock(), wall_now());
+        let pause = log.paused_for(&self.name, now);
+        if !pause.is_zero() {
+            return Err(format!("the provider's rate limit allows no request for {} s", pause.as_secs() + 1));
+        }
+        let used = log.used(&self.name, self.window, now);
+        if used >= self.requests * priority.percent() / 100 {
+            let (limit, window) = (self.requests, humantime::format_duration(self.window));
+            return Err(format!(
+                "the nodes have sent {used} of the {limit} requests that are allowed in {window}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Counts a request that is being sent.
+    pub(super) fn spend(&self) {
+        self.budgets.lock().record(&self.name, self.sender, self.window, wall_now());
+        metrics::counter!("twinsite_provider_requests_total").increment(1);
+    }
+
+    /// Stops the requests of all nodes for a time, because the provider has rejected one.
+    pub(super) fn pause(&self, duration: Duration) {
+        self.budgets.lock().pause(&self.name, wall_now().plus(duration));
+        metrics::counter!("twinsite_provider_rate_limited_total").increment(1);
+        tracing::warn!(
+            budget = self.name,
+            seconds = duration.as_secs(),
+            "provider rate limit reached; requests pause"
+        );
+    }
+}
+
+/// Returns the time of day.
+pub(super) fn wall_now() -> WallTime {
+    WallTime::default().plus(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_share_a_limit_and_leave_a_reserve_for_moves() {
+        let nodes: Vec<_> = (0..5).map(|_| RequestBudgets::default()).collect();
+        let budgets: Vec<_> =
+            nodes.iter().map(|node| node.budget("a".to_owned(), 60, Duration::from_mins(1))).collect();
+        let send_all = |priority| {
+            let admitted = budgets.iter().cycle().take_while(|budget| budget.admit(priority).is_ok());
+            let send = |budget: &&Budget| {
+                budget.spend();
+                let log = budget.budgets.log(wall_now());
+                for node in &nodes {
+                    node.merge(&log);
+                }
+            };
+            admitted.inspect(send).count()
+        };
+        assert_eq!([Priority::Routine, Priority::Awaited, Priority::Move].map(send_all), [27, 24, 7]);
+        assert!(nodes[0].budget("b".to_owned(), 60, Duration::from_mins(1)).admit(Priority::Routine).is_ok());
+    }
+
+    #[test]
+    fn a_pause_reaches_the_other_nodes() {
+        let (one, other) = (RequestBudgets::default(), RequestBudgets::default());
+        let budget = |node: &RequestBudgets| node.budget("a".to_owned(), 60, Duration::from_mins(1));
+        budget(&one).pause(Duration::from_secs(30));
+        assert!(budget(&other).admit(Priority::Move).is_ok());
+        other.merge(&one.log(wall_now()));
+        assert!(budget(&other).admit(Priority::Move).unwrap_err().contains("no request for 3"));
+    }
+}

@@ -1,0 +1,81 @@
+//! Tests of `deploy/exec/hetzner-cloud`, against a mock that follows the API's published schema.
+
+use super::*;
+use crate::routed::servers::destination;
+use crate::routed::strict_server::{MockResponse, RecordedRequest, StrictServer, json_response};
+use serde_json::json;
+use std::sync::Mutex;
+use twinsite_model::NodeId;
+
+const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/exec/hetzner-cloud");
+const SOON: Duration = Duration::from_secs(20);
+
+/// The assigned server, and whether an action is running.
+type Assignment = Arc<Mutex<(Option<u64>, bool)>>;
+
+fn respond(assignment: &Assignment, request: &RecordedRequest) -> MockResponse {
+    let error = |status, code| json_response(status, &json!({ "error": { "code": code, "message": "no" } }));
+    let page = |kind: &str, item, next: Option<u32>| {
+        json_response(200, &json!({ kind: [item], "meta": { "pagination": { "next_page": next } } }))
+    };
+    let (server, is_running) = &mut *assignment.lock().unwrap();
+    match request.line().as_str() {
+        _ if request.header("authorization") != "Bearer secret" => error(401, "unauthorized"),
+        "GET /floating_ips?per_page=50&page=1" => {
+            page("floating_ips", json!({ "id": 6, "ip": "203.0.113.60", "server": null }), Some(2))
+        }
+        "GET /floating_ips?per_page=50&page=2" => page(
+            "floating_ips",
+            json!({ "id": 7, "ip": "2001:db8::/64", "server": server, "blocked": false }),
+            None,
+        ),
+        "GET /servers?per_page=50&page=1" => page("servers", json!({ "id": 1, "name": "left" }), Some(2)),
+        "GET /servers?per_page=50&page=2" => page("servers", json!({ "id": 2, "name": "right" }), None),
+        "GET /servers/2" => json_response(200, &json!({ "server": { "id": 2, "name": "right" } })),
+        "GET /floating_ips/7/actions?status=running" => json_response(
+            200,
+            &json!({ "actions": Vec::from_iter(is_running.then(|| json!({ "status": "running" }))) }),
+        ),
+        "POST /floating_ips/7/actions/assign" if *is_running => error(423, "locked"),
+        "POST /floating_ips/7/actions/assign" => {
+            (*server, *is_running) =
+                (serde_json::from_str::<serde_json::Value>(&request.body).unwrap()["server"].as_u64(), true);
+            json_response(201, &json!({ "action": { "status": "running" } }))
+        }
+        _ => error(404, "not_found"),
+    }
+}
+
+#[tokio::test]
+async fn the_program_for_hetzner_cloud_reads_moves_and_checks() {
+    let assignment = Assignment::default();
+    let shared = Arc::clone(&assignment);
+    let server = StrictServer::start(move |request| respond(&shared, request)).await;
+    let token = server.secret("token", "secret\n");
+    let arguments = vec![
+        format!("SSL_CERT_FILE={}", server.authorities().display()),
+        "no_proxy=*".to_owned(),
+        PROGRAM.to_owned(),
+        token.path().display().to_string(),
+        format!("--endpoint={}", server.endpoint("")),
+    ];
+    let client = ExecClient::new(ExecConfig { program: "/usr/bin/env".into(), arguments, timeout: SOON });
+    let api = client.route(destination("2001:db8::1", &["left", "right", "gone"]));
+    let route = async |to| api.route(&tests::provider_call(to), boot_now() + SOON).await;
+    let is_refused =
+        |result, text: &str| matches!(result, Err(RoutedError::Refused(why)) if why.contains(text));
+
+    assert_eq!(api.routing().await, Ok(Routing { to: None, busy: false }));
+    assert_eq!(route(2).await, Ok(()));
+    assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(2)), busy: true }));
+    assert!(is_refused(route(1).await, "423, locked"));
+    assignment.lock().unwrap().1 = false;
+    assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(2)), busy: false }));
+    assert!(is_refused(route(3).await, "no server `gone`"));
+    let findings = api.preflight_check().await.unwrap();
+    assert!(findings.len() == 1 && findings[0].contains("node node-3"), "{findings:?}");
+
+    server.secret("token", "wrong");
+    assert!(is_refused(route(1).await, "create an API token"));
+    assert!(api.routing().await.unwrap_err().to_string().contains("401, unauthorized"));
+}

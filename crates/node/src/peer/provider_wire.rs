@@ -1,0 +1,81 @@
+//! Converts routings and request logs to and from protobuf.
+
+use super::pb;
+use super::wire::{LIST_MAX, MalformedMessage, bounded, nanos};
+use std::time::Duration;
+use twinsite_controller::RoutingView;
+use twinsite_model::{NodeId, ProviderCallId, RequestLog, RequestSlot, WallTime};
+
+/// Lifetime of a routing from an older node. Such a node repeats it in every report while it is current.
+const UNSTATED_LIFETIME: Duration = Duration::from_secs(10);
+
+pub(super) fn routing_to_pb(view: RoutingView) -> pb::ReportedRouting {
+    pb::ReportedRouting {
+        to: view.to.map(|node| node.0),
+        busy: view.busy,
+        after: view.after.0,
+        by: view.by.0,
+        age_ns: nanos(view.age),
+        lifetime_ns: nanos(view.lifetime),
+    }
+}
+
+pub(super) fn routing(m: pb::ReportedRouting, reporter: NodeId) -> RoutingView {
+    RoutingView {
+        to: m.to.map(NodeId),
+        busy: m.busy,
+        after: ProviderCallId(m.after),
+        by: if m.by == 0 { reporter } else { NodeId(m.by) },
+        age: Duration::from_nanos(m.age_ns),
+        lifetime: if m.lifetime_ns == 0 { UNSTATED_LIFETIME } else { Duration::from_nanos(m.lifetime_ns) },
+    }
+}
+
+pub(super) fn requests_to_pb(log: RequestLog) -> pb::ProviderRequests {
+    let count = |(RequestSlot { budget, expires, sender }, count)| pb::ProviderRequestCount {
+        budget,
+        sender,
+        expires_ms: expires.0,
+        count,
+    };
+    let mut m =
+        pb::ProviderRequests { counts: log.counts.into_iter().map(count).collect(), ..Default::default() };
+    m.pauses_ms.extend(log.pauses.into_iter().map(|(budget, until)| (budget, until.0)));
+    m
+}
+
+pub(super) fn requests(m: Option<pb::ProviderRequests>) -> Result<RequestLog, MalformedMessage> {
+    let (m, mut log) = (m.unwrap_or_default(), RequestLog::default());
+    if m.counts.len().max(m.pauses_ms.len()) > LIST_MAX {
+        return Err(MalformedMessage("a list is too long"));
+    }
+    for entry in m.counts {
+        let slot = RequestSlot {
+            budget: bounded(&entry.budget),
+            expires: WallTime(entry.expires_ms),
+            sender: entry.sender,
+        };
+        log.counts.insert(slot, entry.count);
+    }
+    for (budget, until) in m.pauses_ms {
+        log.pause(&bounded(&budget), WallTime(until));
+    }
+    Ok(log)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routings_and_request_logs_survive_the_wire() {
+        let older_node = pb::ReportedRouting { to: Some(2), after: 7, ..Default::default() };
+        let view = routing(older_node, NodeId(3)).older_by(Duration::from_secs(4));
+        assert!(view.by == NodeId(3) && view.is_current());
+        assert_eq!(routing(routing_to_pb(view.clone()), NodeId(9)), view);
+        let mut log = RequestLog::default();
+        log.record("ovh AK", 5, Duration::from_mins(1), WallTime(1_000));
+        log.pause("ovh AK", WallTime(9_000));
+        assert_eq!(requests(Some(requests_to_pb(log.clone()))).unwrap(), log);
+    }
+}
