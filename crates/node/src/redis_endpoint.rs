@@ -32,7 +32,7 @@ const CLIENTS_PER_TURN: usize = 8;
 /// Runs the endpoint until it receives a termination signal.
 pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let loaded = config::load(config_file)?;
-    let Some(RedisEndpointConfig { listen, socket }) = loaded.node.redis.clone() else {
+    let Some(RedisEndpointConfig { listen, socket, .. }) = loaded.node.redis.clone() else {
         let problem = "there is no [redis] section; add one with `listen = \"127.0.0.1:6379\"`";
         return Err(NodeError::Usage(format!("{}: {problem}", config_file.display())));
     };

@@ -3,12 +3,11 @@
 
 use crate::ServerConnections;
 use crate::commands::{CommandClass, classify};
-use crate::connection_commands::ClientSession;
+use crate::dispatch::Dispatcher;
 use crate::frame::{CommandArguments, RespError, Scanner, command, line};
 use crate::listener::{ClientReader, ClientWriter};
 use crate::outbox::Outbox;
 use crate::queue::Request;
-use crate::server_connection::ServerConnection;
 use bytes::{Buf, Bytes, BytesMut};
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -29,12 +28,12 @@ const TOGETHER_BYTES: usize = 16 * 1024;
 
 /// Serves a client until it disconnects.
 pub(crate) async fn serve((from, to): (ClientReader, ClientWriter), lanes: Rc<ServerConnections>, id: u64) {
+    let outbox = Rc::new(Outbox::new(to));
     let mut client = Client {
         from,
-        lane: lanes.of(0),
-        lanes,
-        outbox: Rc::new(Outbox::new(to)),
-        guest: ClientSession::new(id),
+        dispatcher: Dispatcher::new(lanes, Rc::clone(&outbox), id),
+        outbox,
+        held: None,
         input: BytesMut::new(),
         scanner: Scanner::of_commands(),
         too_large: false,
@@ -53,11 +52,10 @@ struct CommandBatch {
 
 struct Client {
     from: ClientReader,
-    lanes: Rc<ServerConnections>,
-    /// Server connection of the selected database.
-    lane: Rc<ServerConnection>,
+    dispatcher: Dispatcher,
     outbox: Rc<Outbox>,
-    guest: ClientSession,
+    /// A command that waits for all earlier replies. No other is read meanwhile.
+    held: Option<(Bytes, CommandClass)>,
     input: BytesMut,
     scanner: Scanner,
     /// The input belongs to an oversized command, which is discarded and answered with an error.
@@ -71,6 +69,13 @@ impl Client {
         loop {
             if self.outbox.poll_write(cx).is_err() {
                 return Poll::Ready(());
+            }
+            if let Some((message, class)) = self.held.take() {
+                self.take(message, class, Instant::now());
+                if self.held.is_none() {
+                    self.take_all();
+                    continue;
+                }
             }
             self.outbox.register_waker(cx.waker(), self.ended || !self.has_room());
             if self.ended {
@@ -93,19 +98,19 @@ impl Client {
     }
 
     fn has_room(&self) -> bool {
-        self.outbox.open() < OPEN_MAX && self.outbox.waiting() < UNTAKEN_MAX
+        self.outbox.open() < OPEN_MAX && self.outbox.waiting() < UNTAKEN_MAX && self.held.is_none()
     }
 
     /// Processes all buffered commands. One read may slightly exceed the limit of unanswered commands.
     fn take_all(&mut self) {
         let mut together = CommandBatch { came: Instant::now(), bytes: 0, commands: 0 };
-        while !self.ended {
+        while !self.ended && self.held.is_none() {
             match self.take_next(&mut together) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(RespError(problem)) => {
                     self.submit_batch(&mut together);
-                    self.answer(format!("-ERR Protocol error: {problem}\r\n").as_bytes());
+                    self.dispatcher.reject(&format!("Protocol error: {problem}"));
                     self.ended = true;
                 }
             }
@@ -133,14 +138,14 @@ impl Client {
         };
         if std::mem::take(&mut self.too_large) {
             self.input.advance(length);
-            self.answer(b"-ERR twinsite: the command is too large\r\n");
+            self.dispatcher.reject("twinsite: the command is too large");
             return Ok(true);
         }
         let way = classify(CommandArguments::of(&rest[..length]));
-        if way == CommandClass::Repeatable {
+        if way == CommandClass::Repeatable && self.dispatcher.forwards() {
             together.bytes += length;
             together.commands += 1;
-            if self.lane.has_stale_cache() || together.bytes >= TOGETHER_BYTES {
+            if self.dispatcher.server.has_stale_cache() || together.bytes >= TOGETHER_BYTES {
                 self.submit_batch(together);
             }
         } else {
@@ -156,12 +161,14 @@ impl Client {
         let commands = std::mem::take(&mut together.commands);
         if commands > 0 {
             let message = self.input.split_to(std::mem::take(&mut together.bytes)).freeze();
-            self.lane.submit(Request::new(message, commands, false, together.came, &self.outbox));
+            self.dispatcher.server.submit(Request::new(
+                message,
+                commands,
+                false,
+                together.came,
+                &self.outbox,
+            ));
         }
-    }
-
-    fn answer(&self, answer: &[u8]) {
-        self.outbox.answer(self.outbox.number(1), answer, 1, false);
     }
 
     /// Parses an inline command, as written by users and simple health checks.
@@ -189,37 +196,12 @@ impl Client {
     }
 
     /// Handles one command that is not part of a batch.
-    fn take(&mut self, message: Bytes, way: CommandClass, came: Instant) {
-        let mut arguments = CommandArguments::of(&message);
-        match way {
-            CommandClass::Repeatable | CommandClass::Once => {
-                let once = way == CommandClass::Once;
-                self.lane.submit(Request::new(message, 1, once, came, &self.outbox));
-            }
-            CommandClass::Here(here) => {
-                let database = self.guest.database;
-                let answer = self.guest.answer(here, arguments);
-                self.answer(&answer);
-                self.ended = self.guest.leaves;
-                if self.guest.database != database {
-                    self.lane = self.lanes.of(self.guest.database);
-                }
-            }
-            CommandClass::Refused(why) => {
-                let name = printable_name(arguments.next().unwrap_or_default());
-                let refusal = format!("-ERR twinsite: '{name}' does not go through this endpoint: {why}\r\n");
-                self.answer(refusal.as_bytes());
-            }
-            CommandClass::Unknown => {
-                let name = printable_name(arguments.next().unwrap_or_default());
-                self.answer(format!("-ERR unknown command '{name}'\r\n").as_bytes());
-            }
-            CommandClass::Nothing => {}
+    fn take(&mut self, message: Bytes, class: CommandClass, came: Instant) {
+        if self.dispatcher.must_wait(class) {
+            self.held = Some((message, class));
+        } else {
+            self.dispatcher.take(message, class, came);
+            self.ended = self.dispatcher.session.leaves;
         }
     }
-}
-
-/// Truncates and sanitises a command name for use in a reply.
-fn printable_name(name: &[u8]) -> String {
-    name.iter().take(32).map(|byte| if byte.is_ascii_graphic() { char::from(*byte) } else { '?' }).collect()
 }

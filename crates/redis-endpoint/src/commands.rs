@@ -1,6 +1,7 @@
 //! Classifies commands. All clients share one connection, and a command may reach a server twice after a reconnect.
 
 use crate::frame::CommandArguments;
+use crate::subscriptions::ChannelKind;
 
 /// How the endpoint handles a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,6 +12,14 @@ pub(crate) enum CommandClass {
     Repeatable,
     /// Not idempotent: forwarded at most once.
     Once,
+    /// Publishes a message: forwarded at most once, and never answered with an error of the endpoint.
+    Publish,
+    /// Begins or ends a transaction or a watch.
+    Transaction(TransactionCommand),
+    /// Adds subscriptions.
+    Subscribe(ChannelKind),
+    /// Removes subscriptions.
+    Unsubscribe(ChannelKind),
     /// Rejected, because it would affect the shared connection or the server.
     Refused(&'static str),
     /// An unknown command.
@@ -31,6 +40,16 @@ pub(crate) enum LocalCommand {
     Quit,
     Reset,
     Select,
+}
+
+/// A command that controls a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TransactionCommand {
+    Discard,
+    Exec,
+    Multi,
+    Unwatch,
+    Watch,
 }
 
 /// Maximum length of a command name.
@@ -54,7 +73,7 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         | b"SISMEMBER" | b"SMISMEMBER" | b"SCARD" | b"SSCAN" | b"ZSCORE" | b"ZMSCORE" | b"ZCARD"
         | b"ZCOUNT" | b"ZRANGE" | b"ZRANGEBYSCORE" | b"ZREVRANGE" | b"ZRANK" | b"ZREVRANK" | b"ZSCAN"
         | b"LLEN" | b"LRANGE" | b"LINDEX" | b"GETBIT" | b"BITCOUNT" | b"INFO" | b"TIME" | b"MEMORY"
-        | b"OBJECT" | b"LASTSAVE" => CommandClass::Repeatable,
+        | b"OBJECT" | b"LASTSAVE" | b"PUBSUB" | b"ZREVRANGEBYSCORE" => CommandClass::Repeatable,
         // Some options change the reply or the effect of a repetition.
         b"SET" => classify_set(arguments),
         b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" if arguments.clone().count() > 2 => {
@@ -62,13 +81,15 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         }
         b"SETEX" | b"PSETEX" | b"MSET" | b"DEL" | b"UNLINK" | b"TOUCH" | b"PERSIST" | b"EXPIRE"
         | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"HSET" | b"HMSET" | b"HDEL" | b"SADD" | b"SREM"
-        | b"ZREM" | b"SETBIT" | b"SETRANGE" => CommandClass::Repeatable,
+        | b"ZREM" | b"ZREMRANGEBYSCORE" | b"SETBIT" | b"SETRANGE" => CommandClass::Repeatable,
         b"SETNX" | b"MSETNX" | b"GETSET" | b"GETDEL" | b"GETEX" | b"APPEND" | b"INCR" | b"INCRBY"
         | b"INCRBYFLOAT" | b"DECR" | b"DECRBY" | b"HSETNX" | b"HINCRBY" | b"HINCRBYFLOAT" | b"SPOP"
         | b"SMOVE" | b"ZADD" | b"ZINCRBY" | b"ZPOPMIN" | b"ZPOPMAX" | b"LPUSH" | b"RPUSH" | b"LPUSHX"
         | b"RPUSHX" | b"LPOP" | b"RPOP" | b"LSET" | b"LREM" | b"LTRIM" | b"LINSERT" | b"LMOVE"
-        | b"RENAME" | b"RENAMENX" | b"COPY" | b"PUBLISH" | b"EVAL" | b"EVALSHA" | b"EVAL_RO"
+        | b"RENAME" | b"RENAMENX" | b"COPY" | b"ZREMRANGEBYRANK" | b"EVAL" | b"EVALSHA" | b"EVAL_RO"
         | b"EVALSHA_RO" => CommandClass::Once,
+        b"SCRIPT" if arguments.next().is_some_and(is_harmless_script_command) => CommandClass::Repeatable,
+        b"PUBLISH" | b"SPUBLISH" => CommandClass::Publish,
         b"AUTH" => CommandClass::Here(LocalCommand::Auth),
         b"CLIENT" => CommandClass::Here(LocalCommand::Client),
         b"COMMAND" => CommandClass::Here(LocalCommand::Command),
@@ -78,23 +99,34 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"QUIT" => CommandClass::Here(LocalCommand::Quit),
         b"RESET" => CommandClass::Here(LocalCommand::Reset),
         b"SELECT" => CommandClass::Here(LocalCommand::Select),
-        b"MULTI" | b"EXEC" | b"DISCARD" | b"WATCH" | b"UNWATCH" => {
-            CommandClass::Refused("transactions need a dedicated connection; use a script instead")
-        }
-        b"SUBSCRIBE" | b"PSUBSCRIBE" | b"SSUBSCRIBE" | b"UNSUBSCRIBE" | b"PUNSUBSCRIBE" | b"SUNSUBSCRIBE"
-        | b"MONITOR" => CommandClass::Refused("it needs a dedicated connection"),
+        b"MULTI" => CommandClass::Transaction(TransactionCommand::Multi),
+        b"EXEC" => CommandClass::Transaction(TransactionCommand::Exec),
+        b"DISCARD" => CommandClass::Transaction(TransactionCommand::Discard),
+        b"WATCH" => CommandClass::Transaction(TransactionCommand::Watch),
+        b"UNWATCH" => CommandClass::Transaction(TransactionCommand::Unwatch),
+        b"SUBSCRIBE" => CommandClass::Subscribe(ChannelKind::Channel),
+        b"PSUBSCRIBE" => CommandClass::Subscribe(ChannelKind::Pattern),
+        b"SSUBSCRIBE" => CommandClass::Subscribe(ChannelKind::Shard),
+        b"UNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Channel),
+        b"PUNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Pattern),
+        b"SUNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Shard),
         b"BLPOP" | b"BRPOP" | b"BLMOVE" | b"BRPOPLPUSH" | b"BLMPOP" | b"BZPOPMIN" | b"BZPOPMAX"
         | b"BZMPOP" | b"XREAD" | b"XREADGROUP" | b"WAIT" | b"WAITAOF" => {
             CommandClass::Refused("it would block all other clients")
         }
         b"ACL" | b"BGREWRITEAOF" | b"BGSAVE" | b"CLUSTER" | b"CONFIG" | b"DEBUG" | b"FAILOVER"
-        | b"FLUSHALL" | b"FLUSHDB" | b"FUNCTION" | b"LATENCY" | b"MIGRATE" | b"MODULE" | b"PSYNC"
-        | b"READONLY" | b"READWRITE" | b"REPLCONF" | b"REPLICAOF" | b"ROLE" | b"SAVE" | b"SCRIPT"
-        | b"SHUTDOWN" | b"SLAVEOF" | b"SLOWLOG" | b"SWAPDB" | b"SYNC" => {
+        | b"FLUSHALL" | b"FLUSHDB" | b"FUNCTION" | b"LATENCY" | b"MIGRATE" | b"MODULE" | b"MONITOR"
+        | b"PSYNC" | b"READONLY" | b"READWRITE" | b"REPLCONF" | b"REPLICAOF" | b"ROLE" | b"SAVE"
+        | b"SCRIPT" | b"SHUTDOWN" | b"SLAVEOF" | b"SLOWLOG" | b"SWAPDB" | b"SYNC" => {
             CommandClass::Refused("send it directly to the Redis server")
         }
         _ => CommandClass::Unknown,
     }
+}
+
+/// Whether a subcommand of `SCRIPT` leaves other clients' scripts alone.
+fn is_harmless_script_command(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"LOAD") || name.eq_ignore_ascii_case(b"EXISTS")
 }
 
 /// `SET key value [NX|XX] [GET] [EX s|PX ms|EXAT ..|PXAT ..|KEEPTTL]`.
@@ -139,7 +171,9 @@ mod tests {
 
     #[test]
     fn commands_that_affect_the_shared_connection_are_refused() {
-        for line in ["MULTI", "SUBSCRIBE a", "BLPOP a 0", "CONFIG GET save", "SHUTDOWN", "REPLICAOF no one"] {
+        for line in
+            ["MONITOR", "SCRIPT FLUSH", "BLPOP a 0", "CONFIG GET save", "SHUTDOWN", "REPLICAOF no one"]
+        {
             assert!(matches!(of(line), CommandClass::Refused(_)), "{line}");
         }
         assert_eq!(of("NOSUCH"), CommandClass::Unknown);

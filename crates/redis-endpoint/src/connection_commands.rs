@@ -2,7 +2,7 @@
 //! endpoint answers them.
 
 use crate::commands::LocalCommand;
-use crate::frame::{CommandArguments, command};
+use crate::frame::{CommandArguments, Protocol, bulk};
 
 /// Number of databases (the Redis default).
 const DATABASES: u8 = 16;
@@ -15,6 +15,7 @@ pub(crate) struct ClientSession {
     pub(crate) id: u64,
     /// The selected database.
     pub(crate) database: u8,
+    pub(crate) protocol: Protocol,
     name: Vec<u8>,
     /// Whether the client has sent `QUIT`.
     pub(crate) leaves: bool,
@@ -38,6 +39,9 @@ impl ClientSession {
             (LocalCommand::Hello, options) => self.hello(options),
             (LocalCommand::Client, [what, rest @ ..]) => self.client(&what.to_ascii_uppercase(), rest),
             (LocalCommand::Command, [what, ..]) if what.eq_ignore_ascii_case(b"COUNT") => b":0\r\n".to_vec(),
+            (LocalCommand::Command, [what, ..]) if what.eq_ignore_ascii_case(b"DOCS") => {
+                self.protocol.map(0).into()
+            }
             (LocalCommand::Command, _) => b"*0\r\n".to_vec(),
             (LocalCommand::Quit, _) => {
                 self.leaves = true;
@@ -69,9 +73,11 @@ impl ClientSession {
             if !version.iter().all(u8::is_ascii_digit) || version.is_empty() {
                 return b"-ERR Protocol version is not an integer or out of range\r\n".to_vec();
             }
-            if *version != b"2" {
-                return b"-NOPROTO unsupported protocol version\r\n".to_vec();
-            }
+            let protocol = match *version {
+                b"2" => Protocol::Resp2,
+                b"3" => Protocol::Resp3,
+                _ => return b"-NOPROTO unsupported protocol version\r\n".to_vec(),
+            };
             let mut options = options.iter();
             while let Some(option) = options.next() {
                 match &*option.to_ascii_uppercase() {
@@ -82,13 +88,14 @@ impl ClientSession {
                     _ => return b"-ERR Syntax error in HELLO option\r\n".to_vec(),
                 }
             }
+            self.protocol = protocol;
         }
-        let id = self.id;
-        let mut answer = b"*14\r\n".to_vec();
+        let (id, version) = (self.id, if self.protocol == Protocol::Resp2 { 2 } else { 3 });
+        let mut answer = self.protocol.map(7).into_bytes();
         for word in ["server", "redis", "version", VERSION, "proto"] {
             answer.extend(bulk(word.as_bytes()));
         }
-        answer.extend(format!(":2\r\n$2\r\nid\r\n:{id}\r\n").as_bytes());
+        answer.extend(format!(":{version}\r\n$2\r\nid\r\n:{id}\r\n").as_bytes());
         for word in ["mode", "standalone", "role", "master", "modules"] {
             answer.extend(bulk(word.as_bytes()));
         }
@@ -106,7 +113,7 @@ impl ClientSession {
                 self.name = name.to_vec();
                 ok()
             }
-            (b"GETNAME", []) if self.name.is_empty() => b"$-1\r\n".to_vec(),
+            (b"GETNAME", []) if self.name.is_empty() => self.protocol.null().to_vec(),
             (b"GETNAME", []) => bulk(&self.name),
             (b"SETINFO", [_, _]) | (b"NO-EVICT" | b"NO-TOUCH", [_]) => ok(),
             (b"ID", []) => format!(":{}\r\n", self.id).into_bytes(),
@@ -119,14 +126,10 @@ fn ok() -> Vec<u8> {
     b"+OK\r\n".to_vec()
 }
 
-fn bulk(text: &[u8]) -> Vec<u8> {
-    // Encode a one-element array and strip the array header.
-    command([text].into_iter()).split_off(4)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frame::command;
 
     fn execute(guest: &mut ClientSession, here: LocalCommand, line: &str) -> String {
         let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
@@ -135,12 +138,15 @@ mod tests {
     }
 
     #[test]
-    fn protocol_3_is_refused_and_protocol_2_works() {
+    fn hello_selects_the_protocol() {
         let mut guest = ClientSession::new(7);
         assert_eq!(
-            execute(&mut guest, LocalCommand::Hello, "HELLO 3 SETNAME a"),
+            execute(&mut guest, LocalCommand::Hello, "HELLO 4 SETNAME a"),
             "-NOPROTO unsupported protocol version\r\n"
         );
+        let hello = execute(&mut guest, LocalCommand::Hello, "HELLO 3");
+        assert!(hello.starts_with("%7\r\n") && hello.contains("proto\r\n:3\r\n"), "{hello}");
+        assert_eq!(execute(&mut guest, LocalCommand::Client, "CLIENT GETNAME"), "_\r\n");
         let hello = execute(&mut guest, LocalCommand::Hello, "HELLO 2 AUTH u p SETNAME a");
         assert!(
             hello.starts_with("*14\r\n$6\r\nserver\r\n$5\r\nredis\r\n") && hello.contains("\r\nid\r\n:7\r\n")

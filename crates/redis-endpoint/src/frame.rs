@@ -1,4 +1,4 @@
-//! Finds message boundaries in version 2 of the Redis protocol
+//! Finds message boundaries in versions 2 and 3 of the Redis protocol
 //! (<https://redis.io/docs/latest/develop/reference/protocol-spec/>).
 //!
 //! Messages are forwarded unchanged, so the endpoint and the server must agree on the boundaries. Numbers
@@ -10,6 +10,36 @@ const LINE_BYTES_MAX: usize = 64 * 1024;
 const ELEMENTS_MAX: u64 = 1024 * 1024;
 /// Maximum length of a single value (the Redis default).
 const VALUE_BYTES_MAX: u64 = 512 * 1024 * 1024;
+
+/// A version of the protocol. Commands are the same in both; version 3 has more types of replies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) enum Protocol {
+    #[default]
+    Resp2,
+    Resp3,
+}
+
+impl Protocol {
+    /// A missing value.
+    pub(crate) const fn null(self) -> &'static [u8] {
+        if matches!(self, Self::Resp2) { b"$-1\r\n" } else { b"_\r\n" }
+    }
+
+    /// A missing array.
+    pub(crate) const fn null_array(self) -> &'static [u8] {
+        if matches!(self, Self::Resp2) { b"*-1\r\n" } else { b"_\r\n" }
+    }
+
+    /// First byte of a published message or a subscription's confirmation.
+    pub(crate) const fn push(self) -> u8 {
+        if matches!(self, Self::Resp2) { b'*' } else { b'>' }
+    }
+
+    /// The header of a map.
+    pub(crate) fn map(self, entries: usize) -> String {
+        if self == Self::Resp2 { format!("*{}\r\n", 2 * entries) } else { format!("%{entries}\r\n") }
+    }
+}
 
 /// A protocol violation. The rest of the stream cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,9 +100,14 @@ impl Scanner {
             let Some(kind) = rest.first() else { return Ok(None) };
             let length = match kind {
                 b'$' if self.of == Sender::Server || !self.is_new() => self.value(rest)?,
-                b'*' if self.of == Sender::Server || self.is_new() => self.array(rest)?,
-                b'+' | b'-' | b':' if self.of == Sender::Server => line(rest)?.map(|line| line.len() + 2),
+                b'*' if self.of == Sender::Server || self.is_new() => self.aggregate(rest, 1, 0)?,
                 _ if self.of == Sender::Client => return Err(RespError("expected an array of values")),
+                b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => line(rest)?.map(|line| line.len() + 2),
+                b'=' | b'!' => self.value(rest)?,
+                b'~' | b'>' => self.aggregate(rest, 1, 0)?,
+                b'%' => self.aggregate(rest, 2, 0)?,
+                // Attributes belong to the value that follows them.
+                b'|' => self.aggregate(rest, 2, 1)?,
                 _ => return Err(RespError("expected a value")),
             };
             let Some(length) = length else { return Ok(None) };
@@ -94,12 +129,13 @@ impl Scanner {
         Ok(Some(length))
     }
 
-    /// Parses the header line of an array and returns that line's length.
-    fn array(&mut self, rest: &[u8]) -> Result<Option<usize>, RespError> {
+    /// Parses the header line of an array, set or map, and returns that line's length. Each entry has `per_entry` elements,
+    /// and `trailing` more follow them.
+    fn aggregate(&mut self, rest: &[u8], per_entry: u64, trailing: u64) -> Result<Option<usize>, RespError> {
         let Some((number, length)) = number(rest, ELEMENTS_MAX, "invalid multibulk length")? else {
             return Ok(None);
         };
-        self.left = self.left.saturating_add(number.unwrap_or(0));
+        self.left = self.left.saturating_add(per_entry * number.unwrap_or(0) + trailing);
         Ok(Some(length))
     }
 
@@ -159,6 +195,11 @@ impl<'a> CommandArguments<'a> {
         let first = number(command, ELEMENTS_MAX, "").ok().flatten();
         Self(first.and_then(|(_, length)| command.get(length..)).unwrap_or_default())
     }
+
+    /// Returns the values of a sequence without an array header.
+    pub(crate) const fn of_values(values: &'a [u8]) -> Self {
+        Self(values)
+    }
 }
 
 impl<'a> Iterator for CommandArguments<'a> {
@@ -172,13 +213,16 @@ impl<'a> Iterator for CommandArguments<'a> {
     }
 }
 
+/// Encodes one value.
+pub(crate) fn bulk(value: &[u8]) -> Vec<u8> {
+    [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
+}
+
 /// Encodes a command as an array of values.
 pub(crate) fn command<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut command = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
-        command.extend(format!("${}\r\n", word.len()).as_bytes());
-        command.extend(word);
-        command.extend(b"\r\n");
+        command.extend(bulk(word));
     }
     command
 }
@@ -212,6 +256,10 @@ mod tests {
             b"*0\r\n",
             b"*-1\r\n",
             b"*2\r\n$1\r\na\r\n*2\r\n:1\r\n*0\r\n",
+            b"_\r\n",
+            b"%2\r\n+a\r\n,1.5\r\n#t\r\n~1\r\n(123\r\n",
+            b">2\r\n=5\r\ntxt:a\r\n!3\r\nERR\r\n",
+            b"|1\r\n+ttl\r\n:3\r\n$1\r\na\r\n",
         ] {
             assert_eq!(ends(whole), Ok(Some(whole.len())));
             let and_more = [whole, b"+next"].concat();
@@ -249,7 +297,9 @@ mod tests {
         let message = command(words.into_iter());
         assert_eq!(ends_of(Scanner::of_commands(), &message), Ok(Some(message.len())));
         assert_eq!(CommandArguments::of(&message).collect::<Vec<_>>(), words);
-        for bad in [&b"*1\r\n:1\r\n"[..], b"+OK\r\n", b"*1\r\n$-1\r\n", b"*1\r\n*0\r\n"] {
+        for bad in
+            [&b"*1\r\n:1\r\n"[..], b"+OK\r\n", b"*1\r\n$-1\r\n", b"*1\r\n*0\r\n", b"%0\r\n", b"*1\r\n_\r\n"]
+        {
             assert!(ends_of(Scanner::of_commands(), bad).is_err(), "{}", bad.escape_ascii());
         }
         for empty in [&b"*0\r\n"[..], b"*-1\r\n"] {

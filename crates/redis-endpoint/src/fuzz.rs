@@ -21,7 +21,10 @@ fn commands() -> Vec<Vec<u8>> {
 }
 
 fn answers() -> Vec<Vec<u8>> {
-    let answers: [&[u8]; 6] = [
+    let answers: [&[u8]; 9] = [
+        b"%2\r\n+a\r\n,1.5\r\n_\r\n~1\r\n=5\r\ntxt:a\r\n",
+        b"|1\r\n+a\r\n#t\r\n>1\r\n(1\r\n",
+        b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\nb\r\n*2\r\n$4\r\npong\r\n$1\r\n7\r\n",
         b"+OK\r\n",
         b"-READONLY You can't write against a read only replica.\r\n",
         b":12\r\n",
@@ -72,6 +75,9 @@ proptest! {
     #[test]
     fn fuzz_answers(bytes in mutated(answers()), step in 1_usize..40) {
         let whole = ends(Scanner::of_answers(), &bytes, usize::MAX);
-        prop_assert_eq!(whole.0, ends(Scanner::of_answers(), &bytes, step).0);
+        prop_assert_eq!(&whole.0, &ends(Scanner::of_answers(), &bytes, step).0);
+        for (begin, end) in [0].iter().chain(&whole.0).zip(&whole.0) {
+            crate::subscriber::parse(&bytes[*begin..*end]);
+        }
     }
 }

@@ -1,16 +1,17 @@
 //! The handshake at the start of every server connection.
 
-use crate::frame::{Scanner, command};
+use crate::frame::{Protocol, Scanner, command};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use twinsite_sessions::{RedisServer, RedisStream, StoreDownReason};
 
-/// Authenticates, selects the database and checks that the server responds. With `primary`, it also checks
+/// Authenticates, selects the protocol and the database, and checks that the server responds. With `primary`, it also checks
 /// that the server is a primary.
 pub(crate) async fn handshake(
     stream: &mut RedisStream,
     server: &RedisServer,
     database: u8,
+    protocol: Protocol,
     primary: bool,
 ) -> Result<(), StoreDownReason> {
     let (username, password) = server.read_credentials().await?;
@@ -22,6 +23,7 @@ pub(crate) async fn handshake(
     let database = database.to_string();
     let commands = [
         auth,
+        if protocol == Protocol::Resp3 { vec![b"HELLO", b"3"] } else { Vec::new() },
         if database == "0" { Vec::new() } else { vec![b"SELECT", database.as_bytes()] },
         vec![b"CLIENT", b"SETNAME", b"twinsite-endpoint"],
         if primary { vec![b"ROLE"] } else { vec![b"PING"] },

@@ -4,6 +4,7 @@ mod client;
 mod commands;
 mod connection_commands;
 mod counts;
+mod dispatch;
 mod frame;
 #[cfg(test)]
 mod fuzz;
@@ -14,20 +15,26 @@ mod queue;
 mod route;
 mod server_connection;
 mod stale_cache;
+mod subscriber;
+mod subscriptions;
+mod transaction;
 
 pub use counts::RedisEndpointStats;
 pub use listener::RedisEndpointListener;
 pub use route::{Permit, Route};
 
 use counts::CommandCounters;
+use frame::Protocol;
 use futures_util::future::LocalBoxFuture;
-use server_connection::ServerConnection;
+use server_connection::{ServerConnection, SharedCache};
+use stale_cache::StaleCache;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use twinsite_model::BootTime;
 
 /// Maximum concurrent clients. Further ones get an error and are closed, as in Redis.
@@ -65,16 +72,39 @@ impl RedisEndpointOptions {
 struct ServerConnections {
     options: Cell<RedisEndpointOptions>,
     route: watch::Receiver<Route>,
-    by_database: RefCell<BTreeMap<u8, Rc<ServerConnection>>>,
+    shared: RefCell<BTreeMap<(u8, Protocol), Rc<ServerConnection>>>,
+    /// The shared connections, and those of single clients.
+    all: RefCell<Vec<Weak<ServerConnection>>>,
+    caches: RefCell<BTreeMap<u8, SharedCache>>,
     tally: Rc<CommandCounters>,
     clients: Cell<u32>,
     next_id: Cell<u64>,
 }
 
 impl ServerConnections {
-    fn of(&self, database: u8) -> Rc<ServerConnection> {
-        let start = || ServerConnection::start(database, self.options.get(), &self.tally, self.route.clone());
-        Rc::clone(self.by_database.borrow_mut().entry(database).or_insert_with(start))
+    /// Returns the connection that all clients of a database and protocol share.
+    fn of(&self, database: u8, protocol: Protocol) -> Rc<ServerConnection> {
+        let connect = || self.connect(database, protocol, &CancellationToken::new());
+        Rc::clone(self.shared.borrow_mut().entry((database, protocol)).or_insert_with(connect))
+    }
+
+    /// Opens a new connection, which closes when `stop` is cancelled.
+    fn connect(&self, database: u8, protocol: Protocol, stop: &CancellationToken) -> Rc<ServerConnection> {
+        let options = self.options.get();
+        let new_cache = || Rc::new(RefCell::new(options.serve_stale.map(StaleCache::new)));
+        let cache = Rc::clone(self.caches.borrow_mut().entry(database).or_insert_with(new_cache));
+        let connection = ServerConnection::start(
+            (database, protocol),
+            cache,
+            stop,
+            options,
+            &self.tally,
+            self.route.clone(),
+        );
+        let mut all = self.all.borrow_mut();
+        all.retain(|known| known.strong_count() > 0);
+        all.push(Rc::downgrade(&connection));
+        connection
     }
 }
 
@@ -88,12 +118,14 @@ impl RedisEndpoint {
         let lanes = ServerConnections {
             options: Cell::new(options),
             route,
-            by_database: RefCell::default(),
+            shared: RefCell::default(),
+            all: RefCell::default(),
+            caches: RefCell::default(),
             tally: Rc::default(),
             clients: Cell::new(0),
             next_id: Cell::new(1),
         };
-        lanes.of(0);
+        lanes.of(0, Protocol::Resp2);
         Self(Rc::new(lanes))
     }
 
@@ -101,8 +133,14 @@ impl RedisEndpoint {
     pub fn configure(&self, timeout: Duration, serve_stale: Option<Duration>) {
         let options = RedisEndpointOptions { timeout, serve_stale, ..self.0.options.get() };
         self.0.options.set(options);
-        for lane in self.0.by_database.borrow().values() {
+        for lane in self.0.all.borrow().iter().filter_map(Weak::upgrade) {
             lane.configure(options);
+        }
+        for cache in self.0.caches.borrow().values() {
+            match (&mut *cache.borrow_mut(), serve_stale) {
+                (Some(cache), Some(lifetime)) => cache.set_lifetime(lifetime),
+                (cache, _) => *cache = serve_stale.map(StaleCache::new),
+            }
         }
     }
 
@@ -118,7 +156,7 @@ impl RedisEndpoint {
             stale: tally.stale.get(),
             ..RedisEndpointStats::default()
         };
-        for lane in self.0.by_database.borrow().values() {
+        for lane in self.0.all.borrow().iter().filter_map(Weak::upgrade) {
             lane.count(&mut counts);
         }
         counts

@@ -1,6 +1,6 @@
 //! The queue of unanswered commands, kept so that they can be resent to another server.
 
-use crate::frame::Scanner;
+use crate::frame::{Protocol, Scanner};
 use crate::outbox::Outbox;
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
@@ -22,9 +22,27 @@ pub(crate) struct Request {
     answered: usize,
     /// Whether the command must not be sent twice.
     pub(crate) once: bool,
+    kind: RequestKind,
     pub(crate) came: Instant,
     /// The client's outbox and the sequence number of the next reply; `None` after the request has timed out.
     asker: Option<(Rc<Outbox>, u64)>,
+}
+
+/// Requests that need special handling.
+#[derive(Clone, Copy)]
+enum RequestKind {
+    Plain,
+    /// A published message. If it cannot be delivered, the reply is that no subscriber received it. Socket.IO's adapter
+    /// ignores the reply, so an error would end its process.
+    Publish,
+    /// A block from `MULTI` to `EXEC`. The client gets only the last reply.
+    Transaction {
+        /// Number of earlier replies, and how many of them have arrived.
+        hidden: u32,
+        skipped: u32,
+        /// The client's protocol if keys are watched. A lost connection then counts as a conflict.
+        watch: Option<Protocol>,
+    },
 }
 
 impl Request {
@@ -37,7 +55,45 @@ impl Request {
         outbox: &Rc<Outbox>,
     ) -> Self {
         let asker = Some((Rc::clone(outbox), outbox.number(commands)));
-        Self { message, commands, answered: 0, once, came, asker }
+        Self { message, commands, answered: 0, once, kind: RequestKind::Plain, came, asker }
+    }
+
+    pub(crate) fn publish(message: Bytes, came: Instant, outbox: &Rc<Outbox>) -> Self {
+        Self { kind: RequestKind::Publish, ..Self::new(message, 1, true, came, outbox) }
+    }
+
+    pub(crate) fn transaction(
+        block: Bytes,
+        hidden: u32,
+        watch: Option<Protocol>,
+        came: Instant,
+        outbox: &Rc<Outbox>,
+    ) -> Self {
+        Self {
+            kind: RequestKind::Transaction { hidden, skipped: 0, watch },
+            ..Self::new(block, 1, true, came, outbox)
+        }
+    }
+
+    /// Creates a command of the endpoint itself, whose reply is discarded.
+    pub(crate) const fn without_reply(message: Bytes, came: Instant) -> Self {
+        Self { message, commands: 1, answered: 0, once: false, kind: RequestKind::Plain, came, asker: None }
+    }
+
+    /// Whether the message is exactly one command.
+    pub(crate) const fn is_single(&self) -> bool {
+        self.commands + self.answered == 1 && !matches!(self.kind, RequestKind::Transaction { .. })
+    }
+
+    /// Returns the reply to each command when no server has answered.
+    const fn failure<'a>(&self, error: &'a [u8]) -> &'a [u8] {
+        if matches!(self.kind, RequestKind::Publish) { b":0\r\n" } else { error }
+    }
+
+    /// Ends a request that no server has answered.
+    pub(crate) fn fail(self, error: &[u8]) {
+        let reply = self.failure(error);
+        self.answer(reply);
     }
 
     /// Delivers the replies to the next commands. `more` means that further replies of the same batch follow.
@@ -63,6 +119,9 @@ impl Request {
 
     /// Returns the unanswered remainder, for resending.
     fn rest(mut self) -> Self {
+        if let RequestKind::Transaction { skipped, .. } = &mut self.kind {
+            *skipped = 0;
+        }
         let mut scanner = Scanner::of_commands();
         for _ in 0..std::mem::take(&mut self.answered) {
             if let Ok(Some(end)) = scanner.scan(&self.message) {
@@ -149,6 +208,12 @@ impl Queue {
     pub(crate) fn answered(&mut self, answers: &[u8], commands: usize) {
         let more = self.requests.get(1).is_some_and(|next| next.came_with(&self.requests[0]));
         let Some(request) = self.requests.front_mut().filter(|_| self.sent > 0) else { return };
+        if let RequestKind::Transaction { hidden, skipped, .. } = &mut request.kind
+            && skipped < hidden
+        {
+            *skipped += 1;
+            return;
+        }
         request.answer_some(answers, commands, more);
         self.commands -= commands;
         if request.commands == 0 {
@@ -171,11 +236,21 @@ impl Queue {
             if request.asker.is_none() {
                 continue; // already timed out
             }
-            let was_refused = refused && index == 0;
+            // After a refused `MULTI`, the server may have executed the commands one by one.
+            let was_refused =
+                refused && index == 0 && !matches!(request.kind, RequestKind::Transaction { skipped: 0, .. });
             if request.once && !was_refused {
                 lost.push(request);
             } else {
                 self.requests.push_front(request.rest());
+            }
+        }
+        for request in std::mem::take(&mut self.requests) {
+            match request.kind {
+                RequestKind::Transaction { watch: Some(protocol), .. } => {
+                    request.answer(protocol.null_array());
+                }
+                _ => self.requests.push_back(request),
             }
         }
         self.count();
@@ -195,18 +270,13 @@ impl Queue {
     ) -> Vec<(Request, Bytes)> {
         let mut recalled = Vec::new();
         for request in self.requests.split_off(self.sent) {
-            match answer(&request.message) {
+            match request.is_single().then(|| answer(&request.message)).flatten() {
                 Some(answer) => recalled.push((request, answer)),
                 None => self.requests.push_back(request),
             }
         }
         self.count();
         recalled
-    }
-
-    /// Whether any entry has more than one command.
-    pub(crate) fn has_batches(&self) -> bool {
-        self.requests.iter().any(|request| request.commands > 1)
     }
 
     /// Returns the arrival time of the oldest command that still waits.
@@ -220,7 +290,12 @@ impl Queue {
         for request in self.requests.iter_mut().take_while(|request| request.came.elapsed() >= timeout) {
             looked_at += 1;
             if let Some((outbox, number)) = request.asker.take() {
-                outbox.answer(number, &answer.repeat(request.commands), request.commands, false);
+                outbox.answer(
+                    number,
+                    &request.failure(answer).repeat(request.commands),
+                    request.commands,
+                    false,
+                );
                 expired += request.commands;
             }
         }

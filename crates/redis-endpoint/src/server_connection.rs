@@ -1,9 +1,9 @@
-//! The connection to the server: one per database, shared by all clients. That costs the server less than one
+//! The connection to the server: one per database and protocol, shared by all clients. That costs the server less than one
 //! connection per client, and clients do not notice when it is lost.
 
 use crate::RedisEndpointOptions;
 use crate::counts::{CommandCounters, RedisEndpointStats, add};
-use crate::frame::Scanner;
+use crate::frame::{Protocol, Scanner};
 use crate::handshake::handshake;
 use crate::queue::{Queue, Request};
 use crate::route::Route;
@@ -19,17 +19,18 @@ use tokio::io::AsyncWrite;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::io::poll_read_buf;
+use tokio_util::sync::CancellationToken;
 use twinsite_sessions::{RedisStream, StoreDownReason};
 
 /// Initial and maximum pause between connection attempts.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(5);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Polling interval for timeouts.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Size of one read.
 const READ_BYTES: usize = 64 * 1024;
 /// Maximum size of a reply. A session has a few kilobytes.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Time without a server before stale replies are served. A planned change of primary takes less.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 /// Period for which the server's refusals are passed to clients, once one has lasted three quarters of the command timeout.
@@ -45,6 +46,17 @@ const NOT_NOW: [&[u8]; 8] = [
     b"-BUSY ",
     b"-NOAUTH",
 ];
+
+/// Whether a reply is one of [`NOT_NOW`], directly or as the reason for a discarded transaction.
+pub(crate) fn is_temporary_refusal(reply: &[u8]) -> bool {
+    let error = reply
+        .strip_prefix(b"-EXECABORT Transaction discarded because of: ")
+        .or_else(|| reply.strip_prefix(b"-"));
+    error.is_some_and(|error| NOT_NOW.iter().any(|word| error.starts_with(&word[1..])))
+}
+
+/// The stale cache of one database, if stale replies are enabled. All its connections share it.
+pub(crate) type SharedCache = Rc<RefCell<Option<StaleCache>>>;
 
 /// Why a connection is no longer usable.
 enum ServerDisconnect {
@@ -71,6 +83,7 @@ impl ServerDisconnect {
 /// The server connection and command queue of one database.
 pub(crate) struct ServerConnection {
     database: u8,
+    protocol: Protocol,
     options: Cell<RedisEndpointOptions>,
     queue: RefCell<Queue>,
     /// Notified when a command arrives and no other is waiting.
@@ -80,48 +93,52 @@ pub(crate) struct ServerConnection {
     /// Time until which refusals are passed to clients.
     pass_errors: Cell<Option<Instant>>,
     tally: Rc<CommandCounters>,
-    /// Cached replies, if stale replies are enabled.
-    memory: RefCell<Option<StaleCache>>,
+    memory: SharedCache,
+    /// Number of lost connections and failed attempts.
+    disconnects: Cell<u64>,
 }
 
 impl ServerConnection {
+    /// Connects, and stays connected until `stop` is cancelled.
     pub(crate) fn start(
-        database: u8,
+        (database, protocol): (u8, Protocol),
+        memory: SharedCache,
+        stop: &CancellationToken,
         options: RedisEndpointOptions,
         tally: &Rc<CommandCounters>,
         route: watch::Receiver<Route>,
     ) -> Rc<Self> {
         let lane = Rc::new(Self {
             database,
+            protocol,
             options: Cell::new(options),
             queue: RefCell::default(),
             begun: Notify::new(),
             away: RefCell::new(Some((Instant::now(), StoreDownReason::Starting.to_string()))),
             pass_errors: Cell::new(None),
             tally: Rc::clone(tally),
-            memory: RefCell::new(options.serve_stale.map(StaleCache::new)),
+            memory,
+            disconnects: Cell::new(0),
         });
-        tokio::task::spawn_local(Rc::clone(&lane).serve_stale_replies());
-        tokio::task::spawn_local(Rc::clone(&lane).run(route));
-        tokio::task::spawn_local(Rc::clone(&lane).expire());
+        let tasks = [
+            tokio::task::spawn_local(Rc::clone(&lane).serve_stale_replies()),
+            tokio::task::spawn_local(Rc::clone(&lane).run(route)),
+            tokio::task::spawn_local(Rc::clone(&lane).expire()),
+        ];
+        let stopped = stop.clone().cancelled_owned();
+        tokio::task::spawn_local(async move {
+            stopped.await;
+            tasks.iter().for_each(tokio::task::JoinHandle::abort);
+        });
         lane
     }
 
     pub(crate) fn configure(&self, options: RedisEndpointOptions) {
         self.options.set(options);
-        if let (Some(memory), Some(lasts)) = (&mut *self.memory.borrow_mut(), options.serve_stale) {
-            memory.set_lifetime(lasts);
-        }
-        self.memory.borrow_mut().take_if(|_| options.serve_stale.is_none());
     }
 
-    /// Creates the stale cache after a change of the options. The cache parses single commands, so earlier
-    /// batches must have left the queue.
-    fn start_stale_cache(&self) {
-        let mut memory = self.memory.borrow_mut();
-        if memory.is_none() && self.has_stale_cache() && !self.queue.borrow().has_batches() {
-            *memory = self.options.get().serve_stale.map(StaleCache::new);
-        }
+    pub(crate) fn disconnects(&self) -> u64 {
+        self.disconnects.get()
     }
 
     /// Adds this connection's gauges to `counts`.
@@ -135,7 +152,7 @@ impl ServerConnection {
 
     fn no_answer(&self, request: Request, why: &str) {
         add(&self.tally.unanswered, request.commands);
-        request.answer(&no_answer(why));
+        request.fail(&no_answer(why));
     }
 
     /// Whether the outage has lasted long enough to serve stale replies.
@@ -167,10 +184,14 @@ impl ServerConnection {
 
     /// Queues a request, or answers it immediately during a long outage.
     pub(crate) fn submit(&self, request: Request) {
-        self.start_stale_cache();
         if let Some(memory) = &mut *self.memory.borrow_mut() {
-            memory.sent(&request.message);
+            if request.is_single() {
+                memory.sent(&request.message);
+            } else {
+                memory.forget_all(&request.message);
+            }
             if self.should_serve_stale()
+                && request.is_single()
                 && let Some(answer) = memory.lookup(&request.message)
             {
                 add(&self.tally.stale, 1);
@@ -265,7 +286,13 @@ impl ServerConnection {
             return Err(ServerDisconnect::Nowhere(to.unavailable_reason()));
         };
         let mut stream = server.connect().await.map_err(ServerDisconnect::Why)?;
-        let greeting = handshake(&mut stream, server, self.database, under.is_some());
+        let greeting = handshake(
+            &mut stream,
+            server,
+            self.database,
+            self.protocol,
+            under.is_some() || server.must_be_primary,
+        );
         match timeout(self.options.get().response_timeout, greeting).await {
             Ok(Ok(())) => Ok(stream),
             Ok(Err(why)) => Err(ServerDisconnect::Why(why)),
@@ -314,6 +341,7 @@ impl ServerConnection {
 
     fn handle_disconnect(&self, lost: &ServerDisconnect) {
         let text = lost.text();
+        add(&self.disconnects, 1);
         {
             let mut away = self.away.borrow_mut();
             if away.as_ref().is_none_or(|(_, why)| *why != text) {
@@ -328,7 +356,7 @@ impl ServerConnection {
         add(&self.tally.unknown, unknown.len());
         add(&self.tally.repeated, in_flight - unknown.len());
         for request in unknown {
-            request.answer(
+            request.fail(
                 b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this was done\r\n",
             );
         }
@@ -336,7 +364,7 @@ impl ServerConnection {
 
     /// Fails if the reply is a temporary refusal that should be retried instead of passed to the client.
     fn check_refusal(&self, answer: &[u8]) -> Result<(), ServerDisconnect> {
-        if answer[0] != b'-' || !NOT_NOW.iter().any(|word| answer.starts_with(word)) {
+        if answer[0] != b'-' || !is_temporary_refusal(answer) {
             return Ok(());
         }
         let now = Instant::now();
@@ -364,8 +392,11 @@ impl ServerConnection {
     fn answered(&self, answers: &[u8], commands: usize) -> Result<(), ServerDisconnect> {
         let mut queue = self.queue.borrow_mut();
         let request = queue.awaited().ok_or(ServerDisconnect::Why(StoreDownReason::Protocol))?;
-        if let Some(memory) = &mut *self.memory.borrow_mut() {
-            memory.answered(&request.message, answers);
+        match &mut *self.memory.borrow_mut() {
+            Some(memory) if request.is_single() => memory.answered(&request.message, answers),
+            // A read that was sent before a transaction may have filled the cache again.
+            Some(memory) if answers != b"+QUEUED\r\n" => memory.forget_all(&request.message),
+            Some(_) | None => {}
         }
         queue.answered(answers, commands);
         add(&self.tally.answered, commands);

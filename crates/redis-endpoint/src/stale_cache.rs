@@ -1,7 +1,7 @@
 //! Cache of `GET` replies, served while no server is available so that users stay logged in. It is opt-in,
 //! because it misses changes made from other hosts.
 
-use crate::frame::{CommandArguments, command};
+use crate::frame::{CommandArguments, Scanner, bulk};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -84,6 +84,14 @@ impl StaleCache {
         }
     }
 
+    /// Invalidates every key of a transaction or a batch.
+    pub(crate) fn forget_all(&mut self, mut commands: &[u8]) {
+        while let Ok(Some(end)) = Scanner::of_commands().scan(commands) {
+            CommandArguments::of(&commands[..end]).for_each(|word| self.forget(word));
+            commands = &commands[end..];
+        }
+    }
+
     /// Updates the cache from a server's reply.
     pub(crate) fn answered(&mut self, message: &[u8], answer: &[u8]) {
         match cache_effect(message) {
@@ -91,8 +99,7 @@ impl StaleCache {
                 self.remember(key, Bytes::copy_from_slice(answer));
             }
             CacheEffect::Written(key, value) if answer == b"+OK\r\n" => {
-                // Encode a one-element array and strip the array header.
-                self.remember(key, command([value].into_iter()).split_off(4).into());
+                self.remember(key, bulk(value).into());
             }
             CacheEffect::Touched(_) => {}
             CacheEffect::Read(key) | CacheEffect::Written(key, _) => self.forget(key),
@@ -118,6 +125,7 @@ impl StaleCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frame::command;
 
     fn encode(line: &str) -> Vec<u8> {
         let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
@@ -166,6 +174,16 @@ mod tests {
             assert_eq!(recalled(&memory, &format!("GET {key}")), None, "{key}");
         }
         assert_eq!(memory.newer.bytes, 0);
+    }
+
+    #[test]
+    fn a_transaction_invalidates_all_its_keys() {
+        let mut memory = memory(&[("SET a x", "+OK\r\n"), ("SET b x", "+OK\r\n"), ("SET c x", "+OK\r\n")]);
+        memory.forget_all(&["MULTI", "SET a y", "DEL b", "EXEC"].map(encode).concat());
+        assert_eq!(
+            ["GET a", "GET b", "GET c"].map(|line| recalled(&memory, line).is_some()),
+            [false, false, true]
+        );
     }
 
     #[test]

@@ -3,6 +3,8 @@
 use crate::peer::PeerClient;
 use crate::tasks::{redis_credentials, redis_server};
 use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -11,7 +13,9 @@ use twinsite_host::config::HostConfig;
 use twinsite_host::redis_settings::{EndpointSettings, PrimarySource};
 use twinsite_model::NodeId;
 use twinsite_redis_endpoint::{Permit, RedisEndpoint, Route};
-use twinsite_sessions::{RedisConfigError, RedisServer, primary_by_sentinels};
+use twinsite_sessions::{
+    RedisConfigError, RedisCredentials, RedisServer, SecretSource, primary_by_sentinels,
+};
 
 /// Time between two reads of the settings, and between two queries of the Sentinels.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -76,30 +80,71 @@ impl Router {
 
     /// Follows the Sentinels, if the settings name any. While none responds, the last server stays in use.
     pub(super) async fn follow_sentinels(&self) {
+        // The clients are kept, because their TLS settings are expensive.
+        let (mut known, mut sentinels, mut problem) = (Vec::new(), Ok(Vec::new()), None);
         loop {
             let source = self.settings.borrow().source.clone();
-            if let PrimarySource::Sentinels { name, addresses } = &source
-                && let Some((host, port)) =
-                    primary_by_sentinels(addresses, name, &self.loaded.node.dial).await
-                && self.settings.borrow().source == source
-            {
-                self.use_sentinel_primary(&host, port);
+            if let PrimarySource::Sentinels { name, addresses } = &source {
+                if known != *addresses || sentinels.is_err() {
+                    known.clone_from(addresses);
+                    sentinels = addresses.iter().map(|address| self.sentinel(*address)).collect();
+                }
+                let primary = match &sentinels {
+                    Ok(sentinels) => primary_by_sentinels(sentinels, name).await,
+                    Err(error) => Err(RedisConfigError::to_string(error)),
+                };
+                match &primary {
+                    _ if self.settings.borrow().source != source => {}
+                    Ok((host, port)) => self.use_sentinel_primary(host, *port),
+                    Err(why) if problem.as_ref() == Some(why) => {}
+                    Err(why) => {
+                        tracing::warn!(%why, "no Sentinel reports the primary");
+                        if self.named_by_sentinels.borrow().is_none() {
+                            self.route
+                                .send_replace(nowhere(&format!("no Sentinel reports the primary: {why}")));
+                        }
+                    }
+                }
+                problem = primary.err();
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn use_sentinel_primary(&self, host: &str, port: u16) {
-        let url = if host.contains(':') {
-            format!("redis://[{host}]:{port}")
+    fn sentinel(&self, address: SocketAddr) -> Result<RedisServer, RedisConfigError> {
+        let mut server = external(&self.loaded, &format!("{}://{address}", self.sentinel_scheme()))?;
+        let config = self.loaded.node.redis.as_ref();
+        let secret = |file: Option<&PathBuf>| file.cloned().map_or(SecretSource::None, SecretSource::File);
+        server.credentials = RedisCredentials {
+            username: secret(config.and_then(|config| config.sentinel_username_file.as_ref())),
+            password: secret(config.and_then(|config| config.sentinel_password_file.as_ref())),
+        };
+        Ok(server)
+    }
+
+    fn sentinel_scheme(&self) -> &'static str {
+        if self.loaded.node.redis.as_ref().is_some_and(|config| config.sentinel_tls) {
+            "rediss"
         } else {
-            format!("redis://{host}:{port}")
+            "redis"
+        }
+    }
+
+    fn use_sentinel_primary(&self, host: &str, port: u16) {
+        let scheme = self.sentinel_scheme();
+        let url = if host.contains(':') {
+            format!("{scheme}://[{host}]:{port}")
+        } else {
+            format!("{scheme}://{host}:{port}")
         };
         if self.named_by_sentinels.replace(Some(url.clone())).as_ref() == Some(&url) {
             return;
         }
-        match unmanaged(&self.loaded, &url) {
-            Ok(route) => {
+        match external(&self.loaded, &url) {
+            Ok(mut server) => {
+                // Sentinels may name a server that has just become a replica.
+                server.must_be_primary = true;
+                let route = Route::To { server: Arc::new(server), under: None };
                 tracing::info!(%host, port, "Sentinel primary selected");
                 self.route.send_replace(route);
             }
@@ -155,15 +200,15 @@ fn first_route(loaded: &HostConfig, source: &PrimarySource) -> Result<Route, Red
     match source {
         PrimarySource::Cluster => Ok(nowhere("no node has reported the primary Redis yet")),
         PrimarySource::Sentinels { .. } => Ok(nowhere("no Sentinel has reported the primary Redis yet")),
-        PrimarySource::Url(url) => unmanaged(loaded, url),
+        PrimarySource::Url(url) => Ok(Route::To { server: Arc::new(external(loaded, url)?), under: None }),
     }
 }
 
-/// Returns the route to a server that this cluster does not manage.
-fn unmanaged(loaded: &HostConfig, url: &str) -> Result<Route, RedisConfigError> {
+/// Returns a server that this cluster does not manage.
+fn external(loaded: &HostConfig, url: &str) -> Result<RedisServer, RedisConfigError> {
     let mut server = RedisServer::new(url, loaded.node.sessions.ca_file.as_deref())?;
     (server.credentials, server.dial) = (redis_credentials(&loaded.node), loaded.node.dial.clone());
-    Ok(Route::To { server: Arc::new(server), under: None })
+    Ok(server)
 }
 
 fn nowhere(why: &str) -> Route {

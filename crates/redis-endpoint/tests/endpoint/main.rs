@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 mod server;
+mod stateful;
 
 use server::Redis;
 use std::io::{Read, Write};
@@ -95,15 +96,17 @@ impl Client {
             self.0.read_exact(&mut byte).unwrap_or_else(|error| panic!("{error} after {answer:?}"));
             answer.push(byte[0]);
         }
-        if answer[0] == b'$' && answer[1] != b'-' {
+        if b"$=".contains(&answer[0]) && answer[1] != b'-' {
             let length: usize = std::str::from_utf8(&answer[1..answer.len() - 2]).unwrap().parse().unwrap();
             let mut value = vec![0; length + 2];
             self.0.read_exact(&mut value).unwrap();
-            answer = value;
+            return String::from_utf8(value).unwrap().trim_end().to_owned();
         }
-        if answer[0] == b'*' {
+        if b"*%~>".contains(&answer[0]) && answer[1] != b'-' {
             let length: usize = std::str::from_utf8(&answer[1..answer.len() - 2]).unwrap().parse().unwrap();
-            return (0..length).map(|_| self.receive()).collect::<Vec<_>>().join(" ");
+            let elements = (0..length * if answer[0] == b'%' { 2 } else { 1 }).map(|_| self.receive());
+            let kind = (answer[0] != b'*').then(|| char::from(answer[0]).to_string());
+            return kind.into_iter().chain(elements).collect::<Vec<_>>().join(" ");
         }
         String::from_utf8(answer).unwrap().trim_end().to_owned()
     }
@@ -445,7 +448,7 @@ fn bad_input_does_not_affect_other_clients() {
         (b"*2000000\r\n", true),
         (b"POST / HTTP/1.1\r\nHost: a\r\n\r\n", true),
         (b"*1\r\n$4\r\nQUIT\r\n", true),
-        (b"*1\r\n$5\r\nMULTI\r\n", false),
+        (b"*1\r\n$4\r\nEXEC\r\n", false),
         (b"*1\r\n$9\r\nSUBSCRIBE\r\n", false),
         (b"*1\r\n$8\r\nSHUTDOWN\r\n", false),
         (b"NOSUCH\r\n", false),

@@ -42,6 +42,8 @@ pub struct RedisServer {
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     /// This node's credentials.
     pub credentials: RedisCredentials,
+    /// Whether an endpoint rejects the server while it is a replica.
+    pub must_be_primary: bool,
     /// How addresses are reached from this node.
     pub dial: DialMap,
     /// Timeout for name resolution, for connecting to each address, and for the handshakes.
@@ -84,6 +86,7 @@ impl RedisServer {
             database: info.redis_settings().db(),
             tls,
             credentials: RedisCredentials::default(),
+            must_be_primary: false,
             dial: DialMap::default(),
             connect_timeout: Duration::from_millis(500),
         })

@@ -154,6 +154,7 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
             "cargo xtask bench proxy -- --rounds {} --seconds {}",
             comparison.rounds, comparison.seconds
         );
+        std::fs::create_dir_all(folder).map_err(BenchError::io(folder.display().to_string()))?;
         for (name, text) in [("proxy.json", &json), ("proxy.md", &report.summary(&command, machine))] {
             let path = folder.join(name);
             std::fs::write(&path, text).map_err(BenchError::io(path.display().to_string()))?;

@@ -276,6 +276,7 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
         let text = format!(
             "# Redis through the endpoint\n\nMedians of {rounds} rounds on {machine}: `{command}`. Values of {SESSION_BYTES} bytes. Each comparison uses results of the same round.\n\n{tables}"
         );
+        fs::create_dir_all(folder).map_err(BenchError::io(folder.display().to_string()))?;
         for (name, text) in [("redis.json", &json), ("redis.md", &text)] {
             let path = folder.join(name);
             fs::write(&path, text).map_err(BenchError::io(path.display().to_string()))?;

@@ -1,0 +1,212 @@
+//! Handles a client's commands according to the state of its connection: database, protocol, transaction and subscriptions.
+
+use crate::ServerConnections;
+use crate::commands::{CommandClass, LocalCommand, TransactionCommand};
+use crate::connection_commands::ClientSession;
+use crate::frame::{CommandArguments, Protocol, bulk};
+use crate::outbox::Outbox;
+use crate::queue::Request;
+use crate::server_connection::ServerConnection;
+use crate::subscriber::Subscriber;
+use crate::transaction::Transaction;
+use bytes::Bytes;
+use std::rc::Rc;
+use std::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// The state of one client's connection.
+pub(crate) struct Dispatcher {
+    servers: Rc<ServerConnections>,
+    /// The server connection for the selected database and protocol.
+    pub(crate) server: Rc<ServerConnection>,
+    /// Closes `server`, if this client has it alone. `WATCH` needs that.
+    dedicated: Option<DropGuard>,
+    watch: Watch,
+    pub(crate) outbox: Rc<Outbox>,
+    pub(crate) session: ClientSession,
+    transaction: Option<Transaction>,
+    subscriber: Option<Subscriber>,
+}
+
+/// Whether keys are watched.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Watch {
+    None,
+    /// They are, as long as the connection's number of disconnects stays the same.
+    Since(u64),
+    /// The connection was replaced, so the next transaction must fail.
+    Lost,
+}
+
+impl Dispatcher {
+    pub(crate) fn new(servers: Rc<ServerConnections>, outbox: Rc<Outbox>, id: u64) -> Self {
+        let (server, session) = (servers.of(0, Protocol::Resp2), ClientSession::new(id));
+        Self {
+            servers,
+            server,
+            dedicated: None,
+            watch: Watch::None,
+            outbox,
+            session,
+            transaction: None,
+            subscriber: None,
+        }
+    }
+
+    /// Whether ordinary commands go straight to the server.
+    pub(crate) fn forwards(&self) -> bool {
+        self.transaction.is_none() && !self.is_in_subscriber_mode()
+    }
+
+    /// In version 2, a subscribed connection accepts only a few commands.
+    fn is_in_subscriber_mode(&self) -> bool {
+        self.subscriber.as_ref().is_some_and(Subscriber::is_subscribed)
+            && self.session.protocol == Protocol::Resp2
+    }
+
+    /// Whether a command must wait for all earlier replies. It may change the server connection, and later commands could
+    /// then overtake earlier ones.
+    pub(crate) fn must_wait(&self, class: CommandClass) -> bool {
+        let changes_connection = match class {
+            CommandClass::Here(LocalCommand::Hello | LocalCommand::Reset) => true,
+            CommandClass::Here(LocalCommand::Select) => self.dedicated.is_some(),
+            CommandClass::Transaction(TransactionCommand::Watch) => self.dedicated.is_none(),
+            // A message must not be published before the same client's subscription has arrived.
+            CommandClass::Publish => self.subscriber.as_ref().is_some_and(Subscriber::has_pending),
+            _ => false,
+        };
+        changes_connection && self.outbox.open() > 0
+    }
+
+    pub(crate) fn answer(&self, answer: &[u8]) {
+        self.outbox.answer(self.outbox.number(1), answer, 1, false);
+    }
+
+    /// Answers a command with an error, which also fails an open transaction.
+    pub(crate) fn reject(&mut self, error: &str) {
+        self.transaction.iter_mut().for_each(Transaction::abort);
+        self.answer(format!("-ERR {error}\r\n").as_bytes());
+    }
+
+    /// Handles one command that is not part of a batch.
+    pub(crate) fn take(&mut self, message: Bytes, class: CommandClass, came: Instant) {
+        use CommandClass::{
+            Here, Nothing, Once, Publish, Refused, Repeatable, Subscribe, Unknown, Unsubscribe,
+        };
+        let name = || printable_name(CommandArguments::of(&message).next().unwrap_or_default());
+        let is_subscribed = self.is_in_subscriber_mode();
+        match (class, &mut self.transaction) {
+            (Nothing, _) => {}
+            (Unknown, _) => self.reject(&format!("unknown command '{}'", name())),
+            (Refused(why), _) => self.reject(&format!("twinsite: '{}' does not go through this endpoint: {why}", name())),
+            (Here(command @ (LocalCommand::Quit | LocalCommand::Reset)), _) => self.take_local(command, &message),
+            (Repeatable | Once | Publish | Here(LocalCommand::Ping | LocalCommand::Echo), Some(transaction)) => {
+                let reply = transaction.queue(&message);
+                self.answer(reply);
+            }
+            (Here(_) | Subscribe(_) | Unsubscribe(_), Some(_)) => {
+                self.reject(&format!("twinsite: '{}' is not supported in a transaction; send it before MULTI", name()));
+            }
+            (Subscribe(kind), None) => self.subscriber().subscribe(kind, &message),
+            (Unsubscribe(kind), None) => self.subscriber().unsubscribe(kind, &message),
+            (Here(LocalCommand::Ping), None) if is_subscribed => {
+                let text = bulk(CommandArguments::of(&message).nth(1).unwrap_or_default());
+                self.answer(&[&b"*2\r\n$4\r\npong\r\n"[..], &text].concat());
+            }
+            _ if is_subscribed => self.reject(&format!(
+                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                name().to_lowercase()
+            )),
+            (CommandClass::Transaction(command), _) => self.take_transaction(command, message, came),
+            (Here(command), None) => self.take_local(command, &message),
+            (Publish, None) => self.server.submit(Request::publish(message, came, &self.outbox)),
+            (Repeatable | Once, None) => self.server.submit(Request::new(message, 1, class == Once, came, &self.outbox)),
+        }
+    }
+
+    fn subscriber(&mut self) -> &Subscriber {
+        self.subscriber
+            .get_or_insert_with(|| Subscriber::start(&self.servers, &self.outbox, self.session.protocol))
+    }
+
+    fn take_local(&mut self, command: LocalCommand, message: &[u8]) {
+        let before = (self.session.database, self.session.protocol);
+        let answer = self.session.answer(command, CommandArguments::of(message));
+        self.answer(&answer);
+        let (database, protocol) = (self.session.database, self.session.protocol);
+        let is_reset = answer == b"+RESET\r\n";
+        if is_reset {
+            (self.transaction, self.subscriber, self.watch) = (None, None, Watch::None);
+        }
+        if is_reset || (database, protocol) != before {
+            (self.server, self.dedicated) = (self.servers.of(database, protocol), None);
+            self.subscriber.iter().for_each(|subscriber| subscriber.set_protocol(protocol));
+            if self.watch != Watch::None {
+                self.watch = Watch::Lost;
+            }
+        }
+    }
+
+    fn take_transaction(&mut self, command: TransactionCommand, message: Bytes, came: Instant) {
+        match (command, &mut self.transaction) {
+            (TransactionCommand::Multi, Some(_)) => self.answer(b"-ERR MULTI calls can not be nested\r\n"),
+            (TransactionCommand::Watch, Some(_)) => {
+                self.answer(b"-ERR WATCH inside MULTI is not allowed\r\n");
+            }
+            (TransactionCommand::Exec, None) => self.answer(b"-ERR EXEC without MULTI\r\n"),
+            (TransactionCommand::Discard, None) => self.answer(b"-ERR DISCARD without MULTI\r\n"),
+            (TransactionCommand::Multi, None) => {
+                self.transaction = Some(Transaction::new());
+                self.answer(b"+OK\r\n");
+            }
+            (TransactionCommand::Unwatch, Some(transaction)) => {
+                let reply = transaction.queue(&message);
+                self.answer(reply);
+            }
+            (TransactionCommand::Unwatch | TransactionCommand::Discard, _) => self.discard(b"+OK\r\n", came),
+            (TransactionCommand::Watch, None) => self.watch(message, came),
+            (TransactionCommand::Exec, Some(_)) => self.exec(came),
+        }
+    }
+
+    fn watch(&mut self, message: Bytes, came: Instant) {
+        if self.dedicated.is_none() {
+            let stop = CancellationToken::new();
+            self.server = self.servers.connect(self.session.database, self.session.protocol, &stop);
+            self.dedicated = Some(stop.drop_guard());
+        }
+        if self.watch == Watch::None {
+            self.watch = Watch::Since(self.server.disconnects());
+        }
+        self.server.submit(Request::new(message, 1, false, came, &self.outbox));
+    }
+
+    fn exec(&mut self, came: Instant) {
+        let protocol = self.session.protocol;
+        let Some((block, hidden)) = self.transaction.take().and_then(Transaction::finish) else {
+            return self.discard(b"-EXECABORT Transaction discarded because of previous errors.\r\n", came);
+        };
+        let watch = match self.watch {
+            Watch::None => None,
+            Watch::Since(disconnects) if disconnects == self.server.disconnects() => Some(protocol),
+            // A key may have changed unnoticed. Clients retry after a conflict.
+            Watch::Since(_) | Watch::Lost => return self.discard(protocol.null_array(), came),
+        };
+        self.watch = Watch::None;
+        self.server.submit(Request::transaction(block, hidden, watch, came, &self.outbox));
+    }
+
+    /// Ends the transaction and the watch.
+    fn discard(&mut self, reply: &[u8], came: Instant) {
+        self.transaction = None;
+        if std::mem::replace(&mut self.watch, Watch::None) != Watch::None && self.dedicated.is_some() {
+            self.server.submit(Request::without_reply(Bytes::from_static(b"*1\r\n$7\r\nUNWATCH\r\n"), came));
+        }
+        self.answer(reply);
+    }
+}
+
+/// Truncates and sanitises a command name for use in a reply.
+fn printable_name(name: &[u8]) -> String {
+    name.iter().take(32).map(|byte| if byte.is_ascii_graphic() { char::from(*byte) } else { '?' }).collect()
+}

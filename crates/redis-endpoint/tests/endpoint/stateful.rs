@@ -1,0 +1,163 @@
+//! Protocol version 3, transactions and subscriptions: the commands that give a connection a state.
+
+use crate::server::Redis;
+use crate::{Client, Endpoint, TIMEOUT, encode, server_settings};
+use std::io::Write;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use twinsite_redis_endpoint::Route;
+
+impl Client {
+    fn line(&mut self, line: &str) -> String {
+        self.ask(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    #[track_caller]
+    fn wait_for(&mut self, line: &str, wanted: &str) {
+        let begun = Instant::now();
+        while self.line(line) != wanted {
+            assert!(begun.elapsed() < Duration::from_secs(10), "{line}: {}", self.line(line));
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+fn direct(redis: &Redis) -> Client {
+    Client::of(([127, 0, 0, 1], redis.port).into())
+}
+
+/// Commands of two clients. `1 <` reads one more reply of the first.
+const STORY: &str = "1 GET none; 1 HSET h f 1; 1 HGETALL h; 1 SADD s m; 1 SMEMBERS s; 1 ZADD z 1.5 m; 1 ZSCORE z m; 1 CLIENT GETNAME
+    1 EXEC; 1 DISCARD; 1 MULTI; 1 EXEC; 1 MULTI; 1 MULTI; 1 INCR n; 2 GET n; 1 PING; 1 GET h; 1 WATCH n; 1 HGETALL h; 1 EXEC; 2 GET n
+    1 MULTI; 1 INCR n; 1 DISCARD; 1 GET n; 1 MULTI; 1 INCR n; 1 NOSUCH; 1 EXEC; 1 GET n
+    1 WATCH n; 2 INCR n; 1 MULTI; 1 INCR n; 1 EXEC; 1 WATCH n; 1 MULTI; 1 INCR n; 1 EXEC
+    1 WATCH n; 1 UNWATCH; 2 INCR n; 1 WATCH h; 1 MULTI; 1 INCR n; 1 EXEC; 1 WATCH n; 1 MULTI; 1 DISCARD; 2 INCR n; 1 MULTI; 1 GET n; 1 EXEC
+    1 UNSUBSCRIBE; 1 SUBSCRIBE; 1 SUBSCRIBE a b; 1 <; 1 PSUBSCRIBE c*; 1 SSUBSCRIBE d; 1 SUBSCRIBE a; 1 PING; 1 PING x; 1 GET n
+    2 PUBSUB NUMSUB a; 2 PUBLISH a one; 1 <; 2 PUBLISH cc two; 1 <; 2 SPUBLISH d three; 1 <
+    1 UNSUBSCRIBE a; 1 UNSUBSCRIBE; 1 PUNSUBSCRIBE; 1 SUNSUBSCRIBE; 1 GET n; 1 SUBSCRIBE a; 1 RESET; 1 GET none
+    2 SCRIPT LOAD return{1}; 2 EVAL return{1,'a',false} 0";
+
+#[test]
+fn both_protocols_reply_as_a_real_server_does() {
+    for version in ["2", "3"] {
+        let (Some(behind), Some(other)) = (Redis::start(), Redis::start()) else { return };
+        let endpoint = Endpoint::before(&behind);
+        let mut pairs = [[endpoint.client(), endpoint.client()], [direct(&other), direct(&other)]];
+        for client in pairs.iter_mut().flatten() {
+            assert!(client.ask(&["HELLO", version]).contains(&format!("proto :{version}")));
+        }
+        for step in STORY.split([';', '\n']).map(str::trim) {
+            let (client, line) = step.split_once(' ').unwrap();
+            let [ours, theirs] = pairs.each_mut().map(|pair| {
+                let client = &mut pair[usize::from(client == "2")];
+                if line == "<" { client.receive() } else { client.line(line) }
+            });
+            let is_same = ours == theirs || (ours.starts_with("-ERR") && theirs.starts_with("-ERR"));
+            assert!(is_same, "version {version}, {step}: {ours} instead of {theirs}");
+        }
+    }
+}
+
+#[test]
+fn a_change_of_connection_keeps_the_order_of_a_pipeline() {
+    let Some(redis) = Redis::start() else { return };
+    let endpoint = Endpoint::before(&redis);
+    let mut client = endpoint.client();
+    let lines: [&[&str]; 7] = [
+        &["INCR", "n"],
+        &["HELLO", "3"],
+        &["INCR", "n"],
+        &["WATCH", "w"],
+        &["INCR", "n"],
+        &["HELLO", "2"],
+        &["INCR", "n"],
+    ];
+    client.0.write_all(&lines.map(encode).concat().repeat(50)).unwrap();
+    let counts: Vec<_> = (0..350).map(|_| client.receive()).filter(|reply| reply.starts_with(':')).collect();
+    assert_eq!(counts, (1..=200).map(|n| format!(":{n}")).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_transaction_runs_once_on_the_next_primary() {
+    let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else { return };
+    let endpoint = Endpoint::before(&old);
+    let mut client = endpoint.client();
+    assert_eq!(
+        [client.line("MULTI"), client.line("INCR n"), client.line("INCR n")],
+        ["+OK", "+QUEUED", "+QUEUED"]
+    );
+    assert_eq!(direct(&old).line(&format!("REPLICAOF 127.0.0.1 {}", new.port)), "+OK");
+    client.send(&["EXEC"]);
+    let (begun, mut watcher) = (Instant::now(), direct(&old));
+    while !watcher.line("INFO errorstats").contains("READONLY") {
+        assert!(begun.elapsed() < TIMEOUT, "the replica gets no transaction");
+    }
+    endpoint.route.send_replace(Route::To { server: server_settings(&new), under: None });
+    assert_eq!([client.receive(), client.line("GET n")], [":1 :2", "2"]);
+}
+
+#[test]
+fn a_watch_that_lost_its_server_fails_the_transaction() {
+    let Some(mut redis) = Redis::start() else { return };
+    let endpoint = Endpoint::before(&redis);
+    let mut client = endpoint.client();
+    assert_eq!(client.line("WATCH n"), "+OK");
+    redis.kill();
+    redis.restart();
+    assert_eq!([client.line("MULTI"), client.line("INCR n"), client.line("EXEC")], ["+OK", "+QUEUED", "*-1"]);
+    assert_eq!(
+        [client.line("WATCH n"), client.line("MULTI"), client.line("INCR n"), client.line("EXEC")][3],
+        ":1"
+    );
+    drop(client);
+    let (begun, mut watcher) = (Instant::now(), direct(&redis));
+    while watcher.line("CLIENT LIST").matches("twinsite-endpoint").count() != 1 {
+        assert!(begun.elapsed() < Duration::from_secs(10), "its own connection stays open");
+    }
+}
+
+#[test]
+fn subscriptions_outlive_their_server() {
+    let (Some(mut first), Some(second)) = (Redis::start(), Redis::start()) else { return };
+    let endpoint = Endpoint::before(&first);
+    let (mut subscriber, mut publisher) = (endpoint.client(), endpoint.client());
+    assert_eq!(subscriber.line("PSUBSCRIBE a*"), "psubscribe a* :1");
+    first.kill();
+    subscriber.send(&["SUBSCRIBE", "b"]);
+    assert_eq!(publisher.line("PUBLISH a lost"), ":0", "an outage is no error");
+    assert_eq!(subscriber.receive(), "subscribe b :2");
+    first.restart();
+    publisher.wait_for("PUBLISH b one", ":1");
+    assert_eq!(subscriber.receive(), "message b one");
+    first.freeze();
+    endpoint.route.send_replace(Route::To { server: server_settings(&second), under: None });
+    publisher.wait_for("PUBLISH a two", ":1");
+    assert_eq!(subscriber.receive(), "pmessage a* a two");
+    drop(subscriber);
+    publisher.wait_for("PUBLISH a three", ":0");
+}
+
+#[test]
+fn a_forbidden_channel_is_rejected_and_not_kept() {
+    let Some(redis) = Redis::start() else { return };
+    assert_eq!(direct(&redis).line("ACL SETUSER default resetchannels &a"), "+OK");
+    let endpoint = Endpoint::before(&redis);
+    let mut client = endpoint.client();
+    assert_eq!(client.line("SUBSCRIBE a"), "subscribe a :1");
+    assert!(client.line("SUBSCRIBE b").starts_with("-NOPERM"));
+    assert_eq!(client.line("UNSUBSCRIBE a"), "unsubscribe a :0");
+}
+
+#[test]
+fn a_server_that_sentinels_name_is_not_read_while_it_is_a_replica() {
+    let Some(redis) = Redis::start() else { return };
+    let Some(primary) = Redis::start() else { return };
+    assert_eq!(direct(&redis).line(&format!("REPLICAOF 127.0.0.1 {}", primary.port)), "+OK");
+    let mut server = Arc::unwrap_or_clone(server_settings(&redis));
+    server.must_be_primary = true;
+    let endpoint = Endpoint::start(Route::To { server: Arc::new(server), under: None });
+    let mut client = endpoint.client();
+    assert!(client.line("GET a").starts_with("-TRYAGAIN"));
+    assert_eq!(direct(&redis).line("REPLICAOF NO ONE"), "+OK");
+    client.wait_for("GET a", "$-1");
+}
