@@ -4,8 +4,23 @@ groups:
   - name: twinsite
     rules:
       # --- Users are affected, or will be at the next failure.
+      # Without a node, the other alerts have no series and stay silent.
+      - alert: TwinsiteAllNodesDown
+        expr: sum by (job) (up{job=~"twinsite.*"}) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "No node of {{ $labels.job }} responds"
+          runbook: "docs/alarms.md#twinsiteallnodesdown"
+      - alert: TwinsiteNotScraped
+        expr: absent(up{job=~"twinsite.*"})
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus has no twinsite node among its targets"
+          runbook: "docs/alarms.md#twinsitenotscraped"
       - alert: TwinsiteNobodyAnswers
-        expr: sum by (job, ip) (twinsite_floating_ip_answers) == 0
+        expr: (sum by (job, ip) (twinsite_floating_ip_answers) or 0 * max by (job, ip) (twinsite_floating_ip_epoch)) == 0
         for: 30s
         labels: { severity: critical }
         annotations:

@@ -49,6 +49,7 @@ tests:
   - name: one node does not hear the others, and two answer
     interval: 15s
     input_series:
+      - { series: 'up{job="twinsite-meet", instance="sbg-1"}', values: "1x1500" }
       - { series: 'twinsite_quorum_known{job="twinsite-meet", instance="gra-1"}', values: "0x40" }
       - { series: 'twinsite_quorum_known{job="twinsite-meet", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_floating_ip_answers{job="twinsite-meet", ip="public", instance="gra-1"}', values: "1x40" }
@@ -63,6 +64,7 @@ tests:
   - name: every alarm of the cluster
     interval: 15s
     input_series:
+      - { series: 'up{job="twinsite-meet", instance="sbg-1"}', values: "1x1500" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redundancy-lost", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="no-standby", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="not-served", instance="sbg-1"}', values: "1x40" }
@@ -102,6 +104,7 @@ tests:
   - name: what the proxy, its upstreams, its store and its certificates can have
     interval: 15s
     input_series:
+      - { series: 'up{job="twinsite-meet", instance="sbg-1"}', values: "1x1500" }
       - { series: 'twinsite_upstream_verdict{job="twinsite-meet", site="gra", upstream="gra-meet-1", verdict="unhealthy", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_upstream_verdict{job="twinsite-meet", site="gra", upstream="gra-meet-2", verdict="unhealthy", instance="sbg-1"}', values: "0x40" }
       - { series: 'twinsite_sessions_store_up{job="twinsite-meet", instance="sbg-1"}', values: "0x40" }
@@ -128,6 +131,7 @@ tests:
   - name: what can wait until the morning
     interval: 1m
     input_series:
+      - { series: 'up{job="twinsite-meet", instance="sbg-1"}', values: "1x1500" }
       - { series: 'twinsite_decisions_total{job="twinsite-meet", kind="failover", instance="sbg-1"}', values: "0x1490 1x10" }
       - { series: 'twinsite_near_failovers_total{job="twinsite-meet", instance="sbg-1"}', values: "0x1490 1x10" }
       - { series: 'twinsite_paused{job="twinsite-meet", instance="sbg-1"}', values: "1x1500" }
@@ -141,6 +145,50 @@ tests:
           - { labels: '{alertname="TwinsiteNearFailover"}', value: 1 }
           - { labels: '{alertname="TwinsitePaused"}', value: 1 }
           - { labels: '{alertname="TwinsiteVersionsDiffer"}', value: 1 }
+
+  - name: no series exists at all
+    input_series: []
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="TwinsiteNotScraped"}', value: 1 }
+
+  - name: all nodes are gone, and their series with them
+    interval: 15s
+    input_series:
+      - { series: 'up{job="twinsite-meet", instance="gra-1"}', values: "1x8 0x80" }
+      - { series: 'up{job="twinsite-meet", instance="sbg-1"}', values: "1x8 0x80" }
+      - { series: 'up{job="twinsite-other", instance="rbx-1"}', values: "1x88" }
+      - { series: 'twinsite_quorum_known{job="twinsite-meet", instance="gra-1"}', values: "1x8 stale" }
+      - { series: 'twinsite_floating_ip_answers{job="twinsite-meet", ip="public", instance="gra-1"}', values: "1x8 stale" }
+    promql_expr_test:
+      - expr: 'count by (alertname, job, severity) (ALERTS{alertstate="firing"})'
+        eval_time: 4m
+        exp_samples:
+          - { labels: '{alertname="TwinsiteAllNodesDown", job="twinsite-meet", severity="critical"}', value: 1 }
+          - { labels: '{alertname="TwinsiteNodeDown", job="twinsite-meet", severity="warning"}', value: 2 }
+
+  - name: only the witness is left
+    interval: 15s
+    input_series:
+      - { series: 'up{job="twinsite-meet", instance="gra-1"}', values: "1x8 0x80" }
+      - { series: 'up{job="twinsite-meet", instance="wit-1"}', values: "1x88" }
+      - { series: 'twinsite_floating_ip_answers{job="twinsite-meet", ip="public", instance="gra-1"}', values: "1x8 stale" }
+      - { series: 'twinsite_floating_ip_epoch{job="twinsite-meet", ip="public", instance="wit-1"}', values: "4x88" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 4m
+        exp_samples:
+          - { labels: '{alertname="TwinsiteNobodyAnswers"}', value: 1 }
+          - { labels: '{alertname="TwinsiteNodeDown"}', value: 1 }
+
+  - name: no alert fires for a series that is merely missing
+    interval: 1m
+    input_series:
+      - { series: 'up{job="twinsite-meet", instance="gra-1"}', values: "1x1500" }
+    promql_expr_test:
+      - { expr: 'count_over_time(ALERTS[1500m])', eval_time: 1500m, exp_samples: [] }
 
   # The query from docs/redis.md.
   - name: how many bytes replicas of a managed Redis are behind

@@ -169,6 +169,15 @@ pub struct RedisEndpointConfig {
     /// An additional Unix socket, which costs less per command. Every user with access to its directory can connect.
     #[serde(default)]
     pub socket: Option<PathBuf>,
+    /// A file that holds the user name for the Sentinels, if they have ACL users.
+    #[serde(default)]
+    pub sentinel_username_file: Option<PathBuf>,
+    /// A file that holds the password of the Sentinels. The servers' own password is `sessions.password_file`.
+    #[serde(default)]
+    pub sentinel_password_file: Option<PathBuf>,
+    /// Whether the Sentinels and their servers use TLS. `sessions.ca_file` names their certificate authority.
+    #[serde(default)]
+    pub sentinel_tls: bool,
 }
 
 /// The metrics listener.
@@ -340,7 +349,11 @@ fn absolutize(node: &mut NodeConfig, base: &Path, credentials: Option<&Path>) {
         node.sessions.password_file.as_mut(),
         node.sessions.ca_file.as_mut(),
     ];
-    for path in secrets.into_iter().flatten().chain(node.notify.secrets()) {
+    let sentinel = node
+        .redis
+        .iter_mut()
+        .flat_map(|redis| [redis.sentinel_username_file.as_mut(), redis.sentinel_password_file.as_mut()]);
+    for path in secrets.into_iter().chain(sentinel).flatten().chain(node.notify.secrets()) {
         *path = secret(path, base, credentials);
     }
     let password = secret(Path::new("credentials/redis.password"), base, credentials);

@@ -24,14 +24,19 @@ mod tests {
 
     #[test]
     fn the_stored_schemas_are_current() {
-        let schemas =
-            [("cluster", super::cluster(), schema_for!(ClusterSpec)), ("node", super::node(), schema_for!(NodeConfig))];
+        let schemas = [
+            ("cluster", super::cluster(), schema_for!(ClusterSpec)),
+            ("node", super::node(), schema_for!(NodeConfig)),
+        ];
         for (name, stored, derived) in schemas {
             let path = format!("{}/schemas/{name}.json", env!("CARGO_MANIFEST_DIR"));
             if std::env::var_os("TWINSITE_UPDATE_DOCS").is_some() {
                 std::fs::write(&path, format!("{:#}\n", derived.as_value())).unwrap();
             } else {
-                assert!(stored == *derived.as_value(), "{path} is outdated; run this test with TWINSITE_UPDATE_DOCS=1");
+                assert!(
+                    stored == *derived.as_value(),
+                    "{path} is outdated; run this test with TWINSITE_UPDATE_DOCS=1"
+                );
             }
         }
     }

@@ -1,5 +1,6 @@
 //! `[notify]` in `node.toml`.
 
+use crate::chat::WebhookFormat;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::path::PathBuf;
@@ -26,6 +27,9 @@ pub struct NotifyConfig {
 pub struct WebhookConfig {
     /// A file that contains the URL.
     pub url_file: PathBuf,
+    /// The receiver. By default the URL decides; only Matrix cannot be recognised that way.
+    #[serde(default)]
+    pub format: Option<WebhookFormat>,
 }
 
 /// An ntfy topic (<https://docs.ntfy.sh/publish>).

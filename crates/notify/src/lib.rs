@@ -5,11 +5,13 @@
 //! |---|---|
 //! | `config` | the targets; secrets are in separate files |
 //! | `message` | the content of a notification |
+//! | `chat` | its form for each kind of webhook |
 //! | `target` | one delivery channel |
 //! | `dispatcher` | delivers every message to every target, with retries |
 //!
 //! The caller decides which events to report, and how often.
 
+mod chat;
 mod client;
 mod config;
 mod dispatcher;
@@ -19,6 +21,7 @@ mod message;
 mod target;
 mod web;
 
+pub use chat::WebhookFormat;
 pub use config::{HeartbeatConfig, MailConfig, NotifyConfig, NtfyConfig, WebhookConfig};
 pub use dispatcher::{NotificationDispatcher, send_heartbeat};
 pub use error::DeliveryError;

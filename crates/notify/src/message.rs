@@ -30,7 +30,7 @@ pub struct Message {
     pub about: String,
     /// One-line summary.
     pub title: String,
-    /// Details and the remedy. Chat webhooks display a field with this name.
+    /// The consequence, details and the remedy. A webhook gets it as `details`, and after the title in `text`.
     pub text: String,
 }
 

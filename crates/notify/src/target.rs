@@ -67,7 +67,7 @@ impl NotificationTarget {
     /// Delivers a message, and waits up to half a minute for the response.
     pub async fn deliver(&self, message: &Message) -> Result<(), DeliveryError> {
         match self {
-            Self::Webhook(webhook) => web::post(&secret(&webhook.url_file)?, message).await,
+            Self::Webhook(webhook) => web::post(&secret(&webhook.url_file)?, webhook.format, message).await,
             Self::Ntfy(topic) => {
                 let token = topic.token_file.as_deref().map(secret).transpose()?;
                 web::publish(&secret(&topic.url_file)?, token.as_deref(), message).await

@@ -1,13 +1,21 @@
 //! HTTP requests for webhooks, ntfy and heartbeats.
 
-use crate::client::send;
+use crate::chat::{WebhookFormat, shorten};
+use crate::client::{parse_url, send};
 use crate::error::DeliveryError;
 use crate::message::{Message, NotificationUrgency};
 use http::Request;
 
+/// Size above which ntfy turns a message into an attachment.
+const TOPIC_BYTES_MAX: usize = 4_096;
+
 /// Posts a message to a webhook.
-pub(crate) async fn post(url: &str, message: &Message) -> Result<(), DeliveryError> {
-    let body = serde_json::to_vec(message).map_err(|error| DeliveryError::Config(error.to_string()))?;
+pub(crate) async fn post(
+    url: &str,
+    format: Option<WebhookFormat>,
+    message: &Message,
+) -> Result<(), DeliveryError> {
+    let body = format.unwrap_or(WebhookFormat::of(&parse_url(url)?)).body(message).to_string().into_bytes();
     let request = Request::builder().method("POST").header("Content-Type", "application/json");
     send(url, request, body).await
 }
@@ -27,7 +35,8 @@ pub(crate) async fn publish(url: &str, token: Option<&str>, message: &Message) -
     if let Some(token) = token {
         request = request.header("Authorization", format!("Bearer {token}"));
     }
-    send(url, request, format!("{}\n{}", message.title, message.text).into_bytes()).await
+    send(url, request, shorten(&format!("{}\n{}", message.title, message.text), TOPIC_BYTES_MAX).into_bytes())
+        .await
 }
 
 /// Sends a heartbeat as a GET request.

@@ -18,7 +18,7 @@ pub struct Notification {
     pub about: &'static str,
     /// One-line summary.
     pub title: String,
-    /// Details.
+    /// The consequence, details and the remedy, on separate lines.
     pub text: String,
 }
 
@@ -56,14 +56,17 @@ impl NotificationHistory {
                 NotificationUrgency::Note,
                 "failover-begins",
                 format!("{} moves to {}: {}", decision.ip, name(decision.target), decision.reason.as_str()),
-                decision.evidence.join("\n"),
+                format!(
+                    "Clients reconnect once the address has arrived.\n{}\nAnother message reports the end. Then repair the cause; `twinsite status` shows it.",
+                    decision.evidence.join("\n")
+                ),
             )),
             Notice::WouldHave(decision) => Some(Notification::new(
                 NotificationUrgency::Note,
                 "would-have-moved",
                 format!("{} would have moved to {}", decision.ip, name(decision.target)),
                 format!(
-                    "Reason: {}. The move was not done because `observe_only` is set.\n{}",
+                    "Reason: {}. The move was not done because `observe_only` is set.\n{}\n`twinsite failover` moves it.",
                     decision.reason.as_str(),
                     decision.evidence.join("\n")
                 ),
@@ -72,11 +75,15 @@ impl NotificationHistory {
                 NotificationUrgency::Alarm,
                 "blocked-failover",
                 format!("{ip} should move, but the move is blocked: {}", reason.as_str()),
-                rules
-                    .iter()
-                    .filter(|rule| !rule.satisfied && !rule.overridden)
-                    .map(|rule| &rule.detail)
-                    .chain(unfit)
+                ["Users may have no service until it moves."]
+                    .into_iter()
+                    .chain(
+                        rules
+                            .iter()
+                            .filter(|rule| !rule.satisfied && !rule.overridden)
+                            .map(|rule| &*rule.detail),
+                    )
+                    .chain(unfit.iter().map(String::as_str))
                     .map(|line| format!("{line}\n"))
                     .chain(["`twinsite explain` shows what can be done.".to_owned()])
                     .collect::<String>(),
@@ -94,7 +101,12 @@ impl NotificationHistory {
         }
         self.alarms.insert(alarm.clone(), (now, true));
         let (title, remedy) = describe_alarm(alarm, name);
-        Some(Notification::new(NotificationUrgency::Alarm, alarm.as_str(), title, remedy))
+        Some(Notification::new(
+            NotificationUrgency::Alarm,
+            alarm.as_str(),
+            title,
+            format!("{}\n{remedy}", consequence(alarm)),
+        ))
     }
 
     fn cleared(&mut self, alarm: &Alarm, name: NodeNameLookup<'_>) -> Option<Notification> {
@@ -104,7 +116,7 @@ impl NotificationHistory {
             NotificationUrgency::Over,
             alarm.as_str(),
             format!("Over: {}", describe_alarm(alarm, name).0),
-            "",
+            "The alarm has cleared. No action is needed.",
         ))
     }
 }
@@ -135,15 +147,37 @@ pub fn ended(
             NotificationUrgency::Alarm,
             "not-verified",
             format!("{ip} was moved to {to}, but does not respond to external probes"),
-            "See the line `outside` in `twinsite status` for the probe results.",
+            "Users may not reach the service.\nSee the line `outside` in `twinsite status` for the probe results.",
         )),
         Outcome::Aborted if is_automatic(operation.kind) => Some(Notification::new(
             NotificationUrgency::Alarm,
             "aborted",
             format!("The move of {ip} to {to} was aborted"),
-            "",
+            "The address has not moved.\n`twinsite events` shows the reason, and `twinsite status` the present owner.",
         )),
         Outcome::Verified | Outcome::Aborted => None,
+    }
+}
+
+/// Returns what an alarm means for users.
+const fn consequence(alarm: &Alarm) -> &'static str {
+    match alarm {
+        Alarm::RedundancyLost { .. } => "The service works, but a failover needs a majority of the voters.",
+        Alarm::NoStandby { .. } => "The service stops if the present owner fails.",
+        Alarm::NotServed { .. } => "Users cannot reach the service at this address.",
+        Alarm::BreakerOpen { .. } => "An address stays at an unhealthy site. A dead owner is still replaced.",
+        Alarm::NotVerified { .. } => "Users may not reach the service.",
+        Alarm::Drift { .. } => "Users may reach the wrong node, or get no media.",
+        Alarm::AddressConflict { .. } => "Some users reach that host instead of the service.",
+        Alarm::FailoverPending { .. } => "Users still reach the former owner, or no node if it is down.",
+        Alarm::ProviderUnable { .. } => "A failover needs one node whose calls to the provider work.",
+        Alarm::NodeUnable { .. } => "That node is no standby for the address.",
+        Alarm::MediaLost { .. } => "Participants on those instances have no audio or video.",
+        Alarm::SiteUnhealthy { .. } => "Meetings can run only at the other site.",
+        Alarm::RedisMissing => "Requests that need a session fail.",
+        Alarm::CertificateNotRenewed { .. } => "Browsers reject the service without a valid certificate.",
+        Alarm::CertificateEnds { .. } => "After that day, the nodes reject each other and the cluster stops.",
+        Alarm::RedisAlone { .. } => "All users would have to log in again.",
     }
 }
 

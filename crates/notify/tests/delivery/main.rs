@@ -1,5 +1,7 @@
 //! Tests every kind of target against servers that record their requests.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test's helpers end the test")]
+
+mod chats;
 
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -46,7 +48,12 @@ fn server(
 
 /// An HTTP server that responds with these statuses in order, and then repeats the last one.
 fn http(statuses: &'static [u16]) -> (SocketAddr, Receiver<String>) {
-    server(|stream, number| {
+    http_server(|number, _| *statuses.get(number).or(statuses.last()).unwrap())
+}
+
+/// An HTTP server that chooses the status from the request's number and body.
+fn http_server(status: impl Fn(usize, &str) -> u16 + Send + 'static) -> (SocketAddr, Receiver<String>) {
+    server(move |stream, number| {
         let (mut head, mut length) = (String::new(), 0);
         while !head.ends_with("\r\n\r\n") {
             let begin = head.len();
@@ -57,10 +64,11 @@ fn http(statuses: &'static [u16]) -> (SocketAddr, Receiver<String>) {
         }
         let mut body = vec![0; length];
         stream.read_exact(&mut body).unwrap();
-        let status = statuses.get(number).or(statuses.last()).unwrap();
+        let body = String::from_utf8(body).unwrap();
+        let status = status(number, &body);
         let answer = format!("HTTP/1.1 {status} x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
         stream.get_mut().write_all(answer.as_bytes()).unwrap();
-        head + &String::from_utf8(body).unwrap()
+        head + &body
     })
 }
 
@@ -107,6 +115,7 @@ async fn a_webhook_gets_json_and_a_topic_gets_text() {
     assert!(request.starts_with("POST /hook?key=1 HTTP/1.1\r\n"), "{request}");
     let body: Value = serde_json::from_str(request.split("\r\n\r\n").nth(1).unwrap()).unwrap();
     assert_eq!((&body["urgency"], &body["title"]), (&"alarm".into(), &message().title.into()));
+    assert_eq!(body["text"], format!("{}\n{}", message().title, message().text));
 
     target(&folder, "ntfy", &format!("http://{address}/topic")).deliver(&message()).await.unwrap();
     let request = receiver.recv_timeout(SOON).unwrap();
