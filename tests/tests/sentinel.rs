@@ -11,7 +11,7 @@ use twinsite_tests::{LoneNode, RedisClient, left_out};
 const SOON: Duration = Duration::from_secs(20);
 
 /// A process that is killed on drop.
-struct ChildGuard(Child);
+pub(crate) struct ChildGuard(Child);
 
 impl Drop for ChildGuard {
     fn drop(&mut self) {
@@ -20,11 +20,11 @@ impl Drop for ChildGuard {
     }
 }
 
-fn free_port() -> u16 {
+pub(crate) fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
-fn redis(arguments: &[&str], port: u16) -> ChildGuard {
+pub(crate) fn redis(arguments: &[&str], port: u16) -> ChildGuard {
     let port = port.to_string();
     let mut command = Command::new("redis-server");
     command.args(arguments).args(["--port", &port, "--bind", "127.0.0.1"]).stdout(Stdio::null());
@@ -99,4 +99,57 @@ fn the_endpoint_follows_the_sentinels() {
     // The connection stays the same, as for a meeting server.
     assert_eq!(client.ask(&["SET", "a", "2"]).unwrap(), "+OK");
     assert_eq!(query(second, &["GET", "a"]), "2");
+}
+
+#[test]
+fn sentinels_and_servers_may_need_tls_and_different_passwords() {
+    if !Launcher::new("").has_redis() {
+        return left_out("Sentinels with TLS and passwords", "redis-server is not installed");
+    }
+    let lone = LoneNode::standard();
+    let certificate = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    lone.write("redis.pem", &certificate.cert.pem());
+    lone.write("redis.key", &certificate.signing_key.serialize_pem());
+    let [primary, sentinel, listen] = [(); 3].map(|()| free_port());
+    let start = |name: &str, port: u16, rest: &str, mode: &[&str]| {
+        let tls = "port 0\nbind 127.0.0.1\ntls-cert-file redis.pem\ntls-key-file redis.key\ntls-ca-cert-file redis.pem\n\
+            tls-auth-clients no\ntls-replication yes";
+        lone.write(name, &format!("{tls}\ntls-port {port}\n{rest}\n"));
+        let mut command = Command::new("redis-server");
+        ChildGuard(
+            command
+                .current_dir(lone.folder.path())
+                .arg(name)
+                .args(mode)
+                .stdout(Stdio::null())
+                .spawn()
+                .unwrap(),
+        )
+    };
+    let _primary = start("primary.conf", primary, "requirepass of-servers\nsave \"\"", &[]);
+    let monitor = format!(
+        "requirepass of-sentinels\nsentinel monitor meet 127.0.0.1 {primary} 1\nsentinel auth-pass meet of-servers"
+    );
+    let _sentinel = start("sentinel.conf", sentinel, &monitor, &["--sentinel"]);
+    lone.write("server.password", "of-servers\n");
+    lone.write("sentinel.password", "wrong\n");
+    let spec = format!(
+        "[redis]\ntimeout = '1s'\n[redis.sentinel]\nname = 'meet'\naddresses = ['127.0.0.1:{sentinel}']"
+    );
+    lone.write("cluster.toml", &format!("{}\n{spec}\n", lone.read("cluster.toml")));
+    let host = format!(
+        "[redis]\nlisten = '127.0.0.1:{listen}'\nsentinel_tls = true\nsentinel_password_file = 'sentinel.password'\n\
+         [sessions]\npassword_file = 'server.password'\nca_file = 'redis.pem'"
+    );
+    lone.write("node.toml", &format!("{}\n{host}\n", lone.read("node.toml")));
+    let _endpoint = ChildGuard(lone.spawn("redis-endpoint"));
+    let write = || {
+        RedisClient::connect(([127, 0, 0, 1], listen).into())
+            .and_then(|mut client| client.ask(&["SET", "a", "1"]))
+    };
+    wait("an error that names the key", || {
+        write().is_ok_and(|reply| reply.contains("sentinel_password_file"))
+    });
+    lone.write("sentinel.password", "of-sentinels\n");
+    wait("a write", || write().is_ok_and(|reply| reply == "+OK"));
 }

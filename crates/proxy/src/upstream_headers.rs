@@ -119,7 +119,8 @@ impl ForwardedInfo {
         let (mut forwarded_host, mut forwarded_port) = (None, None);
         let (mut takes_trailers, mut cookies) = (false, 0);
         for (name, value) in headers {
-            if !named.is_empty() && named.contains(name) {
+            // A correct client lists `TE` in `Connection`.
+            if !named.is_empty() && named.contains(name) && name != header::TE {
                 continue;
             }
             match source_of(name) {
@@ -136,9 +137,16 @@ impl ForwardedInfo {
         }
         if takes_trailers {
             give(&header::TE, &HeaderValue::from_static("trailers"));
+            // RFC 9110 section 10.1.4. An HTTP/2 connection drops this header.
+            if self.upgrade.is_none() {
+                give(&header::CONNECTION, &HeaderValue::from_static("TE"));
+            }
         }
         if let Some(kind) = self.upgrade {
-            give(&header::CONNECTION, &HeaderValue::from_static("upgrade"));
+            give(
+                &header::CONNECTION,
+                &HeaderValue::from_static(if takes_trailers { "upgrade, TE" } else { "upgrade" }),
+            );
             match headers.get(header::UPGRADE).filter(|_| kind == UpgradeKind::Opaque) {
                 Some(protocol) => give(&header::UPGRADE, protocol),
                 None => give(&header::UPGRADE, &HeaderValue::from_static("websocket")),
@@ -238,7 +246,7 @@ mod tests {
         let map = passed(
             &[
                 ("host", "meet.example.org"),
-                ("connection", "keep-alive, X-Secret, content-length, host"),
+                ("connection", "keep-alive, X-Secret, content-length, host, TE"),
                 ("x-secret", "1"),
                 ("keep-alive", "timeout=5"),
                 ("te", "trailers, deflate"),
@@ -249,8 +257,8 @@ mod tests {
             forwarded_info(false, Version::HTTP_11),
         );
         assert_eq!((all(&map, "host"), all(&map, "te")), (vec!["meet.example.org"], vec!["trailers"]));
-        for gone in ["connection", "x-secret", "keep-alive", "transfer-encoding", "content-length", "expect"]
-        {
+        assert_eq!(all(&map, "connection"), ["TE"]);
+        for gone in ["x-secret", "keep-alive", "transfer-encoding", "content-length", "expect"] {
             assert!(!map.contains_key(gone), "{gone}");
         }
     }

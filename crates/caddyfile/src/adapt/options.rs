@@ -79,6 +79,15 @@ impl Options {
                 for one in option.block.iter().flatten() {
                     self.server(one, notes);
                 }
+                let find = |name: &str| option.block.iter().flatten().find(|one| one.name.text == name);
+                if let (Some(trusted), None) = (find("trusted_proxies"), find("trusted_proxies_strict")) {
+                    let what = "twinsite takes the right-most untrusted address of X-Forwarded-For; Caddy takes the left-most, which a client can forge";
+                    notes.warn(
+                        &trusted.name.place,
+                        what,
+                        "add `trusted_proxies_strict`, and list every proxy in front",
+                    );
+                }
             }
             "servers" => {
                 let what = "options for only one listener are not supported";

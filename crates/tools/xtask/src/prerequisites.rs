@@ -57,6 +57,7 @@ pub fn for_clusters() {
         ("faketime", "faketime"),
         ("pebble", "pebble"),
         ("curl", "curl"),
+        ("python3", "python3"),
         ("caddy", "caddy"),
         ("haproxy", "haproxy"),
         ("nginx", "nginx"),
@@ -66,18 +67,44 @@ pub fn for_clusters() {
         ("scp", "openssh-client"),
         ("/usr/lib/openssh/sftp-server", "openssh-sftp-server"),
     ]);
-    if let Err(why) = npm_packages() {
+    if let Err(why) = npm_packages("socketio").and(npm_packages("redis-clients")).and(python_redis()) {
         anstream::println!("tests with real Socket.IO and Redis clients will be left out: {why}");
     }
 }
 
-/// Installs the locked npm packages for the tests with real Socket.IO and Redis clients into the target
-/// folder. Returns the reason on failure.
-fn npm_packages() -> Result<(), String> {
+/// Installs each listed version of redis-py into its own folder. Returns the reason on failure.
+fn python_redis() -> Result<(), String> {
+    const LIST: &str = "python-versions.txt";
+    let folder = target().join("redis-clients/python");
+    let versions = fs::read_to_string(root().join("tests/redis-clients").join(LIST))
+        .map_err(|error| error.to_string())?;
+    if fs::read_to_string(folder.join(LIST)).is_ok_and(|installed| installed == versions) {
+        return Ok(());
+    }
+    if !ensure("pip3", "python3-pip") {
+        return Err("pip3 is not installed".to_owned());
+    }
+    for version in versions.lines() {
+        let options = [
+            "install",
+            "--quiet",
+            "--upgrade",
+            "--only-binary=:all:",
+            "--disable-pip-version-check",
+            "--target",
+        ];
+        run(Command::new("pip3").args(options).arg(folder.join(version)).arg(version))
+            .map_err(|error| error.to_string())?;
+    }
+    fs::write(folder.join(LIST), versions).map_err(|error| error.to_string())
+}
+
+/// Installs the locked npm packages of a folder in `tests` into the target folder. Returns the reason on failure.
+fn npm_packages(name: &str) -> Result<(), String> {
     if !(ensure("node", "nodejs") && ensure("npm", "npm")) {
         return Err("node or npm is not installed".to_owned());
     }
-    let (source, folder) = (root().join("tests/socketio"), target().join("socketio"));
+    let (source, folder) = (root().join("tests").join(name), target().join(name));
     let read = |folder: &Path| fs::read(folder.join("package-lock.json")).ok();
     // npm writes this last.
     if folder.join("node_modules/.package-lock.json").is_file() && read(&folder) == read(&source) {

@@ -21,6 +21,18 @@ fn assert_no_warning(text: &str, words: &str) {
 }
 
 #[test]
+fn trusted_proxies_without_strict_are_warned_of() {
+    let text = |strict| {
+        format!(
+            "{{\nservers {{\ntrusted_proxies static 192.0.2.1\n{strict}\n}}\n}}\n{}",
+            site("reverse_proxy a:1")
+        )
+    };
+    assert_warning(&text(""), "3:1", "right-most untrusted address");
+    assert_no_warning(&text("trusted_proxies_strict"), "X-Forwarded-For");
+}
+
+#[test]
 fn h2c() {
     let h2c = "reverse_proxy /a/* a:1 {\ntransport http {\nversions h2c 1.1\n}\n}";
     let text = site(h2c);
