@@ -146,6 +146,12 @@ impl Simulator {
         state.world.tasks().map(|task| (truly(task.made), task.over().map(truly))).collect()
     }
 
+    /// Returns the real time at which each failed move ended.
+    pub fn failures(&self) -> Vec<Instant> {
+        let (state, clock) = (self.shared.state(), &self.shared.clock);
+        state.world.tasks().filter_map(|task| Some(clock.instant(task.failed()?).into_std())).collect()
+    }
+
     /// Injects a fault. Returns a description of the result, or the reason for rejection.
     pub fn trouble(&self, trouble: ScheduledApiFault) -> Result<String, String> {
         self.ask(SimulatorRequest::Trouble(trouble))

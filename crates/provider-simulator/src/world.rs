@@ -97,6 +97,11 @@ pub(crate) struct Task {
 }
 
 impl Task {
+    /// Returns the time at which the task ended without routing the address.
+    pub(crate) fn failed(&self) -> Option<ScaledInstant> {
+        self.ended.filter(|_| matches!(self.final_outcome, TaskOutcome::Nothing(_)))
+    }
+
     /// Returns the time of the task's last effect. Routing may happen some time after "done".
     pub(crate) fn over(&self) -> Option<ScaledInstant> {
         match self.final_outcome {

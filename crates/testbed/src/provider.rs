@@ -8,7 +8,7 @@ use crate::provider_plan::{ProviderFaultSpec, ProviderPlan};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use twinsite_model::NodeName;
 use twinsite_model::spec::ServerName;
 use twinsite_provider_simulator::{
@@ -159,10 +159,27 @@ impl LabProvider {
     pub fn worked_in(&self, period: Period) -> Duration {
         covered(&self.simulator.work(), period)
     }
+
+    /// Like [`Self::worked_in`], plus the time for which the rate limit may hide each failed move.
+    pub fn delayed_in(&self, period: Period) -> Duration {
+        covered(&with_failures(self.simulator.work(), &self.simulator.failures()), period)
+    }
+}
+
+/// Time from the failure of a move to the next call: one polling interval, one read and the call.
+const FAILURE_DELAY: Duration = Duration::from_millis(2_500);
+
+/// A period of the provider's work. Its end is `None` while it lasts.
+type Work = (Instant, Option<Instant>);
+
+fn with_failures(mut work: Vec<Work>, failures: &[Instant]) -> Vec<Work> {
+    work.extend(failures.iter().map(|at| (*at, Some(*at + FAILURE_DELAY))));
+    work.sort_unstable();
+    work
 }
 
 /// Returns how much of a period the intervals in `work` cover. They are sorted by start and may overlap.
-fn covered(work: &[(std::time::Instant, Option<std::time::Instant>)], period: Period) -> Duration {
+fn covered(work: &[Work], period: Period) -> Duration {
     let (mut covered, mut until) = (Duration::ZERO, period.from);
     for (from, to) in work {
         let (from, to) = ((*from).max(until), to.unwrap_or(period.to).min(period.to));
@@ -198,7 +215,6 @@ fn server(name: ServerName, node: &NodeLayout) -> SimulatedServer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Instant;
 
     #[test]
     fn work_at_the_same_time_counts_once() {
@@ -207,6 +223,15 @@ mod tests {
         let work = [(at(0), Some(at(12))), (at(11), Some(at(14))), (at(18), None)];
         let covered = |from, to| covered(&work, Period { from: at(from), to: at(to) }).as_secs();
         assert_eq!([covered(10, 20), covered(14, 18), covered(11, 12), covered(0, 30)], [6, 0, 1, 26]);
+    }
+
+    #[test]
+    fn a_failure_excuses_only_one_polling_interval() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let work = vec![(at(0), Some(at(4))), (at(5), Some(at(9))), (at(15), Some(at(19)))];
+        let delayed = covered(&with_failures(work, &[at(4), at(9)]), Period { from: at(0), to: at(19) });
+        assert_eq!(delayed, Duration::from_secs(9 + 4) + FAILURE_DELAY);
     }
 
     #[test]

@@ -131,8 +131,8 @@ impl LivenessViolation {
     }
 }
 
-/// Returns the worst violation of the rule in a drill. `provider` returns how long the address's provider was
-/// busy in a period.
+/// Returns the worst violation of the rule in a drill. `provider` returns the delay that the address's
+/// provider caused in a period.
 pub fn unserved(
     answers: &[ResponseRecord],
     observed: Period,

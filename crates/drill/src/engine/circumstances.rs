@@ -88,10 +88,10 @@ impl Run<'_> {
     /// The worst period in which no client was served although a node could have served.
     pub(super) fn unserved(&self, observed: Period) -> Option<LivenessViolation> {
         let provider = self.backend.provider();
-        let worked = |period| provider.map_or(Duration::ZERO, |provider| provider.worked_in(period));
+        let delay = |period| provider.map_or(Duration::ZERO, |provider| provider.delayed_in(period));
         let answers = self.recorder.recording().answers;
         let bounds = Bounds::of(&self.timing);
-        unserved(&answers, observed, &self.circumstances.history, &self.layout, &bounds, worked)
+        unserved(&answers, observed, &self.circumstances.history, &self.layout, &bounds, delay)
     }
 }
 
