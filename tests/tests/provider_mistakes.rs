@@ -57,7 +57,7 @@ fn apply(lab: &PersistentLab, provider: ProviderKind, servers: &str) {
     });
 }
 
-/// Waits until a condition holds for what each of the five nodes reports about the provider.
+/// Waits until a condition holds for the provider status of all five nodes.
 #[track_caller]
 fn wait_for_nodes(lab: &PersistentLab, what: &str, wanted: impl Fn(&Value) -> bool) {
     lab.wait(what, |status| {
