@@ -10,6 +10,7 @@ mod machine;
 mod managed_redis;
 mod persistent_lab;
 mod probe;
+mod scripts;
 mod socketio;
 
 pub use lab_support::{in_namespace, lab_is_possible, lab_namespaces, metric, tracked_connections};
@@ -18,6 +19,7 @@ pub use machine::DebianContainer;
 pub use managed_redis::{REDIS_COMMAND_TIMEOUT, RedisClient, admitted};
 pub use persistent_lab::PersistentLab;
 pub use probe::{http_get, http_ok, retry, wait_until};
+pub use scripts::installed_scripts;
 pub use socketio::SocketIo;
 
 use serde_json::Value;

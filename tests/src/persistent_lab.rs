@@ -35,6 +35,20 @@ impl PersistentLab {
         format!("twinsite-lab-{}-{host}", self.up["pid"])
     }
 
+    /// Applies a specification. Retries, because a new cluster first commits the newest format.
+    ///
+    /// # Panics
+    /// If the cluster keeps rejecting it.
+    pub fn apply(&self, spec: &twinsite_model::ClusterSpec) {
+        let file = self.directory().join("applied.toml");
+        let text = twinsite_model::spec::to_toml(spec).unwrap_or_else(|error| panic!("{error}"));
+        std::fs::write(&file, text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+        retry("apply", Duration::from_mins(1), || {
+            let output = self.ask(&["apply", &file.display().to_string()]);
+            if output.code == 0 { Ok(()) } else { Err(output.out + &output.err) }
+        });
+    }
+
     /// The folder with the files of the cluster.
     pub fn directory(&self) -> PathBuf {
         self.up["directory"].as_str().unwrap_or_default().into()

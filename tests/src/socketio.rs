@@ -1,9 +1,7 @@
 //! Real Socket.IO: the programs in `tests/socketio`, with their npm packages.
 
-use crate::{left_out, program};
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use crate::installed_scripts;
+use std::path::PathBuf;
 
 /// The programs, ready to be run with `node`.
 #[derive(Debug, Clone)]
@@ -18,28 +16,7 @@ impl SocketIo {
     /// # Panics
     /// If the programs cannot be copied.
     pub fn installed(what: &str) -> Option<Self> {
-        if Command::new("node").arg("--version").output().is_err() {
-            left_out(what, "node is not installed");
-            return None;
-        }
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("socketio");
-        let target = program().ancestors().nth(2).map(Path::to_owned).unwrap_or_default();
-        let folder = target.join("socketio");
-        let read = |folder: &Path| fs::read(folder.join("package-lock.json")).ok();
-        // npm writes this last.
-        let whole = folder.join("node_modules/.package-lock.json").is_file();
-        if !whole || read(&folder) != read(&source) {
-            left_out(what, "the packages of npm are not installed; `cargo xtask test` does that");
-            return None;
-        }
-        // Node resolves packages relative to the module's location.
-        for script in
-            ["browsers.mjs", "guests.mjs", "sessions.mjs", "logins.mjs", "meeting.mjs", "participants.mjs"]
-        {
-            let copied = fs::copy(source.join(script), folder.join(script));
-            copied.unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-        }
-        Some(Self { folder })
+        installed_scripts("socketio", what).map(|folder| Self { folder })
     }
 
     /// The meeting instance, as `twinsite lab up --meeting-program` takes it.

@@ -105,7 +105,7 @@ async fn status_reports_a_missing_quorum_first(mut lab: TestCluster) {
     let json = lab.ask(&["status", "--json"]);
     assert_eq!((json.code, &json.json()["quorum"]), (3, &serde_json::Value::Bool(false)), "{json:?}");
     let refused = lab.ask(&["pause", "--for", "1m"]);
-    assert!(matches!(refused.code, 3 | 4), "a change without a quorum: {refused:?}");
+    assert_eq!(refused.code, 3, "a change without a quorum: {refused:?}");
 
     lab.cluster
         .kill_all(&all.iter().map(|node| TestCluster::node(&node.name)).collect::<Vec<_>>())
@@ -116,21 +116,25 @@ async fn status_reports_a_missing_quorum_first(mut lab: TestCluster) {
     lab.cluster.stop().await;
 }
 
-async fn channel(lab: &TestCluster, node: &NodeLayout) -> Channel {
+pub(crate) async fn channel(lab: &TestCluster, node: &NodeLayout) -> Channel {
+    endpoint(lab, node).connect().await.unwrap()
+}
+
+pub(crate) fn endpoint(lab: &TestCluster, node: &NodeLayout) -> Endpoint {
     let tls = lab.tls();
     let config = ClientTlsConfig::new()
         .identity(Identity::from_pem(&tls.cert, &tls.key))
         .ca_certificate(Certificate::from_pem(&tls.ca))
         .domain_name(lab.domain());
     let address = format!("https://{}", lab.cluster.layout().api(node));
-    Endpoint::from_shared(address).unwrap().tls_config(config).unwrap().connect().await.unwrap()
+    Endpoint::from_shared(address).unwrap().tls_config(config).unwrap()
 }
 
 /// A client that lost the response retries with the same request ID, and gets the move that it started.
 async fn a_repeated_move_request_is_idempotent(lab: &TestCluster) {
     let nodes = lab.cluster.layout().nodes.clone();
     let request = v1::SwitchoverRequest {
-        mutation: Some(v1::Mutation { request_id: "asked-twice".to_owned(), expected_revision: None }),
+        mutation: Some(v1::Mutation { request_id: "asked-twice".to_owned(), ..v1::Mutation::default() }),
         r#move: Some(v1::Move::default()),
     };
     let deadline = std::time::Instant::now() + SOON;

@@ -49,12 +49,7 @@ fn apply(lab: &PersistentLab, provider: ProviderKind, servers: &str) {
         ("routed".parse().unwrap(), "198.51.100.7".parse().unwrap(), vec![8080]);
     (ip.provider, ip.interface) = (provider, Some("lo".to_owned().try_into().unwrap()));
     spec.floating_ips.push(ip);
-    let file = lab.directory().join("routed.toml");
-    fs::write(&file, spec::to_toml(&spec).unwrap()).unwrap();
-    retry("apply", SOON, || {
-        let output = lab.ask(&["apply", file.to_str().unwrap()]);
-        if output.code == 0 { Ok(()) } else { Err(output.out + &output.err) }
-    });
+    lab.apply(&spec);
 }
 
 /// Waits until a condition holds for the provider status of all five nodes.

@@ -3,7 +3,6 @@
 
 use crate::sentinel::{free_port, redis};
 use serde_json::{Value, json};
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -13,7 +12,7 @@ use std::time::Duration;
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{ClusterShape, StoreChoice};
 use twinsite_testbed::process::{Launcher, ProcessName};
-use twinsite_tests::{TestCluster, left_out, program, retry};
+use twinsite_tests::{TestCluster, installed_scripts, left_out, retry};
 
 const SOON: Duration = Duration::from_secs(60);
 const LIBRARIES: [&str; 6] = ["redis-3", "redis-4", "redis-5", "redis-6", "ioredis-5", "ioredis-6"];
@@ -68,33 +67,11 @@ fn check(programs: &mut [Program], command: &str, is_right: impl Fn(&Value) -> b
 
 /// Returns the folder with the programs and their packages. Records the test as skipped if a prerequisite is missing.
 fn installed(what: &str) -> Option<PathBuf> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("redis-clients");
-    let folder = program().ancestors().nth(2).unwrap().join("redis-clients");
-    let is_current = |installed: &str, file: &str| {
-        fs::read(folder.join(installed)).ok() == fs::read(source.join(file)).ok()
-    };
-    let node = Command::new("node")
-        .args(["-e", "process.exit(parseInt(process.versions.node) >= 18 ? 0 : 1)"])
-        .status();
-    if !node.is_ok_and(|status| status.success()) || !Launcher::new("").has_redis() {
-        left_out(what, "it needs redis-server and Node.js 18 or later");
+    if !Launcher::new("").has_redis() {
+        left_out(what, "it needs redis-server");
         return None;
     }
-    if !is_current("package-lock.json", "package-lock.json")
-        || !is_current("python/python-versions.txt", "python-versions.txt")
-    {
-        left_out(what, "the client libraries are not installed; `cargo xtask test` does that");
-        return None;
-    }
-    // Node resolves packages relative to the module's location. Another test may be reading the file.
-    for script in ["adapter.mjs", "common.mjs", "logins.mjs", "logins.py"] {
-        if !is_current(script, script) {
-            let copy = tempfile::NamedTempFile::new_in(&folder).unwrap();
-            fs::copy(source.join(script), &copy).unwrap();
-            copy.persist(folder.join(script)).unwrap();
-        }
-    }
-    Some(folder)
+    installed_scripts("redis-clients", what)
 }
 
 async fn cluster() -> TestCluster {

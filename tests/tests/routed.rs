@@ -14,10 +14,8 @@ use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{self, ProviderKind, ServerName};
-use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, retry};
+use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible};
 
-/// Timeout for any expected effect.
-const SOON: Duration = Duration::from_secs(60);
 const ADDRESS: &str = "198.51.100.7";
 
 /// Waits until the status of the routed address meets a condition.
@@ -141,13 +139,7 @@ fn add_address(lab: &PersistentLab) -> ClusterSpec {
     ip.provider = ProviderKind::Exec;
     ip.interface = Some("lo".to_owned().try_into().unwrap());
     spec.floating_ips.push(ip);
-    let file = lab.directory().join("routed.toml");
-    fs::write(&file, spec::to_toml(&spec).unwrap()).unwrap();
-    // A new cluster first commits the newest format.
-    retry("apply", SOON, || {
-        let output = lab.ask(&["apply", file.to_str().unwrap()]);
-        if output.code == 0 { Ok(()) } else { Err(output.out + &output.err) }
-    });
+    lab.apply(&spec);
     spec
 }
 

@@ -260,7 +260,7 @@ impl<M: NodeRuntime> ControllerTask<M> {
         for effect in self.controller.step(M::boot_now(), M::wall_now(), &state, input) {
             match effect {
                 ControllerEffect::Propose { ticket, term, proposal } => {
-                    proposals.push((ticket, term, proposal));
+                    proposals.push((ticket, term, *proposal));
                 }
                 other => self.perform(other, results),
             }
@@ -402,8 +402,14 @@ mod tests {
         assert_eq!(controller_task.inspect(Controller::term).await.unwrap(), None);
         let command = Command::RaiseGeneration { generation: Generation(2), statement: String::new() };
         let by = "test".to_owned();
-        let proposal =
-            Proposal { at: WallTime::default(), by, request: None, expected_revision: None, command };
+        let proposal = Proposal {
+            at: WallTime::default(),
+            by,
+            request: None,
+            expected_revision: None,
+            preconditions: Vec::new(),
+            command,
+        };
         let deadline = Instant::now() + Duration::from_secs(10);
         while let Err(error) = raft.propose(&proposal).await {
             assert!(Instant::now() < deadline, "{error}");

@@ -103,6 +103,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             by: format!("node {}", self.name),
             request: None,
             expected_revision: None,
+            preconditions: Vec::new(),
             command,
         };
         let applied = self.raft.propose(&proposal).await.map_err(|error| error.to_string())?;

@@ -44,13 +44,13 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
         self.controller_task.report(report)?;
         let leads = self.leads();
         let fresh = 2 * self.timing().lease;
-        let has_quorum = leads && confirmed_ago(&self.raft).is_some_and(|age| age < fresh);
+        let quorum_age = confirmed_ago(&self.raft).filter(|age| leads && *age < fresh);
         let providers = if leads {
             self.controller_task.provider_digest::<M>(&self.raft).await?
         } else {
             ProviderDigest::default()
         };
-        Ok(ReportAck { leads, has_quorum, providers })
+        Ok(ReportAck { leads, quorum_age, providers })
     }
 
     /// Handles an owner's lease renewal.

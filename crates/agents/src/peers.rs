@@ -11,8 +11,8 @@ use twinsite_model::{NodeId, Token};
 pub struct ReportAck {
     /// Whether the node is the leader.
     pub leads: bool,
-    /// Whether the node is the leader and a quorum confirmed that recently.
-    pub has_quorum: bool,
+    /// Time since a quorum confirmed the node as leader; `None` unless that was recent.
+    pub quorum_age: Option<Duration>,
     /// The summary of all reports about providers. Filled only by the leader.
     pub providers: ProviderDigest,
 }

@@ -14,7 +14,7 @@ use twinsite_sessions::{ClusterView, Quorum};
 /// Tracks the time of the last known quorum. Clones share it.
 #[derive(Clone, Default)]
 pub struct QuorumWatch {
-    /// Time at which a leader last reported a quorum, in milliseconds of the boot clock; 0 for never.
+    /// Time at which a quorum last confirmed a leader, in milliseconds of the boot clock; 0 for never.
     heard: Arc<AtomicU64>,
     view: watch::Sender<ClusterView>,
 }
@@ -25,9 +25,10 @@ impl QuorumWatch {
         self.view.subscribe()
     }
 
-    /// Records that the leader reported a recent quorum confirmation.
-    pub fn record_quorum<M: NodeRuntime>(&self) {
-        self.heard.store(millis(M::boot_now()), Ordering::Relaxed);
+    /// Records that a quorum confirmed the leader this long ago.
+    pub fn record_quorum<M: NodeRuntime>(&self, age: Duration) {
+        let at = millis(M::boot_now()).saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        self.heard.fetch_max(at, Ordering::Relaxed);
     }
 
     /// Returns the time since a quorum was last known, or `None` if this incarnation has seen none.
@@ -46,8 +47,7 @@ impl QuorumWatch {
         if raft.status().borrow().is_leader
             && let Some(age) = confirmed_ago(raft).filter(|age| *age < quorum_timeout(timing))
         {
-            let at = millis(M::boot_now()).saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-            self.heard.fetch_max(at, Ordering::Relaxed);
+            self.record_quorum::<M>(age);
         }
         let quorum = if self.is_known::<M>(timing) { Quorum::Known } else { Quorum::Unknown };
         self.view.send_if_modified(|view| {

@@ -198,8 +198,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         let (peers, quorum, timeout) = (self.peers.clone(), self.quorum.clone(), timing.lease);
         drop(M::spawn(async move {
             let Ok(heard) = peers.report(leader, report, timeout).await else { return };
-            if heard.has_quorum {
-                quorum.record_quorum::<M>();
+            if let Some(age) = heard.quorum_age {
+                quorum.record_quorum::<M>(age);
             }
             if heard.leads {
                 if let Some(full) = full {

@@ -57,6 +57,12 @@ pub struct State {
     /// The managed Redis; absent if there is none.
     #[prost(message, optional, tag = "16")]
     pub redis: ::core::option::Option<Redis>,
+    /// The revision at which the specification last changed.
+    #[prost(uint64, tag = "17")]
+    pub spec_revision: u64,
+    /// The format that all nodes use. Forwarding, dry runs and the revisions of objects need at least 12.
+    #[prost(uint32, tag = "18")]
+    pub format: u32,
 }
 /// The Redis that the cluster manages for meeting servers.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -188,6 +194,9 @@ pub struct UpstreamState {
     /// The text that the upstream announces, if it is not an address; may be empty. Only GetState at the leader sets it.
     #[prost(string, optional, tag = "13")]
     pub invalid_announcement: ::core::option::Option<::prost::alloc::string::String>,
+    /// The revision at which its settings, verdict, drain or announced address last changed.
+    #[prost(uint64, tag = "14")]
+    pub revision: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Drain {
@@ -213,12 +222,15 @@ pub struct FloatingIpState {
     /// The move under way.
     #[prost(message, optional, tag = "5")]
     pub operation: ::core::option::Option<Operation>,
+    /// The revision at which its settings, owner or move last changed.
+    #[prost(uint64, tag = "6")]
+    pub revision: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Owner {
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The node's name; empty if it is not in the specification any more.
+    /// The node's name; `node ID` if it is not in the specification any more.
     #[prost(string, tag = "2")]
     pub node_name: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -677,6 +689,9 @@ impl DrillOutcome {
 /// One change of the state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Event {
+    /// The event as one line for operators. Its wording may change.
+    #[prost(string, tag = "100")]
+    pub text: ::prost::alloc::string::String,
     #[prost(
         oneof = "event::Event",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64"
@@ -811,6 +826,8 @@ pub struct RedisGivenUp {
     pub to: ::core::option::Option<u64>,
     #[prost(string, tag = "2")]
     pub why: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub to_name: ::prost::alloc::string::String,
 }
 /// Endpoints can no longer use the old primary Redis.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -820,7 +837,7 @@ pub struct RedisFenced {
     pub token: ::core::option::Option<Token>,
 }
 /// A Redis server was appointed primary.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedisAppointed {
     /// The node on whose host the server runs.
     #[prost(uint64, tag = "1")]
@@ -833,6 +850,8 @@ pub struct RedisAppointed {
     /// The possible data loss.
     #[prost(message, optional, tag = "4")]
     pub loss: ::core::option::Option<RedisLoss>,
+    #[prost(string, tag = "5")]
+    pub node_name: ::prost::alloc::string::String,
 }
 /// The write mode of the primary Redis changed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -855,15 +874,19 @@ pub struct CertificateWithdrawn {
 pub struct SpecApplied {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TicketKeyRotated {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodePut {
     #[prost(uint64, tag = "1")]
     pub node: u64,
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeRetired {
     #[prost(uint64, tag = "1")]
     pub node: u64,
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FormatRaised {
@@ -876,6 +899,8 @@ pub struct NodeStarted {
     pub node: u64,
     #[prost(string, tag = "2")]
     pub incarnation: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub node_name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerdictChanged {
@@ -902,6 +927,8 @@ pub struct OperationBegan {
     pub target: u64,
     #[prost(string, repeated, tag = "6")]
     pub evidence: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "7")]
+    pub target_name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Retargeted {
@@ -911,6 +938,8 @@ pub struct Retargeted {
     pub operation: u64,
     #[prost(uint64, tag = "3")]
     pub target: u64,
+    #[prost(string, tag = "4")]
+    pub target_name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StepStarted {
@@ -1044,6 +1073,10 @@ pub struct ErrandSent {
     /// Whether the call may no longer start.
     #[prost(bool, tag = "9")]
     pub recalled: bool,
+    #[prost(string, tag = "10")]
+    pub by_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "11")]
+    pub to_name: ::prost::alloc::string::String,
 }
 /// A provider call was recalled, and may no longer start.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1080,6 +1113,8 @@ pub struct DrillBegan {
     /// The drill's deadline, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "5")]
     pub until_ms: u64,
+    #[prost(string, tag = "6")]
+    pub runner_name: ::prost::alloc::string::String,
 }
 /// An operator requested that the drill stop.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1205,7 +1240,7 @@ pub struct GetStateResponse {
 /// The cluster's health, as the responding node sees it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterHealth {
-    /// The responding node.
+    /// The responding node: the leader, unless the read is LOCAL.
     #[prost(uint64, tag = "1")]
     pub node: u64,
     #[prost(string, tag = "2")]
@@ -1236,6 +1271,38 @@ pub struct ClusterHealth {
     /// One line for each unusable server of the managed Redis, with cause and remedy. Only the leader sets them.
     #[prost(string, repeated, tag = "12")]
     pub redis_problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The raised alarms. Only the leader sets them.
+    #[prost(message, repeated, tag = "13")]
+    pub alarms: ::prost::alloc::vec::Vec<Alarm>,
+    /// The responding node's links to the nodes in `hears`.
+    #[prost(message, repeated, tag = "14")]
+    pub links: ::prost::alloc::vec::Vec<Link>,
+}
+/// A condition that needs an operator.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Alarm {
+    /// The alarm's name, such as `no-standby`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// One-line summary.
+    #[prost(string, tag = "2")]
+    pub title: ::prost::alloc::string::String,
+    /// The effect on users.
+    #[prost(string, tag = "3")]
+    pub consequence: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub remedy: ::prost::alloc::string::String,
+}
+/// The link to another node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Link {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    /// Round-trip time of the last ping, in microseconds.
+    #[prost(uint64, tag = "3")]
+    pub round_trip_us: u64,
 }
 /// A server of the managed Redis, as the node on its host sees it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1386,11 +1453,26 @@ pub struct OutsideProbe {
     #[prost(string, tag = "5")]
     pub silent: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
     /// The revision after which the watch starts. With 0, the watch starts with the current state.
     #[prost(uint64, tag = "1")]
     pub from_revision: u64,
+    /// The generation of from_revision; 0 skips the check. Revisions of another generation belong to another history.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// Only events of these kinds; empty for all. A kind is the name of a field in `Event.event`, such as `owner_changed`.
+    #[prost(string, repeated, tag = "3")]
+    pub kinds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// No events of these kinds.
+    #[prost(string, repeated, tag = "4")]
+    pub excluded_kinds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Only events about these floating IPs; empty for all events.
+    #[prost(string, repeated, tag = "5")]
+    pub floating_ips: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// With LOCAL, the watch stays open without a quorum, and its bookmarks report that.
+    #[prost(enumeration = "Consistency", tag = "6")]
+    pub consistency: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchResponse {
@@ -1404,10 +1486,10 @@ pub mod watch_response {
         /// The state, when from_revision was 0.
         #[prost(message, tag = "1")]
         Snapshot(super::State),
-        /// One revision.
+        /// One revision. A revision whose events are all filtered out is omitted.
         #[prost(message, tag = "2")]
         Change(super::Change),
-        /// No further changes occurred up to this revision. Sent while the watch is idle.
+        /// No further changes occurred up to this revision. Sent after each second without another message.
         #[prost(message, tag = "3")]
         Bookmark(super::Bookmark),
     }
@@ -1421,11 +1503,21 @@ pub struct Change {
     pub at_ms: u64,
     #[prost(message, repeated, tag = "3")]
     pub events: ::prost::alloc::vec::Vec<Event>,
+    #[prost(uint64, tag = "4")]
+    pub generation: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Bookmark {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// Whether the node knows that a quorum exists. If not, the cluster may have changed without it.
+    #[prost(bool, optional, tag = "3")]
+    pub has_quorum: ::core::option::Option<bool>,
+    /// Time since the last confirmation of a quorum, in milliseconds; unset if there was none.
+    #[prost(uint64, optional, tag = "4")]
+    pub quorum_age_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainRequest {
@@ -1607,6 +1699,8 @@ pub mod cluster_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Reports on the cluster. Reads are linearizable unless the request selects LOCAL.
+    ///
+    /// Any node accepts any call of this package. It forwards the calls that need the leader.
     #[derive(Debug, Clone)]
     pub struct ClusterServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1712,7 +1806,7 @@ pub mod cluster_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.ClusterService", "GetState"));
             self.inner.unary(req, path, codec).await
         }
-        /// Streams the state, then every change, with one message per revision.
+        /// Streams the state, then every change, with one message per revision. Ends with NO_QUORUM if the node loses the quorum.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
@@ -1792,7 +1886,7 @@ pub mod cluster_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Streams the state, then every change, with one message per revision.
+        /// Streams the state, then every change, with one message per revision. Ends with NO_QUORUM if the node loses the quorum.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,
@@ -1804,6 +1898,8 @@ pub mod cluster_service_server {
         ) -> std::result::Result<tonic::Response<super::ExplainResponse>, tonic::Status>;
     }
     /// Reports on the cluster. Reads are linearizable unless the request selects LOCAL.
+    ///
+    /// Any node accepts any call of this package. It forwards the calls that need the leader.
     #[derive(Debug)]
     pub struct ClusterServiceServer<T> {
         inner: Arc<T>,
@@ -2057,14 +2153,34 @@ pub mod cluster_service_server {
     }
 }
 /// Metadata that accompanies every mutating call.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Mutation {
-    /// Idempotency key chosen by the caller. A retry with the same id is not applied twice.
+    /// Idempotency key of at most 64 bytes. Give each change its own, such as a UUID. A retry of the same call by the
+    /// same caller is not applied twice. Any other use of the id gets REQUEST_ID_REUSED. The last 1,024 ids are retained.
     #[prost(string, tag = "1")]
     pub request_id: ::prost::alloc::string::String,
-    /// Refuse unless the state is at this revision.
+    /// Refuse unless the whole state is at this revision. Every change counts, even a new room.
     #[prost(uint64, optional, tag = "2")]
     pub expected_revision: ::core::option::Option<u64>,
+    /// Refuse unless `State.spec_revision` has this value.
+    #[prost(uint64, optional, tag = "3")]
+    pub expected_spec_revision: ::core::option::Option<u64>,
+    /// Refuse unless each named floating IP has this `FloatingIpState.revision`.
+    #[prost(map = "string, uint64", tag = "4")]
+    pub expected_floating_ip_revisions: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// Refuse unless each named upstream has this `UpstreamState.revision`.
+    #[prost(map = "string, uint64", tag = "5")]
+    pub expected_upstream_revisions: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// Return the error that the call would get now, or else the current revision. The call is then read-only, and
+    /// needs only the role viewer.
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
 }
 /// An operator's request to move an address.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2137,7 +2253,7 @@ pub struct PlannedStep {
     #[prost(uint64, tag = "3")]
     pub at_most_ms: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SwitchoverRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -2148,14 +2264,14 @@ pub struct SwitchoverRequest {
 pub struct SwitchoverResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The operation to follow; 0 for a plan-only request.
+    /// The operation to follow; 0 for a plan-only request or a dry run.
     #[prost(uint64, tag = "2")]
     pub operation: u64,
-    /// Set only for a plan-only request.
+    /// Set only for a plan-only request or a dry run.
     #[prost(message, optional, tag = "3")]
     pub plan: ::core::option::Option<Plan>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FailoverRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -2166,14 +2282,14 @@ pub struct FailoverRequest {
 pub struct FailoverResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The operation to follow; 0 for a plan-only request.
+    /// The operation to follow; 0 for a plan-only request or a dry run.
     #[prost(uint64, tag = "2")]
     pub operation: u64,
-    /// Set only for a plan-only request.
+    /// Set only for a plan-only request or a dry run.
     #[prost(message, optional, tag = "3")]
     pub plan: ::core::option::Option<Plan>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AbortRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -2203,9 +2319,31 @@ pub struct GetOperationResponse {
     pub revision: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WaitOperationRequest {
+    #[prost(uint64, tag = "1")]
+    pub operation: u64,
+    /// Maximum wait in milliseconds: one minute if 0, and at most one hour.
+    #[prost(uint64, tag = "2")]
+    pub timeout_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WaitOperationResponse {
+    /// The move. It has no outcome if the wait timed out.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOperationsRequest {
     #[prost(enumeration = "Consistency", tag = "1")]
     pub consistency: i32,
+    /// Maximum number of moves; 0 for all. Pages are sorted by id.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// The `next` value of the previous page; 0 for the first page.
+    #[prost(uint64, tag = "3")]
+    pub after: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOperationsResponse {
@@ -2213,6 +2351,9 @@ pub struct ListOperationsResponse {
     pub operations: ::prost::alloc::vec::Vec<Operation>,
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+    /// Set if there are more moves. Pass it as `after` in the next request.
+    #[prost(uint64, tag = "3")]
+    pub next: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetLedgerRequest {
@@ -2494,7 +2635,34 @@ pub mod operation_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.OperationService", "GetOperation"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists all retained moves, the newest last.
+        /// Waits until a move has ended, and returns it.
+        pub async fn wait_operation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WaitOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WaitOperationResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.OperationService/WaitOperation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("twinsite.v1.OperationService", "WaitOperation"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the retained moves, the newest last.
         pub async fn list_operations(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOperationsRequest>,
@@ -2591,7 +2759,15 @@ pub mod operation_service_server {
             tonic::Response<super::GetOperationResponse>,
             tonic::Status,
         >;
-        /// Lists all retained moves, the newest last.
+        /// Waits until a move has ended, and returns it.
+        async fn wait_operation(
+            &self,
+            request: tonic::Request<super::WaitOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WaitOperationResponse>,
+            tonic::Status,
+        >;
+        /// Lists the retained moves, the newest last.
         async fn list_operations(
             &self,
             request: tonic::Request<super::ListOperationsRequest>,
@@ -2866,6 +3042,52 @@ pub mod operation_service_server {
                     };
                     Box::pin(fut)
                 }
+                "/twinsite.v1.OperationService/WaitOperation" => {
+                    #[allow(non_camel_case_types)]
+                    struct WaitOperationSvc<T: OperationService>(pub Arc<T>);
+                    impl<
+                        T: OperationService,
+                    > tonic::server::UnaryService<super::WaitOperationRequest>
+                    for WaitOperationSvc<T> {
+                        type Response = super::WaitOperationResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WaitOperationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OperationService>::wait_operation(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WaitOperationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/twinsite.v1.OperationService/ListOperations" => {
                     #[allow(non_camel_case_types)]
                     struct ListOperationsSvc<T: OperationService>(pub Arc<T>);
@@ -2997,7 +3219,7 @@ pub mod operation_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RunDrillRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -3013,6 +3235,50 @@ pub struct RunDrillRequest {
     /// Preview the drill without running it.
     #[prost(bool, tag = "5")]
     pub dry_run: bool,
+    /// The name of a built-in scenario, in place of scenario_toml.
+    #[prost(string, tag = "6")]
+    pub scenario: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowDrillRequest {
+    /// The drill's id; 0 for the newest.
+    #[prost(uint64, tag = "1")]
+    pub drill: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowDrillResponse {
+    #[prost(oneof = "follow_drill_response::Message", tags = "1, 2")]
+    pub message: ::core::option::Option<follow_drill_response::Message>,
+}
+/// Nested message and enum types in `FollowDrillResponse`.
+pub mod follow_drill_response {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Message {
+        /// The current status. Sent repeatedly.
+        #[prost(message, tag = "1")]
+        Progress(super::DrillProgress),
+        /// The last message: the drill has ended.
+        #[prost(message, tag = "2")]
+        Finished(super::DrillFinished),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListScenariosRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListScenariosResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub scenarios: ::prost::alloc::vec::Vec<Scenario>,
+}
+/// A built-in scenario.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Scenario {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub description: ::prost::alloc::string::String,
+    /// The scenario, as text.
+    #[prost(string, tag = "3")]
+    pub scenario_toml: ::prost::alloc::string::String,
 }
 /// A message about a drill's progress.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3130,7 +3396,7 @@ pub struct DrillFinished {
     #[prost(message, optional, tag = "1")]
     pub drill: ::core::option::Option<Drill>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AbortDrillRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -3143,13 +3409,23 @@ pub struct AbortDrillResponse {
     pub revision: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListDrillsRequest {}
+pub struct ListDrillsRequest {
+    /// Maximum number of drills; 0 for all.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+    /// The `next` value of the previous page; 0 for the first page.
+    #[prost(uint64, tag = "2")]
+    pub after: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListDrillsResponse {
     #[prost(message, repeated, tag = "1")]
     pub drills: ::prost::alloc::vec::Vec<Drill>,
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+    /// Set if there are more drills. Pass it as `after` in the next request.
+    #[prost(uint64, tag = "3")]
+    pub next: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetDrillRequest {
@@ -3324,6 +3600,56 @@ pub mod drill_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.DrillService", "RunDrill"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Streams the progress of a running drill, and then its end. For a finished drill, it sends only the end.
+        pub async fn follow_drill(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FollowDrillRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::FollowDrillResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.DrillService/FollowDrill",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("twinsite.v1.DrillService", "FollowDrill"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Lists the built-in scenarios that may run on a live cluster.
+        pub async fn list_scenarios(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListScenariosRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListScenariosResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.DrillService/ListScenarios",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("twinsite.v1.DrillService", "ListScenarios"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Requests that the running drill stop. The drill first restores the original placement.
         pub async fn abort_drill(
             &mut self,
@@ -3427,6 +3753,28 @@ pub mod drill_service_server {
             &self,
             request: tonic::Request<super::RunDrillRequest>,
         ) -> std::result::Result<tonic::Response<Self::RunDrillStream>, tonic::Status>;
+        /// Server streaming response type for the FollowDrill method.
+        type FollowDrillStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::FollowDrillResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the progress of a running drill, and then its end. For a finished drill, it sends only the end.
+        async fn follow_drill(
+            &self,
+            request: tonic::Request<super::FollowDrillRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::FollowDrillStream>,
+            tonic::Status,
+        >;
+        /// Lists the built-in scenarios that may run on a live cluster.
+        async fn list_scenarios(
+            &self,
+            request: tonic::Request<super::ListScenariosRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListScenariosResponse>,
+            tonic::Status,
+        >;
         /// Requests that the running drill stop. The drill first restores the original placement.
         async fn abort_drill(
             &self,
@@ -3572,6 +3920,97 @@ pub mod drill_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.DrillService/FollowDrill" => {
+                    #[allow(non_camel_case_types)]
+                    struct FollowDrillSvc<T: DrillService>(pub Arc<T>);
+                    impl<
+                        T: DrillService,
+                    > tonic::server::ServerStreamingService<super::FollowDrillRequest>
+                    for FollowDrillSvc<T> {
+                        type Response = super::FollowDrillResponse;
+                        type ResponseStream = T::FollowDrillStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FollowDrillRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as DrillService>::follow_drill(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FollowDrillSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.DrillService/ListScenarios" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListScenariosSvc<T: DrillService>(pub Arc<T>);
+                    impl<
+                        T: DrillService,
+                    > tonic::server::UnaryService<super::ListScenariosRequest>
+                    for ListScenariosSvc<T> {
+                        type Response = super::ListScenariosResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListScenariosRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as DrillService>::list_scenarios(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListScenariosSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3751,11 +4190,11 @@ pub mod drill_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PauseRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
-    /// Duration of the pause, in milliseconds; the policy's default if unset.
+    /// Duration of the pause, in milliseconds, at least 1; the policy's default if unset.
     #[prost(uint64, optional, tag = "2")]
     pub duration_ms: ::core::option::Option<u64>,
     #[prost(string, tag = "3")]
@@ -3766,7 +4205,7 @@ pub struct PauseResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResumeRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -3776,7 +4215,7 @@ pub struct ResumeResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetDrainRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -3793,7 +4232,7 @@ pub struct SetDrainResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResetBreakerRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -3803,7 +4242,7 @@ pub struct ResetBreakerResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SwitchRedisRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -3818,7 +4257,7 @@ pub struct SwitchRedisResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplySpecRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -3826,10 +4265,26 @@ pub struct ApplySpecRequest {
     #[prost(string, tag = "2")]
     pub spec_json: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplySpecResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
+    /// For a dry run: the differences from the current specification.
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<SpecChange>,
+}
+/// One difference between two specifications.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpecChange {
+    /// Path of the value, such as `route (static).balance`.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The old value as JSON; unset for an addition.
+    #[prost(string, optional, tag = "2")]
+    pub before: ::core::option::Option<::prost::alloc::string::String>,
+    /// The new value as JSON; unset for a removal.
+    #[prost(string, optional, tag = "3")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckSpecRequest {
@@ -3837,7 +4292,7 @@ pub struct CheckSpecRequest {
     #[prost(string, tag = "1")]
     pub spec_json: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckSpecResponse {
     /// The revision of the state that it was checked against.
     #[prost(uint64, tag = "1")]
@@ -3845,6 +4300,15 @@ pub struct CheckSpecResponse {
     /// The reason why ApplySpec would reject the specification; empty if it would accept it.
     #[prost(string, tag = "2")]
     pub refusal: ::prost::alloc::string::String,
+    /// The differences from the current specification.
+    #[prost(message, repeated, tag = "3")]
+    pub changes: ::prost::alloc::vec::Vec<SpecChange>,
+    /// Settings that are valid but unwise, one per line.
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The revision of the current specification. Pass it as `expected_spec_revision` to apply exactly these changes.
+    #[prost(uint64, tag = "5")]
+    pub spec_revision: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListSpecsRequest {
@@ -4735,7 +5199,7 @@ pub struct ListMembersResponse {
     #[prost(uint64, tag = "3")]
     pub next_id: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PutNodeRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -4748,7 +5212,7 @@ pub struct PutNodeResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RetireNodeRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -4768,6 +5232,9 @@ pub struct RetireNodeResponse {
 pub struct TransferLeadershipRequest {
     #[prost(uint64, tag = "1")]
     pub node: u64,
+    /// Only check the request.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeadershipResponse {}
@@ -4811,7 +5278,7 @@ pub struct WithdrawnCertificate {
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WithdrawCertificateRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -4837,6 +5304,9 @@ pub struct InstallCertificateRequest {
     /// Its private key, in PEM.
     #[prost(string, tag = "3")]
     pub key: ::prost::alloc::string::String,
+    /// Only check the certificate.
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstallCertificateResponse {
@@ -4887,7 +5357,7 @@ pub struct ServerCertificate {
     #[prost(string, repeated, tag = "9")]
     pub missing_on: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RenewServerCertificatesRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -4900,7 +5370,7 @@ pub struct RenewServerCertificatesResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ImportServerCertificateRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -5996,6 +6466,9 @@ pub struct MoveRoomRequest {
     /// The room's new upstream.
     #[prost(string, tag = "3")]
     pub to: ::prost::alloc::string::String,
+    /// Only check the request. The response then names `from`.
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveRoomResponse {
@@ -6204,7 +6677,7 @@ pub mod session_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Moves a room to another upstream. Its participants are disconnected, and reconnect to the new upstream. A
-        /// room that is no longer on `from` is not moved.
+        /// room that is no longer on `from` is not moved. A room that is not placed gets UNKNOWN_ROOM.
         pub async fn move_room(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveRoomRequest>,
@@ -6262,7 +6735,7 @@ pub mod session_service_server {
             tonic::Status,
         >;
         /// Moves a room to another upstream. Its participants are disconnected, and reconnect to the new upstream. A
-        /// room that is no longer on `from` is not moved.
+        /// room that is no longer on `from` is not moved. A room that is not placed gets UNKNOWN_ROOM.
         async fn move_room(
             &self,
             request: tonic::Request<super::MoveRoomRequest>,

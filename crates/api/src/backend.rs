@@ -1,13 +1,14 @@
 //! The interface that a node implements for the API services.
 
+use crate::client::ClientOptions;
 use crate::error::ApiError;
 use crate::v1;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    CertificateSerial, ClusterSpec, FloatingIpName, MoveRequest, NodeId, NodeName, OperationId, RequestId,
-    Revision, RoomKey, State, Token, UpstreamName,
+    CertificateSerial, ClusterSpec, DrillId, FloatingIpName, MoveRequest, NodeId, NodeName, OperationId,
+    Precondition, RequestId, Revision, RoomKey, State, Token, UpstreamName,
 };
 
 /// Metadata that accompanies every mutating call.
@@ -17,6 +18,10 @@ pub struct Mutation {
     pub request: Option<RequestId>,
     /// Refuse unless the state is at this revision.
     pub expected_revision: Option<Revision>,
+    /// Refuse unless these objects are at their revisions.
+    pub preconditions: Vec<Precondition>,
+    /// Only check the call.
+    pub dry_run: bool,
 }
 
 /// Result of a move request.
@@ -46,29 +51,49 @@ pub struct RoomLocation {
 /// An operator's request to run a drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DrillCall {
-    /// Request id and expected revision.
+    /// The request id. A dry run only previews the drill.
     pub mutation: Mutation,
-    /// The scenario, as text.
-    pub scenario: String,
-    /// Name of the scenario file, for messages.
-    pub file: String,
+    /// The scenario.
+    pub source: DrillSource,
     /// The floating IP; `None` selects the only one.
     pub ip: Option<FloatingIpName>,
-    /// Preview the drill without running it.
-    pub dry_run: bool,
 }
+
+/// The scenario of a drill.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DrillSource {
+    /// The name of a built-in scenario.
+    Builtin(String),
+    /// A scenario file.
+    File {
+        /// Name of the file, for messages.
+        name: String,
+        /// Its content.
+        text: String,
+    },
+}
+
+/// Stream of a drill's progress for a caller that did not start it.
+pub type DrillUpdates = tokio::sync::mpsc::Receiver<Result<v1::FollowDrillResponse, ApiError>>;
 
 /// Stream of a drill's progress messages. Dropping the receiver does not stop the drill.
 pub type DrillMessages = tokio::sync::mpsc::Receiver<Result<v1::RunDrillResponse, ApiError>>;
 
-/// A node, as the services use it. Only the leader accepts changes; other nodes return a leader hint.
+/// A node, as the services use it. Only the leader accepts changes; other nodes return a leader hint, which the
+/// server follows.
 #[tonic::async_trait]
 pub trait ApiBackend: Send + Sync + 'static {
     /// Returns this node's id and name.
     fn me(&self) -> (NodeId, NodeName);
     /// The newest state applied here.
     fn local_state(&self) -> Arc<State>;
-    /// Returns the current state, confirmed by a quorum round.
+    /// Fails unless this node leads. The error names the leader, if it is reachable.
+    fn require_leader(&self) -> Result<(), ApiError>;
+    /// Returns the settings for forwarded calls; `None` while a member is too old to accept them.
+    fn forwarding(&self) -> Option<ClientOptions>;
+    /// Returns the error for a lost quorum, which names the missing voters.
+    fn no_quorum(&self) -> ApiError;
+    /// Returns the current state, confirmed by a quorum round. A follower asks the leader for that.
     async fn linearizable(&self) -> Result<Arc<State>, ApiError>;
     /// Returns this node's view of the cluster's health.
     async fn health(&self) -> v1::ClusterHealth;
@@ -180,9 +205,13 @@ pub trait ApiBackend: Send + Sync + 'static {
         key: String,
     ) -> Result<Revision, ApiError>;
     /// Transfers leadership to another node.
-    async fn transfer_leadership(&self, caller: &str, node: NodeId) -> Result<(), ApiError>;
+    async fn transfer_leadership(&self, caller: &str, node: NodeId, dry_run: bool) -> Result<(), ApiError>;
     /// Runs or previews a drill on this node, which need not be the leader.
     async fn run_drill(&self, caller: &str, call: DrillCall) -> Result<DrillMessages, ApiError>;
+    /// Streams the progress and the end of a drill, on whichever node it runs.
+    fn follow_drill(&self, drill: DrillId) -> DrillUpdates;
+    /// Lists the built-in scenarios that may run on a live cluster.
+    fn scenarios(&self) -> Vec<v1::Scenario>;
     /// Requests that the running drill stop, on whichever node it runs.
     async fn abort_drill(
         &self,
@@ -199,6 +228,7 @@ pub trait ApiBackend: Send + Sync + 'static {
         room: RoomKey,
         from: UpstreamName,
         to: UpstreamName,
+        dry_run: bool,
     ) -> Result<UpstreamName, ApiError>;
     /// Returns the open connections of each node that has reported them.
     fn connections(&self) -> v1::ListConnectionsResponse;

@@ -12,6 +12,7 @@ pub use watch::WatchMessage;
 
 use crate::MESSAGE_BYTES_MAX;
 use crate::error::{ApiError, ErrorReason};
+use crate::raw::RawCall;
 use crate::v1::Consistency;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -38,7 +39,7 @@ pub struct ClientTls {
 /// Connection settings of a client.
 #[derive(Clone)]
 pub struct ClientOptions {
-    /// API addresses of the nodes. Any node redirects the client to the leader.
+    /// API addresses of the nodes. Any node accepts any call.
     pub endpoints: Vec<SocketAddr>,
     /// The caller's identity.
     pub tls: ClientTls,
@@ -106,6 +107,16 @@ impl Client {
     pub fn local(&self, address: SocketAddr) -> Option<Self> {
         let node = self.inner.nodes.iter().find(|node| node.address == address)?;
         Some(Self::of(self.inner.options.clone(), vec![node.clone()], Consistency::Local))
+    }
+
+    /// Returns the API addresses of the nodes.
+    pub fn endpoints(&self) -> &[SocketAddr] {
+        &self.inner.options.endpoints
+    }
+
+    /// Sends an encoded call to the first node that accepts it, and returns the gRPC response.
+    pub async fn send(&self, call: &RawCall) -> Result<http::Response<tonic::body::Body>, ApiError> {
+        self.call_with_retries(|channel| call.send(channel)).await
     }
 
     fn best(&self) -> Option<SocketAddr> {
@@ -214,7 +225,10 @@ fn most_significant_error(known: Option<ApiError>, new: ApiError) -> ApiError {
     }
 }
 
-fn channel(options: &ClientOptions, address: SocketAddr) -> Result<Channel, tonic::transport::Error> {
+pub(crate) fn channel(
+    options: &ClientOptions,
+    address: SocketAddr,
+) -> Result<Channel, tonic::transport::Error> {
     let tls = ClientTlsConfig::new()
         .identity(Identity::from_pem(&options.tls.cert, &options.tls.key))
         .ca_certificate(Certificate::from_pem(&options.tls.ca))

@@ -5,25 +5,43 @@ use std::collections::BTreeMap;
 use twinsite_model::{Event, NodeId, State, event};
 use twinsite_text::one_line;
 
-/// Node names by id, for operator-facing text.
+/// Names and sites of the nodes, by id.
 #[derive(Debug, Clone, Default)]
-pub struct NodeNames(BTreeMap<NodeId, String>);
+pub struct NodeNames(BTreeMap<NodeId, (String, String)>);
 
 impl NodeNames {
     /// Collects the names from a wire state.
     pub fn of(state: &v1::State) -> Self {
-        Self(state.nodes.iter().map(|node| (NodeId(node.id), node.name.clone())).collect())
+        Self(
+            state
+                .nodes
+                .iter()
+                .map(|node| (NodeId(node.id), (node.name.clone(), node.site.clone())))
+                .collect(),
+        )
     }
 
     /// Collects the names from the replicated specification.
     pub fn agreed(state: &State) -> Self {
-        let nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
-        Self(nodes.map(|node| (node.id, node.name.to_string())).collect())
+        let mut names = Self::default();
+        names.add(state);
+        names
     }
 
-    /// Returns a node's name, or its id if the node was removed.
+    /// Adds the nodes of a later state. Removed nodes keep their names.
+    pub fn add(&mut self, state: &State) {
+        let nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
+        self.0.extend(nodes.map(|node| (node.id, (node.name.to_string(), node.site.to_string()))));
+    }
+
+    /// Returns a node's name, or its id if the node is unknown.
     pub fn name(&self, node: NodeId) -> String {
-        self.0.get(&node).cloned().unwrap_or_else(|| format!("node {node}"))
+        self.0.get(&node).map_or_else(|| format!("node {node}"), |(name, _)| name.clone())
+    }
+
+    /// Returns a node's site; empty if the node is unknown.
+    pub fn site(&self, node: NodeId) -> String {
+        self.0.get(&node).map(|(_, site)| site.clone()).unwrap_or_default()
     }
 }
 

@@ -1,5 +1,7 @@
 //! API errors: one table of reasons, each with its canonical gRPC code and whether a retry may succeed.
 
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tonic::{Code, Status};
@@ -54,6 +56,10 @@ reasons! {
     RevisionMismatch = "REVISION_MISMATCH", Aborted, false;
     /// The watch can no longer resume from that revision. Restart from the current state.
     RevisionCompacted = "REVISION_COMPACTED", OutOfRange, false;
+    /// The revision does not belong to this cluster's history. Restart from the current state.
+    UnknownRevision = "UNKNOWN_REVISION", OutOfRange, false;
+    /// Another call, or another caller, used the request id.
+    RequestIdReused = "REQUEST_ID_REUSED", InvalidArgument, false;
     /// There is no specification yet.
     NoSpec = "NO_SPEC", FailedPrecondition, true;
     /// No such floating IP.
@@ -64,6 +70,12 @@ reasons! {
     UnknownSite = "UNKNOWN_SITE", NotFound, false;
     /// No such upstream.
     UnknownUpstream = "UNKNOWN_UPSTREAM", NotFound, false;
+    /// The room is not placed.
+    UnknownRoom = "UNKNOWN_ROOM", NotFound, false;
+    /// No such built-in scenario.
+    UnknownScenario = "UNKNOWN_SCENARIO", NotFound, false;
+    /// No such method of the HTTP/JSON API.
+    UnknownMethod = "UNKNOWN_METHOD", NotFound, false;
     /// No such operation, or it is no longer retained.
     UnknownOperation = "UNKNOWN_OPERATION", NotFound, false;
     /// The address is being moved already.
@@ -82,6 +94,8 @@ reasons! {
     UnknownDrill = "UNKNOWN_DRILL", NotFound, false;
     /// A drill is already running.
     DrillRunning = "DRILL_RUNNING", FailedPrecondition, true;
+    /// The request has already started a drill, which is over.
+    DrillFinished = "DRILL_FINISHED", AlreadyExists, false;
     /// A drill cannot start now: drills are not allowed, a blocked window applies, or other work is in progress.
     DrillBlocked = "DRILL_BLOCKED", FailedPrecondition, true;
     /// No drill is running.
@@ -93,6 +107,22 @@ reasons! {
     /// The caller's certificate does not permit the call.
     PermissionDenied = "PERMISSION_DENIED", PermissionDenied, false;
 }
+
+impl ErrorReason {
+    /// Returns the delay before an automatic retry. A reason that lasts minutes, or needs an operator, has none.
+    const fn retry_delay(self) -> Option<Duration> {
+        match self {
+            Self::NotLeader | Self::Unavailable | Self::Busy | Self::SlowReader | Self::OutcomeUnknown => {
+                Some(Duration::from_millis(100))
+            }
+            Self::NoQuorum | Self::NoSpec | Self::AlreadyMoving => Some(Duration::from_secs(1)),
+            _ => None,
+        }
+    }
+}
+
+/// Key in the metadata that names the invalid field of a request.
+const FIELD: &str = "field";
 
 /// Identity and address of the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,14 +146,39 @@ pub struct ApiError {
     /// Delay before the call may be retried.
     pub retry_after: Option<Duration>,
     /// The leader, if a retry should go there.
-    pub leader: Option<LeaderHint>,
+    pub leader: Option<Box<LeaderHint>>,
+    /// Facts for programs, such as the current revision.
+    pub metadata: BTreeMap<String, String>,
 }
 
 impl ApiError {
-    /// Creates an error. A retryable reason gets a retry delay of 100 ms.
+    /// Creates an error, with the retry delay of its reason.
     pub fn new(reason: ErrorReason, message: impl Into<String>) -> Self {
-        let retry_after = reason.retryable().then_some(Duration::from_millis(100));
-        Self { reason, message: message.into(), retry_after, leader: None }
+        let retry_after = reason.retry_delay();
+        Self { reason, message: message.into(), retry_after, leader: None, metadata: BTreeMap::new() }
+    }
+
+    /// Creates the error about one field of a request.
+    pub fn invalid_field(field: &str, problem: impl Display) -> Self {
+        Self::new(ErrorReason::InvalidArgument, format!("{field}: {problem}")).with(FIELD, field)
+    }
+
+    /// Adds a fact to the metadata.
+    #[must_use]
+    pub fn with(mut self, key: &str, value: impl Display) -> Self {
+        self.metadata.insert(key.to_owned(), value.to_string());
+        self
+    }
+
+    /// Returns the metadata with the leader's entries.
+    pub fn all_metadata(&self) -> BTreeMap<String, String> {
+        let mut metadata = self.metadata.clone();
+        if let Some(leader) = &self.leader {
+            metadata.insert("leader".to_owned(), leader.name.clone());
+            metadata.insert("leader_id".to_owned(), leader.node.to_string());
+            metadata.insert("leader_api".to_owned(), leader.api.to_string());
+        }
+        metadata
     }
 
     /// Creates the error of a node that is not the leader.
@@ -134,7 +189,7 @@ impl ApiError {
             }
             None => "this node is not the leader, and the leader is unknown".to_owned(),
         };
-        Self { leader, ..Self::new(ErrorReason::NotLeader, message) }
+        Self { leader: leader.map(Box::new), ..Self::new(ErrorReason::NotLeader, message) }
     }
 
     /// Whether the same call may succeed later, or at another node.
@@ -145,13 +200,11 @@ impl ApiError {
 
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Self {
-        let mut metadata = std::collections::HashMap::new();
-        if let Some(leader) = &error.leader {
-            metadata.insert("leader".to_owned(), leader.name.clone());
-            metadata.insert("leader_id".to_owned(), leader.node.to_string());
-            metadata.insert("leader_api".to_owned(), leader.api.to_string());
-        }
+        let metadata: HashMap<_, _> = error.all_metadata().into_iter().collect();
         let mut details = ErrorDetails::with_error_info(error.reason.as_str(), DOMAIN, metadata);
+        if let Some(field) = error.metadata.get(FIELD) {
+            details.add_bad_request_violation(field, &error.message);
+        }
         if let Some(retry_after) = error.retry_after {
             details.set_retry_info(Some(retry_after));
         }
@@ -174,14 +227,16 @@ impl From<Status> for ApiError {
             _ => ErrorReason::Unavailable,
         });
         let leader = info.and_then(|info| {
-            Some(LeaderHint {
+            Some(Box::new(LeaderHint {
                 node: NodeId(info.metadata.get("leader_id")?.parse().ok()?),
                 name: info.metadata.get("leader")?.clone(),
                 api: info.metadata.get("leader_api")?.parse().ok()?,
-            })
+            }))
         });
         let retry_after = details.retry_info().and_then(|info| info.retry_delay);
-        Self { reason, message: status.message().to_owned(), retry_after, leader }
+        let metadata = info.iter().flat_map(|info| info.metadata.clone());
+        let metadata = metadata.filter(|(key, _)| !key.starts_with("leader")).collect();
+        Self { reason, message: status.message().to_owned(), retry_after, leader, metadata }
     }
 }
 
@@ -194,8 +249,36 @@ mod tests {
         for reason in ErrorReason::ALL {
             let leader =
                 LeaderHint { node: NodeId(3), name: "sbg-1".to_owned(), api: "[::1]:7101".parse().unwrap() };
-            let error = ApiError { leader: Some(leader), ..ApiError::new(*reason, "why") };
+            let error = ApiError {
+                leader: Some(Box::new(leader)),
+                ..ApiError::new(*reason, "why").with("revision", 7)
+            };
             assert_eq!(ApiError::from(Status::from(error.clone())), error);
+        }
+    }
+
+    #[test]
+    fn a_lasting_obstacle_suggests_no_retry() {
+        use ErrorReason::{DrillBlocked, DrillFinished, DrillRunning, NoCandidate, RuleForbids};
+        for reason in [DrillRunning, DrillBlocked, DrillFinished, RuleForbids, NoCandidate] {
+            assert!(
+                Status::from(ApiError::new(reason, "why")).get_details_retry_info().is_none(),
+                "{reason:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_invalid_field_is_a_violation() {
+        let details = Status::from(ApiError::invalid_field("upstream", "too long")).get_details_bad_request();
+        assert_eq!(details.unwrap().field_violations[0].field, "upstream");
+    }
+
+    #[test]
+    fn the_manual_lists_every_reason() {
+        let manual = include_str!("../../../docs/api.md");
+        for reason in ErrorReason::ALL {
+            assert!(manual.contains(&format!("`{}`", reason.as_str())), "{reason:?}");
         }
     }
 

@@ -1,23 +1,41 @@
 //! Distributes changes to watchers. A bounded history of revisions lets a watch resume without gaps or duplicates.
 
+use crate::convert::event_to_pb;
+use crate::describe::NodeNames;
+use crate::descriptors::kind_number;
 use crate::error::{ApiError, ErrorReason};
+use crate::v1;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::broadcast;
-use twinsite_model::{Event, Revision, State, WallTime};
+use twinsite_model::{Event, Generation, Revision, State, WallTime};
 
 /// Number of changes that a watcher may lag before it is closed.
 const BEHIND_MAX: usize = 1_024;
 
 /// One revision.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug)]
 pub struct RevisionEvents {
     /// The revision.
     pub revision: Revision,
+    /// The generation at this revision.
+    pub generation: Generation,
     /// The leader's wall clock.
     pub at: WallTime,
     /// The events of this revision.
     pub events: Vec<Event>,
+    names: Arc<NodeNames>,
+    wire: OnceLock<Vec<(u32, v1::Event)>>,
+}
+
+impl RevisionEvents {
+    /// Returns each event in its wire form, with the field number of its kind. All watchers share one conversion.
+    pub(crate) fn wire(&self) -> &[(u32, v1::Event)] {
+        self.wire.get_or_init(|| {
+            let events = self.events.iter().map(|event| event_to_pb(&self.names, event));
+            events.map(|event| (kind_number(&event), event)).collect()
+        })
+    }
 }
 
 /// Publishes the changes of one node's state. Clones share the history.
@@ -36,17 +54,33 @@ enum HubMessage {
 
 struct Inner {
     state: Arc<State>,
+    names: Arc<NodeNames>,
     /// Every change after this revision is in `items`.
     complete_after: Revision,
     items: VecDeque<Arc<RevisionEvents>>,
     capacity: usize,
 }
 
+impl Inner {
+    fn set_state(&mut self, state: Arc<State>) {
+        if state.spec_revision != self.state.spec_revision {
+            Arc::make_mut(&mut self.names).add(&state);
+        }
+        self.state = state;
+    }
+}
+
 impl WatchHub {
     /// Creates a hub that starts at `state` and retains `capacity` changes.
     pub fn new(state: Arc<State>, capacity: usize) -> Self {
         let complete_after = state.revision;
-        let inner = Inner { state, complete_after, items: VecDeque::new(), capacity: capacity.max(1) };
+        let inner = Inner {
+            names: Arc::new(NodeNames::agreed(&state)),
+            state,
+            complete_after,
+            items: VecDeque::new(),
+            capacity: capacity.max(1),
+        };
         Self { inner: Arc::new(Mutex::new(inner)), news: broadcast::Sender::new(BEHIND_MAX) }
     }
 
@@ -60,9 +94,12 @@ impl WatchHub {
         if revision <= inner.state.revision {
             return;
         }
-        let item = Arc::new(RevisionEvents { revision, at, events });
+        let generation = state.generation;
+        inner.set_state(state);
+        let names = Arc::clone(&inner.names);
+        let item =
+            Arc::new(RevisionEvents { revision, generation, at, events, names, wire: OnceLock::new() });
         inner.items.push_back(Arc::clone(&item));
-        inner.state = state;
         if inner.items.len() > inner.capacity
             && let Some(oldest) = inner.items.pop_front()
         {
@@ -79,7 +116,7 @@ impl WatchHub {
         }
         inner.complete_after = state.revision;
         inner.items.clear();
-        inner.state = state;
+        inner.set_state(state);
         drop(self.news.send(HubMessage::Jump));
     }
 
@@ -96,16 +133,18 @@ impl WatchHub {
     ) -> Result<(Option<Arc<State>>, WatchSubscription), ApiError> {
         let inner = self.inner();
         let news = self.news.subscribe();
+        let generation = inner.state.generation;
         let Some(after) = from else {
             let state = Arc::clone(&inner.state);
-            let subscription = WatchSubscription { backlog: VecDeque::new(), news, after: state.revision };
+            let subscription =
+                WatchSubscription { backlog: VecDeque::new(), news, after: state.revision, generation };
             return Ok((Some(state), subscription));
         };
         if after < inner.complete_after {
             return Err(compacted(after, inner.complete_after));
         }
         let backlog = inner.items.iter().filter(|item| item.revision > after).cloned().collect();
-        Ok((None, WatchSubscription { backlog, news, after }))
+        Ok((None, WatchSubscription { backlog, news, after, generation }))
     }
 }
 
@@ -121,6 +160,7 @@ pub struct WatchSubscription {
     backlog: VecDeque<Arc<RevisionEvents>>,
     news: broadcast::Receiver<HubMessage>,
     after: Revision,
+    generation: Generation,
 }
 
 impl WatchSubscription {
@@ -148,10 +188,15 @@ impl WatchSubscription {
             };
             // Skips changes that the backlog already held, or that precede the starting revision.
             if item.revision > self.after {
-                self.after = item.revision;
+                (self.after, self.generation) = (item.revision, item.generation);
                 return Some(Ok(item));
             }
         }
+    }
+
+    /// Returns the generation of the last revision delivered.
+    pub fn generation(&self) -> Generation {
+        self.generation
     }
 
     /// Returns the last revision delivered.

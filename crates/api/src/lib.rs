@@ -6,8 +6,13 @@ mod backend;
 pub mod client;
 pub mod convert;
 pub mod describe;
+mod descriptors;
 mod error;
+mod forward;
 mod hub;
+pub mod json;
+mod raw;
+mod server;
 mod services;
 
 /// The generated types of `proto/twinsite/v1`.
@@ -19,11 +24,16 @@ pub mod v1 {
 /// Encoded file descriptors of the API, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/twinsite.v1.binpb");
 
-pub use backend::{ApiBackend, DrillCall, DrillMessages, MoveResponse, Mutation, RoomLocation};
+pub use backend::{
+    ApiBackend, DrillCall, DrillMessages, DrillSource, DrillUpdates, MoveResponse, Mutation, RoomLocation,
+};
 pub use client::{Client, ClientOptions, ClientTls, WatchMessage};
+pub use descriptors::service_names;
 pub use error::{ApiError, DOMAIN, ErrorReason, LeaderHint};
 pub use hub::{RevisionEvents, WatchHub, WatchSubscription};
-pub use services::{CallerCheck, services};
+pub use raw::RawCall;
+pub use server::{is_grpc, routes};
+pub use services::CallerCheck;
 
 /// Maximum message size in bytes. A state with 10,000 upstreams takes about 5 MB.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;

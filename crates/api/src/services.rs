@@ -1,14 +1,17 @@
 //! The gRPC services. They validate requests, convert them to model types, and delegate to the node.
 
+mod callers;
 mod cluster;
 mod drills;
 mod maintenance;
 mod membership;
+mod mutation;
 mod operations;
 mod sessions;
+mod watch;
 
 use crate::MESSAGE_BYTES_MAX;
-use crate::backend::{ApiBackend, Mutation};
+use crate::backend::ApiBackend;
 use crate::error::{ApiError, ErrorReason};
 use crate::hub::WatchHub;
 use crate::v1;
@@ -19,11 +22,13 @@ use crate::v1::membership_service_server::MembershipServiceServer;
 use crate::v1::operation_service_server::OperationServiceServer;
 use crate::v1::session_service_server::SessionServiceServer;
 use rustls_pki_types::CertificateDer;
+use std::fmt::Display;
 use std::str::FromStr;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
+use tonic::Status;
 use tonic::service::Routes;
-use tonic::{Request, Status};
-use twinsite_model::{FloatingIpName, Principal, RequestId, Revision, Role, State};
+use twinsite_model::{FloatingIpName, Principal, Role, State};
 
 /// Identifies the caller from the certificates of the connection.
 pub type CallerCheck = Arc<dyn Fn(&[CertificateDer<'static>]) -> Result<Principal, ApiError> + Send + Sync>;
@@ -34,11 +39,13 @@ struct Context {
     backend: Arc<dyn ApiBackend>,
     hub: WatchHub,
     caller: CallerCheck,
+    /// One permit for each watch that the node may still accept.
+    watchers: Arc<Semaphore>,
 }
 
 /// Returns all services of `twinsite.v1`, backed by a node.
-pub fn services(backend: Arc<dyn ApiBackend>, hub: WatchHub, caller: CallerCheck) -> Routes {
-    let context = Context { backend, hub, caller };
+pub(crate) fn services(backend: Arc<dyn ApiBackend>, hub: WatchHub, caller: CallerCheck) -> Routes {
+    let context = Context { backend, hub, caller, watchers: Arc::new(Semaphore::new(watch::WATCHERS_MAX)) };
     let limit = MESSAGE_BYTES_MAX;
     let cluster = ClusterServiceServer::new(cluster::Service(context.clone()));
     let operations = OperationServiceServer::new(operations::Service(context.clone()));
@@ -54,34 +61,6 @@ pub fn services(backend: Arc<dyn ApiBackend>, hub: WatchHub, caller: CallerCheck
         .add_service(membership)
 }
 
-impl Context {
-    /// Checks that the caller has the `needed` role. Returns its identity and address, as the journal records
-    /// them. Every call needs a certificate, even a read.
-    fn caller<T>(&self, request: &Request<T>, needed: Role) -> Result<String, Status> {
-        let certificates = request.peer_certs();
-        let certificates = certificates.as_ref().map_or(&[][..], |certificates| certificates.as_slice());
-        let holder = (self.caller)(certificates)?;
-        if holder.role() < needed {
-            let problem = format!("{holder} may not do this: a certificate with role {needed} is required");
-            return Err(ApiError::new(ErrorReason::PermissionDenied, problem).into());
-        }
-        Ok(request
-            .remote_addr()
-            .map_or_else(|| holder.to_string(), |from| format!("{holder} from {}", from.ip())))
-    }
-}
-
-/// Checks that a caller is still authorised.
-type AuthorisationCheck = Box<dyn Fn() -> Result<(), ApiError> + Send>;
-
-impl Context {
-    /// Returns a check for long-running calls, because a certificate can be withdrawn during the call.
-    fn still_allowed<T>(&self, request: &Request<T>) -> AuthorisationCheck {
-        let (caller, certificates) = (Arc::clone(&self.caller), request.peer_certs().unwrap_or_default());
-        Box::new(move || caller(&certificates).map(drop))
-    }
-}
-
 /// Returns the state for a read: confirmed by a quorum, or local to this node.
 async fn state(backend: &dyn ApiBackend, consistency: v1::Consistency) -> Result<Arc<State>, ApiError> {
     match consistency {
@@ -90,26 +69,34 @@ async fn state(backend: &dyn ApiBackend, consistency: v1::Consistency) -> Result
     }
 }
 
-fn invalid(message: impl Into<String>) -> Status {
-    ApiError::new(ErrorReason::InvalidArgument, message).into()
+fn invalid(field: &str, problem: impl Display) -> Status {
+    ApiError::invalid_field(field, problem).into()
 }
 
 fn parsed<T: FromStr>(field: &str, text: &str) -> Result<T, Status>
 where
-    T::Err: std::fmt::Display,
+    T::Err: Display,
 {
-    text.parse().map_err(|error| invalid(format!("{field}: {error}")))
+    text.parse().map_err(|error| invalid(field, error))
 }
 
-fn mutation(given: Option<v1::Mutation>) -> Result<Mutation, Status> {
-    let given = given.unwrap_or_default();
-    let request = if given.request_id.is_empty() {
-        None
-    } else {
-        let id = RequestId::new(given.request_id);
-        Some(id.ok_or_else(|| invalid("mutation.request_id: too long; use a UUID"))?)
-    };
-    Ok(Mutation { request, expected_revision: given.expected_revision.map(Revision) })
+/// Returns the role that a call needs. A dry run is read-only.
+const fn role(of_change: Role, dry_run: bool) -> Role {
+    if dry_run { Role::Viewer } else { of_change }
+}
+
+/// Returns one page of a list, and the value of `after` for the next page. Without paging, the list keeps its order.
+fn page<T>(items: impl Iterator<Item = T>, id: fn(&T) -> u64, size: u32, after: u64) -> (Vec<T>, u64) {
+    let mut items: Vec<_> = items.filter(|item| id(item) > after).collect();
+    if size > 0 || after > 0 {
+        items.sort_unstable_by_key(id);
+    }
+    if size == 0 || items.len() <= size as usize {
+        return (items, 0);
+    }
+    items.truncate(size as usize);
+    let next = items.last().map_or(0, id);
+    (items, next)
 }
 
 /// Resolves the name of a floating IP. An empty name selects the only one.
@@ -133,7 +120,20 @@ fn floating_ip(state: &State, name: &str) -> Result<FloatingIpName, Status> {
         }
         several => {
             let names: Vec<_> = several.iter().map(|ip| ip.name.as_str()).collect();
-            Err(invalid(format!("floating_ip: name one of {}", names.join(", "))))
+            Err(invalid("floating_ip", format!("name one of {}", names.join(", "))))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::page;
+
+    #[test]
+    fn pages_cover_a_list_once() {
+        let of = |size, after| page([9, 3, 5].into_iter(), |id| *id, size, after);
+        assert_eq!(of(0, 0), (vec![9, 3, 5], 0));
+        assert_eq!([of(2, 0), of(2, 5)], [(vec![3, 5], 5), (vec![9], 0)]);
+        assert_eq!(of(3, 0), (vec![3, 5, 9], 0));
     }
 }

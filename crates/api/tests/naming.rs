@@ -111,6 +111,9 @@ fn changes_carry_a_request_id() {
         "ListSpecs",
         "CheckSpec",
         "GetDrill",
+        "FollowDrill",
+        "ListScenarios",
+        "WaitOperation",
     ];
     // These calls are idempotent: a second leadership transfer has the same result, a moved room has already left its source, and a
     // certificate that is installed twice stays in use.

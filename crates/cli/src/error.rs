@@ -1,6 +1,7 @@
 //! Errors and exit codes of commands.
 
 use crate::bootstrap::{ClusterFolderError, InvitationError};
+use serde_json::{Value, json};
 use std::io;
 use std::path::PathBuf;
 use twinsite_api::{ApiError, ErrorReason};
@@ -136,6 +137,16 @@ const CODE_DATA: u8 = 78;
 pub(crate) const CODE_DISTURBED: u8 = 5;
 
 impl CliError {
+    /// Returns the error for `--json`. It has the API's form, and an error from elsewhere has no reason.
+    pub fn to_json(&self) -> Value {
+        let mut error = match self {
+            Self::Api(error) => twinsite_api::json::error_json(error),
+            other => json!({ "reason": null, "message": other.to_string() }),
+        };
+        error["exit_code"] = json!(self.code());
+        json!({ "error": error })
+    }
+
     /// The exit code that scripts see.
     pub fn code(&self) -> u8 {
         match self {

@@ -13,7 +13,7 @@ mod scenarios;
 mod shadow;
 pub mod signals;
 
-use clap::Parser;
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use commands::tree::CliArguments;
 use error::{CliError, Exit};
 use std::process::ExitCode;
@@ -22,7 +22,8 @@ use std::process::ExitCode;
 pub fn run(dispatch: fn(CliArguments) -> Result<Exit, CliError>) -> ExitCode {
     // tonic and the other libraries use the process-wide crypto provider. None is installed yet.
     twinsite_connector::crypto_provider().install_default().ok();
-    let result = dispatch(CliArguments::parse());
+    let matches = CliArguments::command().get_matches();
+    let result = dispatch(CliArguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()));
     twinsite_host::telemetry::flush();
     match result {
         Ok(exit) => exit.into(),
@@ -31,7 +32,16 @@ pub fn run(dispatch: fn(CliArguments) -> Result<Exit, CliError>) -> ExitCode {
             for line in error.to_string().lines() {
                 anstream::eprintln!("twinsite: {line}");
             }
+            if wants_json(&matches) {
+                output::json(&error.to_json()).ok(); // standard error already has the message
+            }
             ExitCode::from(error.code())
         }
     }
+}
+
+/// Whether the command or its subcommand has the option `--json`.
+fn wants_json(matches: &ArgMatches) -> bool {
+    matches!(matches.try_get_one("json"), Ok(Some(true)))
+        || matches.subcommand().is_some_and(|(_, it)| wants_json(it))
 }

@@ -10,6 +10,7 @@ use crate::input::{CallId, ControllerEffect, Input, ProposalId, QuorumRoundError
 use crate::leader_term::{LeaderTerm, ReportChange};
 use crate::lease_manager::{GrantOutcome, LeaseManager, NearFailover};
 use crate::lease_messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
+use crate::notice::Alarm;
 use crate::notice::Notice;
 use crate::operator::OperatorRefusal;
 use crate::plan::{self, Plan};
@@ -177,6 +178,11 @@ impl Controller {
             leads.then(|| all.filter(|node| *node == self.me || view.fresh_report(*node).is_some()).collect())
         })
         .flatten()
+    }
+
+    /// Returns the raised alarms. Empty on a follower.
+    pub fn alarms(&self) -> Vec<Alarm> {
+        self.leader_term.iter().flat_map(|leader_term| leader_term.alarms.iter().cloned()).collect()
     }
 
     /// Returns the latest report of every node whose report is fresh. Empty on a follower.

@@ -95,7 +95,7 @@ pub enum ControllerEffect {
         /// the leadership unnoticed.
         term: u64,
         /// The command.
-        proposal: Proposal,
+        proposal: Box<Proposal>,
     },
     /// Begin a quorum round *now*, and respond with [`Input::RoundDone`].
     StartRound {

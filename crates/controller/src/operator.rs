@@ -7,7 +7,7 @@ use twinsite_model::acme::AcmeCommand;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
     CertificateSerial, ClusterSpec, DrillId, DrillOutcome, FloatingIpName, Incarnation, MoveRequest, NodeId,
-    OperationId, Refusal, RequestId, Revision, SiteName, UpstreamName,
+    OperationId, Precondition, Refusal, RequestId, Revision, SiteName, UpstreamName,
 };
 
 /// An operator's request with its metadata.
@@ -19,6 +19,8 @@ pub struct OperatorRequest {
     pub request: Option<RequestId>,
     /// Refuse unless the state is at this revision.
     pub expected_revision: Option<Revision>,
+    /// Refuse unless these objects are at their revisions.
+    pub preconditions: Vec<Precondition>,
     /// The requested action.
     pub action: OperatorAction,
 }

@@ -7,8 +7,8 @@ use crate::operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorR
 use crate::view::View;
 use crate::{drills, journal, manual_moves, records, redis};
 use twinsite_model::{
-    ApplyResult, BootTime, Command, MoveKind, NodeId, OperationKind, Proposal, Reason, RedisCommand, Refusal,
-    State, WallTime, apply,
+    ApplyResult, BootTime, Command, Format, MoveKind, NodeId, OperationKind, Proposal, Reason, RedisCommand,
+    Refusal, State, WallTime, apply,
 };
 
 impl Controller {
@@ -46,7 +46,11 @@ impl Controller {
         let ticket = self.next_proposal_id();
         let Some(leader_term) = &mut self.leader_term else { return };
         leader_term.add_proposal(ticket, pending);
-        effects.push(ControllerEffect::Propose { ticket, term: leader_term.term, proposal });
+        effects.push(ControllerEffect::Propose {
+            ticket,
+            term: leader_term.term,
+            proposal: Box::new(proposal),
+        });
     }
 
     /// Handles the outcome of a proposal, which may be "unknown".
@@ -125,22 +129,35 @@ impl Controller {
             Ok(PreparedRequest::Known(answer)) => {
                 effects.push(ControllerEffect::AnswerOperator { call, answer: Ok(answer) });
             }
-            // Reject the command before it enters the log, because a member with an older version could not decode it.
-            Ok(PreparedRequest::Propose(_, command)) if command.required_format() > state.format => {
-                let refusal = Refusal::FormatTooNew(command.required_format()).into();
-                effects.push(ControllerEffect::AnswerOperator { call, answer: Err(refusal) });
-            }
-            Ok(PreparedRequest::Propose(pending, command)) => {
-                let OperatorRequest { by, request, expected_revision, .. } = request;
-                let proposal = Proposal { at: wall, by, request, expected_revision, command: *command };
-                self.submit(*pending, proposal, effects);
+            Ok(PreparedRequest::Propose(pending, proposal)) => {
+                if let (OperatorAction::Move(wanted), Some(leader_term)) =
+                    (&request.action, &mut self.leader_term)
+                {
+                    leader_term.called_off.remove(&wanted.ip);
+                }
+                self.submit(*pending, *proposal, effects);
             }
             Err(refusal) => effects.push(ControllerEffect::AnswerOperator { call, answer: Err(refusal) }),
         }
     }
 
+    /// Returns the refusal that a request would get now, without proposing it.
+    pub fn dry_run(
+        &self,
+        now: BootTime,
+        wall: WallTime,
+        state: &State,
+        request: &OperatorRequest,
+    ) -> Result<(), OperatorRefusal> {
+        if let PreparedRequest::Propose(_, proposal) = self.prepare(now, wall, state, CallId(0), request)? {
+            // A copy of the state applies the command, because separate checks could diverge from the state machine.
+            state.clone().apply(state.revision.0 + 1, &proposal).result?;
+        }
+        Ok(())
+    }
+
     fn prepare(
-        &mut self,
+        &self,
         now: BootTime,
         wall: WallTime,
         state: &State,
@@ -150,17 +167,22 @@ impl Controller {
         if self.term().is_none() {
             return Err(OperatorRefusal::NotLeader);
         }
-        let (Some(spec), Some(leader_term)) = (&state.spec, &mut self.leader_term) else {
+        let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
             return Err(OperatorRefusal::NoSpec);
         };
-        if let Some(revision) = request.request.as_ref().and_then(|id| state.request(id)) {
+        if let Some(revision) = request.request.as_ref().map_or(Ok(None), |id| state.earlier_call(id))? {
             return Ok(PreparedRequest::Known(OperatorAnswer::Repeated { revision }));
         }
         let pending = PendingProposal { call: Some(call), ..PendingProposal::own(Subject::Request(call)) };
-        let plain = |command| Ok(PreparedRequest::Propose(Box::new(pending.clone()), Box::new(command)));
+        let propose = |pending, command| {
+            Ok(PreparedRequest::Propose(
+                Box::new(pending),
+                Box::new(proposal(wall, state, request, command)?),
+            ))
+        };
+        let plain = |command| propose(pending.clone(), command);
         match &request.action {
             OperatorAction::Move(wanted) => {
-                leader_term.called_off.remove(&wanted.ip);
                 let view =
                     View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
                 let command = manual_moves::begin(&view, wanted)?;
@@ -172,7 +194,7 @@ impl Controller {
                     attests: attests.then(|| wanted.ip.clone()),
                     ..pending
                 };
-                Ok(PreparedRequest::Propose(Box::new(pending), Box::new(command)))
+                propose(pending, command)
             }
             OperatorAction::Abort { ip, detail } => {
                 let entry = state.floating_ips.get(ip);
@@ -182,7 +204,7 @@ impl Controller {
                 let command =
                     Command::AbortOperation { ip: ip.clone(), operation: running.id, detail: detail.clone() };
                 let pending = PendingProposal { calls_off: Some(ip.clone()), ..pending };
-                Ok(PreparedRequest::Propose(Box::new(pending), Box::new(command)))
+                propose(pending, command)
             }
             OperatorAction::Pause { duration, reason } => {
                 let until = wall.max(state.wall).plus(duration.unwrap_or(spec.policy.pause_default.0));
@@ -245,8 +267,28 @@ impl Controller {
 enum PreparedRequest {
     /// The response is known without a proposal.
     Known(OperatorAnswer),
-    /// This command must be proposed.
-    Propose(Box<PendingProposal>, Box<Command>),
+    /// The request needs this proposal.
+    Propose(Box<PendingProposal>, Box<Proposal>),
+}
+
+/// Returns the proposal of a request. Rejects one that a member with an older version could not decode.
+fn proposal(
+    at: WallTime,
+    state: &State,
+    request: &OperatorRequest,
+    command: Command,
+) -> Result<Proposal, Refusal> {
+    let id = request.request.clone();
+    let proposal = Proposal {
+        at,
+        by: request.by.clone(),
+        request: if state.format < Format::API { id.map(|id| id.with_digest(None)) } else { id },
+        expected_revision: request.expected_revision,
+        preconditions: request.preconditions.clone(),
+        command,
+    };
+    let required = proposal.required_format();
+    if required > state.format { Err(Refusal::FormatTooNew(required)) } else { Ok(proposal) }
 }
 
 fn answer(outcome: Result<ApplyResult, ProposalFailure>) -> Result<OperatorAnswer, OperatorRefusal> {

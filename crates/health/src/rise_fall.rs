@@ -9,6 +9,11 @@ pub(crate) struct RiseFallCounter {
 }
 
 impl RiseFallCounter {
+    /// Creates a counter that starts with a status.
+    pub(crate) fn starting_at(healthy: Option<bool>) -> Self {
+        Self { healthy, ..Self::default() }
+    }
+
     /// Records a probe result and returns whether the status changed. An opposite result restarts the streak,
     /// so that interleaved results never add up.
     pub(crate) fn record(&mut self, good: bool, rise: u32, fall: u32) -> bool {

@@ -80,7 +80,8 @@ impl UpstreamProbes {
         }
     }
 
-    /// Replaces the targets. An unchanged target keeps its running probe and its status.
+    /// Replaces the targets. An unchanged target keeps its running probe. If only the settings of its probe
+    /// change, it keeps its status until the new probe contradicts that.
     pub fn configure(&self, health: &HealthSpec, targets: Vec<UpstreamTarget>) {
         let mut running = self.running();
         let wanted: BTreeMap<_, _> =
@@ -88,14 +89,17 @@ impl UpstreamProbes {
         let stays = |name: &UpstreamName, probe: &ProbeHandle| {
             wanted.get(name) == Some(&probe.target) && probe.health == *health
         };
-        running.retain(|name, probe| stays(name, probe));
+        let has_status = |name: &UpstreamName| {
+            wanted.get(name).zip(running.get(name)).is_some_and(|(new, old)| new.target == old.target.target)
+        };
         self.opinions.send_if_modified(|opinions| {
-            let outdated = opinions.keys().any(|name| !running.contains_key(name));
+            let outdated = opinions.keys().any(|name| !has_status(name));
             if outdated {
-                Arc::make_mut(opinions).retain(|name, _| running.contains_key(name));
+                Arc::make_mut(opinions).retain(|name, _| has_status(name));
             }
             outdated
         });
+        running.retain(|name, probe| stays(name, probe));
         for (name, target) in wanted {
             if running.contains_key(&name) {
                 continue;
@@ -155,7 +159,8 @@ struct Probe {
 
 impl Probe {
     async fn run(mut self, stop: CancellationToken) {
-        let mut judge = RiseFallCounter::default();
+        let known = self.opinions.borrow().get(&self.name).map(|status| status.healthy);
+        let mut judge = RiseFallCounter::starting_at(known);
         let (mut responded_at, mut gone_streak) = (Instant::now(), 0_u32);
         loop {
             let began = Instant::now();

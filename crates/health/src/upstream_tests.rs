@@ -175,6 +175,24 @@ async fn suspicion_triggers_a_probe_and_removal_clears_the_status() {
 }
 
 #[tokio::test]
+async fn new_settings_keep_the_status_but_a_new_address_does_not() {
+    let server = Server::start(|_| answer("200 OK", "", "")).await;
+    let probes = UpstreamProbes::start(DialMap::default(), 1);
+    probes.configure(&quick(), vec![target(&server.address)]);
+    let first = first_opinion(&probes).await;
+    let cautious = HealthSpec { rise: 1_000, ..quick() };
+    probes.configure(&cautious, vec![target(&server.address)]);
+    let mut opinions = probes.opinions();
+    assert!(opinions.borrow_and_update()[&name()].healthy);
+    while opinions.borrow()[&name()].probed_at == first.probed_at {
+        sleep(Duration::from_millis(10)).await;
+    }
+    let other = Server::start(|_| answer("200 OK", "", "")).await;
+    probes.configure(&cautious, vec![target(&other.address)]);
+    assert!(opinions.borrow().is_empty());
+}
+
+#[tokio::test]
 async fn a_closed_port_fails_with_a_reason() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let probes = UpstreamProbes::start(DialMap::default(), 1);

@@ -95,8 +95,8 @@ impl CredentialFiles {
         kept.ok().filter(|kept| kept.server().is_ok())
     }
 
-    /// Stores new credentials in the data directory, where the running processes of this host find them.
-    pub fn install(&self, new: &TlsCredentials, now: WallTime) -> Result<CertificateStatus, InstallError> {
+    /// Checks that new credentials are valid, and belong to the cluster's authority.
+    fn check(&self, new: &TlsCredentials, now: WallTime) -> Result<CertificateStatus, InstallError> {
         new.server()?;
         let status = CertificateStatus::of(new)?;
         status.unusable(now).map_or(Ok(()), Err)?;
@@ -104,6 +104,12 @@ impl CredentialFiles {
         if !trust_each_other(new, &present) {
             return Err(InstallError::OtherAuthority);
         }
+        Ok(status)
+    }
+
+    /// Stores new credentials in the data directory, where the running processes of this host find them.
+    pub fn install(&self, new: &TlsCredentials, now: WallTime) -> Result<CertificateStatus, InstallError> {
+        let status = self.check(new, now)?;
         let text = |pem: &[u8]| String::from_utf8_lossy(pem).into_owned();
         let kept = StoredCredentials {
             authority: text(new.ca()),
@@ -195,12 +201,18 @@ impl LiveCredentials {
         }
     }
 
-    /// Installs new credentials that arrived over the API.
-    pub fn install(&self, new: &TlsCredentials) -> Result<CertificateStatus, InstallError> {
+    /// Checks that this node could use new credentials.
+    pub fn check(&self, new: &TlsCredentials) -> Result<CertificateStatus, InstallError> {
         let now = TokioRuntime::wall_now();
         let status = CertificateStatus::of(new)?;
         status.problem(&self.cluster, self.node, now).map_or(Ok(()), Err)?;
-        self.files.install(new, now)?;
+        self.files.check(new, now)
+    }
+
+    /// Installs new credentials that arrived over the API.
+    pub fn install(&self, new: &TlsCredentials) -> Result<CertificateStatus, InstallError> {
+        let status = self.check(new)?;
+        self.files.install(new, TokioRuntime::wall_now())?;
         self.activate(self.load_newest(), &mut None);
         Ok(status)
     }

@@ -14,6 +14,12 @@ pub struct LogProposal {
     /// Refuse unless the state is at this revision.
     #[prost(uint64, optional, tag = "4")]
     pub expected_revision: ::core::option::Option<u64>,
+    /// Since format 12. Digest of the call that has the request id: 16 bytes, or none.
+    #[prost(bytes = "vec", tag = "5")]
+    pub request_digest: ::prost::alloc::vec::Vec<u8>,
+    /// Since format 12. Refuse unless these objects are at their revisions.
+    #[prost(message, repeated, tag = "6")]
+    pub preconditions: ::prost::alloc::vec::Vec<ObjectRevision>,
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
@@ -137,6 +143,32 @@ pub mod log_proposal {
         /// Since format 11. Records the addresses of a dynamic upstream.
         #[prost(message, tag = "62")]
         SetUpstreamAddresses(super::UpstreamAddresses),
+    }
+}
+/// The revision of a part of the state.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObjectRevision {
+    /// The revision at which the object last changed.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The object. Required.
+    #[prost(oneof = "object_revision::Object", tags = "2, 3, 4")]
+    pub object: ::core::option::Option<object_revision::Object>,
+}
+/// Nested message and enum types in `ObjectRevision`.
+pub mod object_revision {
+    /// The object. Required.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Object {
+        /// The specification. Always true.
+        #[prost(bool, tag = "2")]
+        Spec(bool),
+        /// The name of a floating IP.
+        #[prost(string, tag = "3")]
+        FloatingIp(::prost::alloc::string::String),
+        /// The name of an upstream.
+        #[prost(string, tag = "4")]
+        Upstream(::prost::alloc::string::String),
     }
 }
 /// The addresses of a dynamic upstream's host name.
@@ -729,6 +761,9 @@ pub struct Snapshot {
     /// Since format 11. The agreed addresses of dynamic upstreams.
     #[prost(message, repeated, tag = "33")]
     pub resolved: ::prost::alloc::vec::Vec<UpstreamAddresses>,
+    /// Since format 12. The revision of each floating IP and upstream.
+    #[prost(message, repeated, tag = "34")]
+    pub object_revisions: ::prost::alloc::vec::Vec<ObjectRevision>,
 }
 /// A node incarnation whose loss the breaker has counted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1213,6 +1248,9 @@ pub struct SnapshotRequest {
     /// The revision at which the request was applied.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+    /// Since format 12. Digest of the call: 16 bytes, or none.
+    #[prost(bytes = "vec", tag = "3")]
+    pub digest: ::prost::alloc::vec::Vec<u8>,
 }
 /// Whether a write waits for a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -9,6 +9,7 @@ mod operations;
 mod provider_calls;
 mod redis;
 mod refusal;
+mod requests;
 mod sessions;
 mod specification;
 mod upstreams;
@@ -18,9 +19,9 @@ pub use members::id_in_use;
 
 use crate::command::{Command, Proposal};
 use crate::event::Event;
-use crate::ids::{OperationId, RequestId, Revision, UpstreamName};
+use crate::ids::{OperationId, Revision, UpstreamName};
 use crate::spec::ClusterSpec;
-use crate::state::{AHEAD_MAX, Drain, NodeIncarnation, Pause, Pin, REQUESTS_MAX, State};
+use crate::state::{AHEAD_MAX, Drain, NodeIncarnation, Pause, Pin, State};
 pub use refusal::Refusal;
 use std::collections::BTreeSet;
 
@@ -60,6 +61,7 @@ impl State {
         if proposal.moves_clock() {
             self.wall = self.wall.max(proposal.at);
         }
+        let former_spec = self.spec.clone();
         let handled = self.admit(proposal).unwrap_or_else(|| self.carry_out(Revision(index), proposal));
         match handled {
             Ok((effect @ (Effect::Unchanged | Effect::Repeated(_)), _)) => {
@@ -71,8 +73,9 @@ impl State {
                 }
                 self.revision = Revision(index);
                 self.settle_spec(self.revision);
+                self.record_object_revisions(former_spec.as_ref(), &events);
                 if let Some(request) = &proposal.request {
-                    self.remember(request.clone());
+                    self.remember_request(request.clone());
                 }
                 self.applied(events, Ok(effect))
             }
@@ -82,29 +85,6 @@ impl State {
 
     fn applied(&self, events: Vec<Event>, result: Result<Effect, Refusal>) -> ApplyResult {
         ApplyResult { revision: self.revision, events, result }
-    }
-
-    /// Runs the checks common to all commands: duplicate request, required format and expected revision.
-    fn admit(&self, proposal: &Proposal) -> Option<HandlerResult> {
-        if let Some(revision) = proposal.request.as_ref().and_then(|id| self.request(id)) {
-            return Some(Ok((Effect::Repeated(revision), Vec::new())));
-        }
-        let required = proposal.command.required_format();
-        // The first specification is exempt, because the format can only be raised once the members are known.
-        let first = self.spec.is_none() && matches!(proposal.command, Command::ApplySpec { .. });
-        if required > self.format && !first {
-            return Some(Err(Refusal::FormatTooNew(required)));
-        }
-        let expected = proposal.expected_revision?;
-        (expected != self.revision)
-            .then_some(Err(Refusal::RevisionMismatch { expected, actual: self.revision }))
-    }
-
-    fn remember(&mut self, request: RequestId) {
-        if self.requests.len() >= REQUESTS_MAX {
-            self.requests.pop_front();
-        }
-        self.requests.push_back((request, self.revision));
     }
 
     fn carry_out(&mut self, revision: Revision, proposal: &Proposal) -> HandlerResult {

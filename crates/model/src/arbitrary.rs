@@ -8,8 +8,8 @@ use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{
-    DrillId, Epoch, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, RequestId,
-    Revision, RoomKey, Token, UpstreamName,
+    DrillId, Epoch, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision,
+    RoomKey, Token, UpstreamName,
 };
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
@@ -17,6 +17,7 @@ use crate::operation::{
 use crate::owner::Owner;
 use crate::provider_call::{ProviderCall, ProviderCallOutcome};
 use crate::redis::RedisState;
+use crate::request::RequestId;
 use crate::samples;
 use crate::spec::{ClusterSpec, HumanDuration, NodeSpec};
 use crate::state::{
@@ -410,6 +411,7 @@ pub(crate) fn proposal() -> impl Strategy<Value = Proposal> {
             by,
             request,
             expected_revision: expected.map(Revision),
+            preconditions: Vec::new(),
             command,
         },
     )

@@ -5,12 +5,13 @@ use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, RequestId,
-    Revision, RoomKey, Token, UpstreamName,
+    DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision, RoomKey,
+    Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
 use crate::provider_call::ProviderCallOutcome;
 use crate::redis::RedisCommand;
+use crate::request::{Precondition, RequestId};
 use crate::spec::{ClusterSpec, NodeSpec};
 use crate::state::Verdict;
 use crate::ticket_keys::TicketSecret;
@@ -31,6 +32,8 @@ pub struct Proposal {
     pub request: Option<RequestId>,
     /// Refuse unless the state is at this revision.
     pub expected_revision: Option<Revision>,
+    /// Refuse unless these objects are at their revisions.
+    pub preconditions: Vec<Precondition>,
     /// The command.
     pub command: Command,
 }
@@ -41,7 +44,22 @@ const CONTROLLER: &str = "controller";
 impl Proposal {
     /// Creates a proposal of the controller.
     pub fn by_controller(at: WallTime, command: Command) -> Self {
-        Self { at, by: CONTROLLER.to_owned(), request: None, expected_revision: None, command }
+        Self {
+            at,
+            by: CONTROLLER.to_owned(),
+            request: None,
+            expected_revision: None,
+            preconditions: Vec::new(),
+            command,
+        }
+    }
+
+    /// Returns the oldest format that can hold the proposal.
+    pub fn required_format(&self) -> Format {
+        let has_digest = self.request.as_ref().is_some_and(|id| id.digest.is_some());
+        let of_metadata =
+            if has_digest || !self.preconditions.is_empty() { Format::API } else { Format::FIRST };
+        self.command.required_format().max(of_metadata)
     }
 
     /// Whether the controller proposed the command.

@@ -16,6 +16,7 @@ mod fields;
 mod operation;
 mod provider_call;
 mod redis;
+mod request;
 mod spec;
 mod state;
 
@@ -23,7 +24,7 @@ pub use error::DecodeError;
 
 use crate::command::{Command, Proposal};
 use crate::format::Format;
-use crate::ids::{RequestId, Revision};
+use crate::ids::Revision;
 use crate::state::State;
 use crate::time::WallTime;
 use prost::Message;
@@ -76,9 +77,15 @@ pub fn encode_proposal(proposal: &Proposal) -> Vec<u8> {
         by: proposal.by.clone(),
         request_id: proposal.request.as_ref().map(|id| id.as_str().to_owned()),
         expected_revision: proposal.expected_revision.map(|revision| revision.0),
+        request_digest: request::write_digest(proposal.request.as_ref()),
+        preconditions: proposal
+            .preconditions
+            .iter()
+            .map(|it| request::write_revision((&it.object, &it.revision)))
+            .collect(),
         command: Some(command::write(&proposal.command)),
     };
-    with_header(Kind::Proposal, proposal.command.required_format(), &message)
+    with_header(Kind::Proposal, proposal.required_format(), &message)
 }
 
 /// Decodes an entry of the log.
@@ -89,17 +96,25 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
 /// Decodes a log entry as a program would that supports formats up to `newest`.
 pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, DecodeError> {
     let (format, message): (_, wire::LogProposal) = without_header(Kind::Proposal, bytes, newest)?;
-    let command = read_command(message.command)?;
-    if command.required_format() > format {
-        return Err(DecodeError::invalid("command", "it needs a newer format than the header names"));
+    if message.request_id.is_none() && !message.request_digest.is_empty() {
+        return Err(DecodeError::invalid("request_digest", "there is no request id"));
     }
-    Ok(Proposal {
+    let proposal = Proposal {
+        command: read_command(message.command)?,
         at: WallTime(message.at_ms),
         by: message.by,
-        request: message.request_id.map(read_request).transpose()?,
+        request: message.request_id.map(|id| request::read_id(id, &message.request_digest)).transpose()?,
         expected_revision: message.expected_revision.map(Revision),
-        command,
-    })
+        preconditions: message
+            .preconditions
+            .into_iter()
+            .map(request::read_precondition)
+            .collect::<Result<_, _>>()?,
+    };
+    if proposal.required_format() > format {
+        return Err(DecodeError::invalid("command", "it needs a newer format than the header names"));
+    }
+    Ok(proposal)
 }
 
 /// Encodes a state, in the format that the cluster uses.
@@ -125,10 +140,6 @@ pub fn decode_state_as(bytes: &[u8], newest: Format) -> Result<State, DecodeErro
 
 fn read_command(command: Option<wire::log_proposal::Command>) -> Result<Command, DecodeError> {
     command::read(fields::required(command, "command")?)
-}
-
-fn read_request(id: String) -> Result<RequestId, DecodeError> {
-    RequestId::new(id).ok_or_else(|| DecodeError::invalid("request_id", "it must have 1 to 64 bytes"))
 }
 
 fn with_header(kind: Kind, format: Format, message: &impl Message) -> Vec<u8> {

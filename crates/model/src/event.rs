@@ -294,6 +294,25 @@ pub enum Event {
     },
 }
 
+impl Event {
+    /// Returns the floating IP that the event is about.
+    pub const fn floating_ip(&self) -> Option<&FloatingIpName> {
+        match self {
+            Self::OperationBegan { ip, .. }
+            | Self::Retargeted { ip, .. }
+            | Self::StepStarted { ip, .. }
+            | Self::StepFinished { ip, .. }
+            | Self::Fenced { ip, .. }
+            | Self::OwnerChanged { ip, .. }
+            | Self::OperationEnded { ip, .. }
+            | Self::ProviderCallSent { ip, .. }
+            | Self::ProviderCallRecalled { ip, .. }
+            | Self::ProviderCallEnded { ip, .. } => Some(ip),
+            _ => None,
+        }
+    }
+}
+
 /// Describes an event of the managed Redis; `None` for other events. `name` returns a node's name.
 pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
     Some(match event {

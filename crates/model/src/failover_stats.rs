@@ -150,7 +150,7 @@ impl TriggerStats {
 
 /// Returns the time from the start of one step to the end of another.
 fn between(operation: &Operation, from: Step, to: Step) -> Option<Duration> {
-    let (finished, _) = operation.step(to)?.finished?;
+    let (finished, _) = operation.end_of(operation.step(to)?)?;
     Some(finished.since(operation.step(from)?.started))
 }
 

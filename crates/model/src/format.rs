@@ -28,6 +28,8 @@ impl Format {
     pub const MEETINGS: Self = Self(10);
     /// Adds automatic HTTPS, dynamic upstreams, and routes that rewrite requests or serve files.
     pub const WEB: Self = Self(11);
+    /// Binds a request id to its call, and adds the revisions of objects and response bodies of several lines.
+    pub const API: Self = Self(12);
     /// The newest format that this program reads and writes.
-    pub const NEWEST: Self = Self::WEB;
+    pub const NEWEST: Self = Self::API;
 }

@@ -4,7 +4,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
 
 /// Maximum length of any name in the cluster, in bytes.
 pub const NAME_LENGTH_MAX: usize = 48;
@@ -340,26 +339,6 @@ impl FromStr for RoomKey {
             *byte = u8::from_str_radix(pair, 16).map_err(|_| RoomKeyError)?;
         }
         Ok(Self(key))
-    }
-}
-
-/// The caller's idempotency key for a mutation, so that a retry is recognised. See `docs/how-it-works.md`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId(Arc<str>);
-
-impl RequestId {
-    /// The longest accepted id, in bytes.
-    pub const LENGTH_MAX: usize = 64;
-
-    /// Wraps an id of 1 to 64 bytes; `None` if it is empty or too long.
-    pub fn new(id: impl Into<String>) -> Option<Self> {
-        let id = id.into();
-        (!id.is_empty() && id.len() <= Self::LENGTH_MAX).then(|| Self(id.into()))
-    }
-
-    /// The id as text.
-    pub fn as_str(&self) -> &str {
-        &self.0
     }
 }
 

@@ -24,6 +24,7 @@ pub mod principal;
 pub mod provider_call;
 pub mod redis;
 pub mod rendezvous;
+mod request;
 mod request_log;
 mod schema;
 pub mod spec;
@@ -44,8 +45,8 @@ pub use failures::{FailedOwners, LostIncarnation};
 pub use format::Format;
 pub use ids::{
     CertificateName, ClusterName, DrillId, Epoch, FloatingIpName, Generation, HardwareAddress, Incarnation,
-    InterfaceName, NameError, NodeId, NodeName, OperationId, PersonName, ProviderCallId, RequestId, Revision,
-    RoomKey, RouteName, SiteName, Token, UpstreamName,
+    InterfaceName, NameError, NodeId, NodeName, OperationId, PersonName, ProviderCallId, Revision, RoomKey,
+    RouteName, SiteName, Token, UpstreamName,
 };
 pub use move_request::{MoveKind, MoveRequest, MoveTarget};
 pub use operation::{
@@ -57,6 +58,7 @@ pub use provider_call::{ProviderCall, ProviderCallOutcome};
 pub use redis::{
     RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
 };
+pub use request::{CallDigest, Precondition, RequestId, StateObject};
 pub use request_log::{RequestLog, RequestSlot};
 pub use spec::ClusterSpec;
 pub use state::{EarlierSpec, Pin, State, Verdict};

@@ -311,6 +311,16 @@ impl Operation {
         self.steps.iter().find(|record| record.step == step)
     }
 
+    /// Returns the end and the result of a step. The last step ends with the move, and has no record of that.
+    pub fn end_of(&self, record: &StepRecord) -> Option<(WallTime, StepResult)> {
+        let result = |outcome| match outcome {
+            Outcome::Verified => StepResult::Done,
+            Outcome::Unverified => StepResult::TimedOut,
+            Outcome::Aborted => StepResult::Skipped,
+        };
+        record.finished.or(self.ended.map(|(at, outcome)| (at, result(outcome))))
+    }
+
     /// The step under way: the first that has begun and not ended.
     pub fn current(&self) -> Option<Step> {
         self.steps.iter().find(|record| record.finished.is_none()).map(|record| record.step)

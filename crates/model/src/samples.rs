@@ -3,10 +3,12 @@
 //! The golden files are generated from these values, so add new ones and never change existing ones.
 
 mod acme;
+mod requests;
 mod states;
 mod web;
 
 pub(crate) use acme::*;
+pub(crate) use requests::*;
 pub(crate) use states::*;
 pub(crate) use web::spec_with_rewrites;
 
@@ -14,12 +16,13 @@ use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, Generation, Incarnation, InterfaceName, NodeId, OperationId, ProviderCallId, RequestId,
-    Revision, RoomKey, Token, UpstreamName,
+    DrillId, Generation, Incarnation, InterfaceName, NodeId, OperationId, ProviderCallId, Revision, RoomKey,
+    Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
 use crate::provider_call::ProviderCallOutcome;
 use crate::redis::{RedisCommand, RedisIncarnation, RedisLoss, RedisMode};
+use crate::request::RequestId;
 use crate::spec::{
     ClusterSpec, HumanDuration, OnQuorumUnknown, ProviderKind, RedisServerSpec, ServerName, from_toml,
 };
@@ -523,9 +526,15 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
             by: "anna".to_owned(),
             request: RequestId::new("4d1c"),
             expected_revision: Some(Revision(39)),
+            preconditions: Vec::new(),
             command,
         };
         (name, proposal)
     };
-    commands.into_iter().chain(acme_commands()).map(proposal).collect()
+    commands
+        .into_iter()
+        .chain(acme_commands())
+        .map(proposal)
+        .chain([("resume-if-unchanged", conditional_proposal())])
+        .collect()
 }

@@ -7,12 +7,13 @@ use crate::failures::{FailedOwners, LostIncarnation, SUCCESS_AFTER};
 use crate::format::Format;
 use crate::ids::{
     ClusterName, Epoch, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId,
-    RequestId, Revision, RoomKey, SiteName, Token, UpstreamName,
+    Revision, RoomKey, SiteName, Token, UpstreamName,
 };
 use crate::operation::{Operation, Outcome, Reason};
 use crate::owner::Owner;
 use crate::provider_call::ProviderCall;
 use crate::redis::RedisState;
+use crate::request::{RequestId, StateObject};
 use crate::spec::{AnnounceMode, ClusterSpec, FloatingIpSpec, ResolvedAddresses, UpstreamSpec};
 use crate::ticket_keys::TicketKey;
 use crate::time::WallTime;
@@ -100,6 +101,8 @@ pub struct State {
     pub sessions: EmbeddedSessions,
     /// Outcomes of recent requests, oldest first.
     pub requests: VecDeque<(RequestId, Revision)>,
+    /// The revision at which each floating IP and upstream last changed. Read it through [`State::revision_of`].
+    pub object_revisions: BTreeMap<StateObject, Revision>,
     /// The drill that runs on this cluster.
     pub drill: Option<RunningDrill>,
     /// Finished drills.
@@ -290,6 +293,7 @@ impl Default for State {
             announced: BTreeMap::new(),
             sessions: EmbeddedSessions::default(),
             requests: VecDeque::new(),
+            object_revisions: BTreeMap::new(),
             drill: None,
             drills: VecDeque::new(),
             ticket_keys: VecDeque::new(),
@@ -421,10 +425,5 @@ impl State {
     /// Returns the number of automatic failovers that began within `window` before `now`. The breaker uses this count.
     pub fn automatic_failovers_within(&self, window: Duration, now: WallTime) -> usize {
         self.automatic_failovers.iter().filter(|at| now.since(**at) < window).count()
-    }
-
-    /// Returns the revision at which a request with this id was applied, if it is still retained.
-    pub fn request(&self, id: &RequestId) -> Option<Revision> {
-        self.requests.iter().find(|(known, _)| known == id).map(|(_, revision)| *revision)
     }
 }

@@ -271,6 +271,9 @@ pub struct ReportResponse {
     >,
     #[prost(message, optional, tag = "5")]
     pub provider_requests: ::core::option::Option<ProviderRequests>,
+    /// With has_quorum: the time since that confirmation, in milliseconds.
+    #[prost(uint64, tag = "6")]
+    pub quorum_age_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewRequest {
@@ -536,6 +539,9 @@ pub struct BeginDrillRequest {
     /// Only check whether the drill could begin.
     #[prost(bool, tag = "7")]
     pub dry_run: bool,
+    /// Digest of the call that has the request id: 16 bytes, or none.
+    #[prost(bytes = "vec", tag = "8")]
+    pub request_digest: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BeginDrillResponse {

@@ -10,7 +10,7 @@ use crate::pin::{
 };
 use crate::placement::{PlacementError, PlacementQuery, PlacementResult};
 use crate::runtime::{Runtime, RuntimeInstant, TokioAdapter, timeout};
-use crate::store::{PinStore, StoreStatus};
+use crate::store::{PinStore, StoreError, StoreStatus};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -325,6 +325,11 @@ impl Sessions {
             let heard = PeerConnectionCounts { counts, expires };
             lock(&self.inner.heard).insert(gossip.from, heard);
         }
+    }
+
+    /// Whether a room is placed, according to this node's memory or else to the store.
+    pub async fn is_placed(&self, room: RoomKey) -> Result<bool, StoreError> {
+        Ok(self.inner.table.peek(room).is_some() || self.inner.store.get(room).await?.is_some())
     }
 
     /// Answers a peer's query; see [`PeerGossip::ask_peers`].

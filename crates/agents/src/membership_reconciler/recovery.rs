@@ -22,6 +22,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                 by: "recovery".to_owned(),
                 request: None,
                 expected_revision: None,
+                preconditions: Vec::new(),
                 action: OperatorAction::Move(MoveRequest {
                     ip: ip.clone(),
                     kind: MoveKind::Forced { attested: true },

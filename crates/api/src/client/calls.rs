@@ -2,6 +2,7 @@
 
 use super::{Client, MESSAGE_BYTES_MAX, service};
 use crate::error::{ApiError, ErrorReason};
+use crate::raw::random_id;
 use crate::v1::{
     self, cluster_service_client::ClusterServiceClient, drill_service_client::DrillServiceClient,
     maintenance_service_client::MaintenanceServiceClient, membership_service_client::MembershipServiceClient,
@@ -118,7 +119,8 @@ impl Client {
 
     /// Returns all retained moves, the newest last.
     pub async fn operations(&self) -> Result<Vec<v1::Operation>, ApiError> {
-        let request = v1::ListOperationsRequest { consistency: self.inner.consistency.into() };
+        let request =
+            v1::ListOperationsRequest { consistency: self.inner.consistency.into(), page_size: 0, after: 0 };
         let answer = call!(self, OperationServiceClient, list_operations, request);
         Ok(answer.await?.operations)
     }
@@ -198,20 +200,34 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
-    /// Returns the reason why the cluster would reject a specification now. `None` if the cluster would
-    /// accept it, or is too old to check.
-    pub async fn check_spec(&self, spec_json: &str) -> Result<Option<String>, ApiError> {
+    /// Replaces the specification, unless it has changed since `spec_revision`. The cluster needs format 12.
+    pub async fn replace_spec(
+        &self,
+        spec_json: String,
+        spec_revision: Revision,
+    ) -> Result<Revision, ApiError> {
+        let mutation = Some(v1::Mutation { expected_spec_revision: Some(spec_revision.0), ..new_mutation() });
+        let request = v1::ApplySpecRequest { mutation, spec_json };
+        let answer = call!(self, MaintenanceServiceClient, apply_spec, request);
+        Ok(Revision(answer.await?.revision))
+    }
+
+    /// Returns the changes that a specification would make, and any refusal. A cluster that is too old to check
+    /// yields an empty response.
+    pub async fn check_spec(&self, spec_json: &str) -> Result<v1::CheckSpecResponse, ApiError> {
         let request = v1::CheckSpecRequest { spec_json: spec_json.to_owned() };
         let answer = self.call_with_retries(|channel| {
             let request = request.clone();
             async move {
                 match service!(MaintenanceServiceClient, channel).check_spec(request).await {
-                    Err(status) if status.code() == Code::Unimplemented => Ok(String::new()),
-                    answer => answer.map(|answer| answer.into_inner().refusal),
+                    Err(status) if status.code() == Code::Unimplemented => {
+                        Ok(v1::CheckSpecResponse::default())
+                    }
+                    answer => answer.map(tonic::Response::into_inner),
                 }
             }
         });
-        Ok(Some(answer.await?).filter(|refusal| !refusal.is_empty()))
+        answer.await
     }
 
     /// Returns the current specification and the earlier ones.
@@ -235,7 +251,7 @@ impl Client {
 
     /// Transfers leadership to another node.
     pub async fn transfer_leadership(&self, node: NodeId) -> Result<(), ApiError> {
-        let request = v1::TransferLeadershipRequest { node: node.0 };
+        let request = v1::TransferLeadershipRequest { node: node.0, dry_run: false };
         let answer = call!(self, MembershipServiceClient, transfer_leadership, request);
         answer.await.map(drop)
     }
@@ -249,7 +265,7 @@ impl Client {
 
     /// Returns the retained drills and the running one, the newest last.
     pub async fn drills(&self) -> Result<Vec<v1::Drill>, ApiError> {
-        let request = v1::ListDrillsRequest {};
+        let request = v1::ListDrillsRequest::default();
         let answer = call!(self, DrillServiceClient, list_drills, request);
         Ok(answer.await?.drills)
     }
@@ -280,7 +296,12 @@ impl Client {
 
     /// Moves a room to another upstream. Returns the room's upstream after the call.
     pub async fn move_room(&self, room: &[u8], from: &str, to: &str) -> Result<String, ApiError> {
-        let request = v1::MoveRoomRequest { room: room.to_vec(), from: from.to_owned(), to: to.to_owned() };
+        let request = v1::MoveRoomRequest {
+            room: room.to_vec(),
+            from: from.to_owned(),
+            to: to.to_owned(),
+            dry_run: false,
+        };
         let answer = call!(self, SessionServiceClient, move_room, request);
         Ok(answer.await?.upstream)
     }
@@ -295,7 +316,7 @@ impl Client {
 
 /// Returns a mutation with a fresh request id, which all retries of one call share.
 pub(super) fn new_mutation() -> v1::Mutation {
-    v1::Mutation { request_id: format!("{:032x}", fastrand::u128(..)), expected_revision: None }
+    v1::Mutation { request_id: random_id(), ..v1::Mutation::default() }
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -7,6 +7,7 @@ use crate::v1::{self, drill_service_client::DrillServiceClient};
 use std::net::SocketAddr;
 use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
+use twinsite_model::DrillId;
 
 /// An operator's request to run a drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +37,7 @@ impl Client {
             file: wanted.file.clone(),
             floating_ip: wanted.ip.clone().unwrap_or_default(),
             dry_run: wanted.dry_run,
+            scenario: String::new(),
         };
         let mut last = ApiError::new(ErrorReason::Unavailable, "no node answered");
         let nodes = self.in_order().into_iter();
@@ -60,5 +62,14 @@ impl Client {
             last = error;
         }
         Err(last)
+    }
+
+    /// Streams the progress and the end of a drill.
+    pub async fn follow_drill(&self, drill: DrillId) -> Result<Streaming<v1::FollowDrillResponse>, ApiError> {
+        self.call_with_retries(|channel| async move {
+            let request = v1::FollowDrillRequest { drill: drill.0 };
+            service!(DrillServiceClient, channel).follow_drill(request).await.map(tonic::Response::into_inner)
+        })
+        .await
     }
 }

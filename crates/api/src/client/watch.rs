@@ -32,21 +32,38 @@ pub enum WatchMessage {
     },
     /// No further changes occurred up to this revision.
     Bookmark(Revision),
+    /// The node has no quorum, so changes may be missing for now. The watch continues at the next node.
+    NoQuorum,
+}
+
+/// The position of a watch in the cluster's history. The default is the current state.
+#[derive(Debug, Clone, Copy, Default)]
+struct Position {
+    revision: u64,
+    /// The revision's generation; 0 if it is unknown.
+    generation: u64,
 }
 
 impl Client {
     /// Watches from the current state, or from the first change after a revision. Waits for a responding node
     /// until the call timeout. The stream then survives the loss of any node, until the reader drops it.
     pub async fn watch(&self, from: Option<Revision>) -> Result<mpsc::Receiver<WatchMessage>, ApiError> {
+        let from = Position { revision: from.map_or(0, |revision| revision.0), generation: 0 };
         let first = self.begin(from).await?;
         let (sender, receiver) = mpsc::channel(QUEUE);
         tokio::spawn(follow(self.clone(), first, from, sender));
         Ok(receiver)
     }
 
-    async fn begin(&self, from: Option<Revision>) -> Result<Streaming<v1::WatchResponse>, ApiError> {
-        let request = v1::WatchRequest { from_revision: from.map_or(0, |revision| revision.0) };
+    async fn begin(&self, from: Position) -> Result<Streaming<v1::WatchResponse>, ApiError> {
         self.call_with_retries(|channel| async move {
+            let request = v1::WatchRequest {
+                from_revision: from.revision,
+                generation: from.generation,
+                // A watch must also start while there is no quorum.
+                consistency: v1::Consistency::Local.into(),
+                ..v1::WatchRequest::default()
+            };
             let watch = service!(ClusterServiceClient, channel).watch(request).await;
             watch.map(tonic::Response::into_inner)
         })
@@ -63,14 +80,14 @@ impl Client {
 async fn follow(
     client: Client,
     mut stream: Streaming<v1::WatchResponse>,
-    mut after: Option<Revision>,
+    mut after: Position,
     sender: mpsc::Sender<WatchMessage>,
 ) {
     loop {
         let ended = read(&mut stream, &mut after, &sender).await;
         match ended {
             WatchEnd::ReaderGone => return,
-            WatchEnd::Compacted => after = None,
+            WatchEnd::Compacted => after = Position::default(),
             WatchEnd::Lost => client.avoid_best(),
         }
         stream = loop {
@@ -85,9 +102,10 @@ async fn follow(
                     client.avoid_best();
                     match client.begin(after).await {
                         Ok(stream) => break stream,
-                        Err(_) => after = None,
+                        Err(_) => after = Position::default(),
                     }
                 }
+                Err(error) if error.reason == ErrorReason::UnknownRevision => after = Position::default(),
                 Err(error) if error.reason == ErrorReason::PermissionDenied => return,
                 Err(_) => sleep(ROUND_PAUSE).await,
             }
@@ -103,7 +121,7 @@ enum WatchEnd {
 
 async fn read(
     stream: &mut Streaming<v1::WatchResponse>,
-    after: &mut Option<Revision>,
+    after: &mut Position,
     sender: &mpsc::Sender<WatchMessage>,
 ) -> WatchEnd {
     loop {
@@ -121,12 +139,12 @@ async fn read(
         };
         let update = match message {
             Message::Snapshot(state) => {
-                *after = Some(Revision(state.revision));
+                *after = Position { revision: state.revision, generation: state.generation };
                 WatchMessage::Snapshot(Box::new(state))
             }
-            Message::Change(change) if after.is_some_and(|after| change.revision <= after.0) => continue,
+            Message::Change(change) if change.revision <= after.revision => continue,
             Message::Change(change) => {
-                *after = Some(Revision(change.revision));
+                *after = Position { revision: change.revision, generation: change.generation };
                 WatchMessage::Change {
                     revision: Revision(change.revision),
                     at: WallTime(change.at_ms),
@@ -137,6 +155,10 @@ async fn read(
                         .filter_map(|event| convert::event(event).ok())
                         .collect(),
                 }
+            }
+            Message::Bookmark(bookmark) if bookmark.has_quorum == Some(false) => {
+                let sent = sender.send(WatchMessage::NoQuorum).await;
+                return if sent.is_ok() { WatchEnd::Lost } else { WatchEnd::ReaderGone };
             }
             // A lagging node may bookmark a revision older than the last one received.
             Message::Bookmark(bookmark) => WatchMessage::Bookmark(Revision(bookmark.revision)),

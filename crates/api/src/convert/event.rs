@@ -7,6 +7,7 @@ use super::names::{
     step_to_pb, verdict, verdict_to_pb,
 };
 use super::state::{owner_to_pb, token, token_to_pb};
+use crate::describe::{NodeNames, describe_event};
 use crate::v1::{self, event::Event as Wire};
 use std::str::FromStr;
 use std::time::Duration;
@@ -16,8 +17,8 @@ use twinsite_model::{
     ProviderCallId, RedisLoss, RedisMode, RoomKey, Token, WallTime,
 };
 
-/// Converts an event to its wire form.
-pub fn event_to_pb(event: &Event) -> v1::Event {
+/// Converts an event to its wire form, with the names of its nodes.
+pub fn event_to_pb(names: &NodeNames, event: &Event) -> v1::Event {
     let wire = match event {
         Event::SpecApplied => Wire::SpecApplied(v1::SpecApplied {}),
         Event::TicketKeyRotated => Wire::TicketKeyRotated(v1::TicketKeyRotated {}),
@@ -48,12 +49,16 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
             upstream: upstream.to_string(),
             addresses: addresses.iter().map(ToString::to_string).collect(),
         }),
-        Event::NodePut(node) => Wire::NodePut(v1::NodePut { node: node.0 }),
-        Event::NodeRetired(node) => Wire::NodeRetired(v1::NodeRetired { node: node.0 }),
-        Event::FormatRaised(format) => Wire::FormatRaised(v1::FormatRaised { format: format.0 }),
-        Event::NodeStarted { node, incarnation } => {
-            Wire::NodeStarted(v1::NodeStarted { node: node.0, incarnation: incarnation.0.to_string() })
+        Event::NodePut(node) => Wire::NodePut(v1::NodePut { node: node.0, node_name: names.name(*node) }),
+        Event::NodeRetired(node) => {
+            Wire::NodeRetired(v1::NodeRetired { node: node.0, node_name: names.name(*node) })
         }
+        Event::FormatRaised(format) => Wire::FormatRaised(v1::FormatRaised { format: format.0 }),
+        Event::NodeStarted { node, incarnation } => Wire::NodeStarted(v1::NodeStarted {
+            node: node.0,
+            node_name: names.name(*node),
+            incarnation: incarnation.0.to_string(),
+        }),
         Event::VerdictChanged { upstream, from, to, evidence } => Wire::VerdictChanged(v1::VerdictChanged {
             upstream: upstream.to_string(),
             from: verdict_to_pb(*from).into(),
@@ -67,6 +72,7 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
                 kind: kind_to_pb(*kind).into(),
                 reason: reason_to_pb(*reason).into(),
                 target: target.0,
+                target_name: names.name(*target),
                 evidence: evidence.clone(),
             })
         }
@@ -74,6 +80,7 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
             floating_ip: ip.to_string(),
             operation: operation.0,
             target: target.0,
+            target_name: names.name(*target),
         }),
         Event::StepStarted { ip, operation, step } => Wire::StepStarted(v1::StepStarted {
             floating_ip: ip.to_string(),
@@ -95,7 +102,11 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
         }),
         Event::OwnerChanged { ip, owner } => Wire::OwnerChanged(v1::OwnerChanged {
             floating_ip: ip.to_string(),
-            owner: Some(owner_to_pb(None, owner)),
+            owner: Some(v1::Owner {
+                node_name: names.name(owner.node),
+                site: names.site(owner.node),
+                ..owner_to_pb(None, owner)
+            }),
         }),
         Event::OperationEnded { ip, operation, outcome } => Wire::OperationEnded(v1::OperationEnded {
             floating_ip: ip.to_string(),
@@ -134,6 +145,8 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
             within_ns: u64::try_from(call.timeout.as_nanos()).unwrap_or(u64::MAX),
             since_ms: call.since.0,
             recalled: call.recalled,
+            by_name: names.name(call.by),
+            to_name: names.name(call.to),
         }),
         Event::ProviderCallRecalled { ip, call } => {
             Wire::ErrandRecalled(v1::ErrandRecalled { floating_ip: ip.to_string(), errand: call.0 })
@@ -148,19 +161,23 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
             name: name.clone(),
             by: by.clone(),
             runner: runner.0,
+            runner_name: names.name(*runner),
             until_ms: until.0,
         }),
         Event::DrillStopped { drill, by, reason } => {
             Wire::DrillStopped(v1::DrillStopped { drill: drill.0, by: by.clone(), reason: reason.clone() })
         }
-        Event::RedisGivenUp { to, why } => {
-            Wire::RedisGivenUp(v1::RedisGivenUp { to: to.map(|to| to.0), why: why.clone() })
-        }
+        Event::RedisGivenUp { to, why } => Wire::RedisGivenUp(v1::RedisGivenUp {
+            to: to.map(|to| to.0),
+            to_name: to.map(|to| names.name(to)).unwrap_or_default(),
+            why: why.clone(),
+        }),
         Event::RedisFenced { token } => {
             Wire::RedisFenced(v1::RedisFenced { token: Some(token_to_pb(*token)) })
         }
         Event::RedisAppointed { node, token, mode, loss } => Wire::RedisAppointed(v1::RedisAppointed {
             node: node.0,
+            node_name: names.name(*node),
             token: Some(token_to_pb(*token)),
             mode: redis_mode_to_pb(*mode).into(),
             loss: loss.map(redis_loss_to_pb),
@@ -174,7 +191,7 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
             outcome: drill_outcome_to_pb(*outcome).into(),
         }),
     };
-    v1::Event { event: Some(wire) }
+    v1::Event { event: Some(wire), text: describe_event(names, event) }
 }
 
 pub(super) fn redis_loss_to_pb(loss: RedisLoss) -> v1::RedisLoss {
@@ -469,14 +486,14 @@ mod tests {
     #[test]
     fn every_event_survives_the_wire() {
         for wanted in all() {
-            assert_eq!(event(event_to_pb(&wanted)), Ok(wanted));
+            assert_eq!(event(event_to_pb(&NodeNames::default(), &wanted)), Ok(wanted));
         }
     }
 
     #[test]
     fn unknown_wire_values_are_errors() {
-        assert!(event(v1::Event { event: None }).is_err());
+        assert!(event(v1::Event::default()).is_err());
         let odd = v1::StepStarted { floating_ip: "public".to_owned(), operation: 1, step: 99 };
-        assert!(event(v1::Event { event: Some(Wire::StepStarted(odd)) }).is_err());
+        assert!(event(v1::Event { event: Some(Wire::StepStarted(odd)), text: String::new() }).is_err());
     }
 }

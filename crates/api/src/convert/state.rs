@@ -8,7 +8,8 @@ use super::names::{
 use crate::v1;
 use twinsite_model::spec::{self, NodeKind, NodeSpec};
 use twinsite_model::{
-    ClusterSpec, DrillRecord, NodeId, Operation, Owner, RedisMode, RunningDrill, State, StepRecord, Token,
+    ClusterSpec, DrillRecord, NodeId, Operation, Owner, RedisMode, RunningDrill, State, StateObject,
+    StepRecord, Token,
 };
 
 /// Converts a token to its wire form.
@@ -34,6 +35,8 @@ pub fn state_to_pb(state: &State) -> v1::State {
         revision: state.revision.0,
         cluster: state.cluster().map(ToString::to_string).unwrap_or_default(),
         generation: state.generation.0,
+        spec_revision: state.spec_revision.0,
+        format: state.format.0,
         wall_ms: state.wall.0,
         spec_json: state.wanted_spec().map(|spec| spec_json(spec)).unwrap_or_default(),
         nodes: spec.iter().flat_map(|spec| &spec.nodes).map(|node| node_to_pb(state, node)).collect(),
@@ -163,6 +166,7 @@ fn upstreams(state: &State, spec: &ClusterSpec) -> Vec<v1::UpstreamState> {
             verdict: verdict_to_pb(state.verdict(&upstream.name)).into(),
             since_ms: record.map_or(0, |record| record.since.0),
             evidence: record.map(|record| record.evidence.clone()).unwrap_or_default(),
+            revision: state.revision_of(&StateObject::Upstream(upstream.name.clone())).0,
             evidence_age_ms: None,
             invalid_announcement: None,
             drain: state.drains.get(&upstream.name).map(|drain| v1::Drain {
@@ -188,6 +192,7 @@ fn floating_ips(state: &State, spec: &ClusterSpec) -> Vec<v1::FloatingIpState> {
         v1::FloatingIpState {
             name: ip.name.to_string(),
             address: ip.address.to_string(),
+            revision: state.revision_of(&StateObject::FloatingIp(ip.name.clone())).0,
             ports: ip.ports.iter().map(|port| u32::from(*port)).collect(),
             owner: entry.and_then(|entry| entry.owner.as_ref()).map(|owner| owner_to_pb(Some(state), owner)),
             operation: entry
@@ -227,7 +232,7 @@ pub fn operation_to_pb(state: &State, operation: &Operation) -> v1::Operation {
         overrides: operation.overrides.iter().map(|rule| rule.as_str().to_owned()).collect(),
         fence: operation.fence.map_or(v1::Fence::Unspecified, fence_to_pb).into(),
         token: operation.token.map(token_to_pb),
-        steps: operation.steps.iter().map(step_record).collect(),
+        steps: operation.steps.iter().map(|record| step_record(operation, record)).collect(),
         outcome: operation
             .ended
             .map_or(v1::Outcome::Unspecified, |(_, outcome)| outcome_to_pb(outcome))
@@ -236,12 +241,13 @@ pub fn operation_to_pb(state: &State, operation: &Operation) -> v1::Operation {
     }
 }
 
-fn step_record(record: &StepRecord) -> v1::StepRecord {
-    let result = record.finished.map_or(v1::StepResult::Unspecified, |(_, result)| result_to_pb(result));
+fn step_record(operation: &Operation, record: &StepRecord) -> v1::StepRecord {
+    let end = operation.end_of(record);
+    let result = end.map_or(v1::StepResult::Unspecified, |(_, result)| result_to_pb(result));
     v1::StepRecord {
         step: step_to_pb(record.step).into(),
         started_ms: record.started.0,
-        finished_ms: record.finished.map_or(0, |(at, _)| at.0),
+        finished_ms: end.map_or(0, |(at, _)| at.0),
         result: result.into(),
         detail: record.detail.clone(),
     }

@@ -1,7 +1,7 @@
 //! Drills on the live cluster.
 
-use super::{Context, floating_ip, mutation};
-use crate::backend::DrillCall;
+use super::{Context, floating_ip, invalid, page, role};
+use crate::backend::{DrillCall, DrillSource};
 use crate::convert::{drill_record_to_pb, running_drill_to_pb};
 use crate::error::{ApiError, ErrorReason};
 use crate::v1::{self, drill_service_server::DrillService};
@@ -26,40 +26,45 @@ impl DrillService for Service {
         &self,
         request: Request<v1::RunDrillRequest>,
     ) -> Result<Response<Self::RunDrillStream>, Status> {
-        let role = if request.get_ref().dry_run { Role::Viewer } else { Role::Operator };
-        let caller = self.0.caller(&request, role)?;
-        let request = request.into_inner();
-        for (field, text, max) in [
-            ("scenario_toml", &request.scenario_toml, SCENARIO_BYTES_MAX),
-            ("file", &request.file, FILE_BYTES_MAX),
-        ] {
-            if text.len() > max {
-                return Err(super::invalid(format!("{field}: longer than {max} bytes")));
-            }
-        }
-        let named = (!request.floating_ip.is_empty())
+        let needed = role(Role::Operator, request.get_ref().dry_run);
+        let (caller, mut mutation, request) = self.0.change(request, needed)?;
+        mutation.dry_run |= request.dry_run;
+        let ip = (!request.floating_ip.is_empty())
             .then(|| floating_ip(&self.0.backend.local_state(), &request.floating_ip))
             .transpose()?;
-        let file = if request.file.is_empty() { "scenario".to_owned() } else { request.file };
-        let call = DrillCall {
-            mutation: mutation(request.mutation)?,
-            scenario: request.scenario_toml,
-            file,
-            ip: named,
-            dry_run: request.dry_run,
-        };
+        let call = DrillCall { mutation, source: source(request)?, ip };
         let messages = self.0.backend.run_drill(&caller, call).await?;
         let messages = ReceiverStream::new(messages).map(|message| message.map_err(Status::from));
         Ok(Response::new(Box::pin(messages)))
+    }
+
+    type FollowDrillStream = Pin<Box<dyn Stream<Item = Result<v1::FollowDrillResponse, Status>> + Send>>;
+
+    async fn follow_drill(
+        &self,
+        request: Request<v1::FollowDrillRequest>,
+    ) -> Result<Response<Self::FollowDrillStream>, Status> {
+        self.0.caller(&request, Role::Viewer)?;
+        let id = DrillId(request.get_ref().drill);
+        let drill =
+            find_drill(&*self.0.backend.linearizable().await?, id).ok_or_else(|| unknown_drill(id))?;
+        let updates = ReceiverStream::new(self.0.backend.follow_drill(DrillId(drill.id)));
+        Ok(Response::new(Box::pin(updates.map(|update| update.map_err(Status::from)))))
+    }
+
+    async fn list_scenarios(
+        &self,
+        request: Request<v1::ListScenariosRequest>,
+    ) -> Result<Response<v1::ListScenariosResponse>, Status> {
+        self.0.caller(&request, Role::Viewer)?;
+        Ok(Response::new(v1::ListScenariosResponse { scenarios: self.0.backend.scenarios() }))
     }
 
     async fn abort_drill(
         &self,
         request: Request<v1::AbortDrillRequest>,
     ) -> Result<Response<v1::AbortDrillResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Operator)?;
-        let request = request.into_inner();
-        let given = mutation(request.mutation)?;
+        let (caller, given, request) = self.0.change(request, Role::Operator)?;
         let revision = self.0.backend.abort_drill(&caller, given, request.reason).await?;
         Ok(Response::new(v1::AbortDrillResponse { revision: revision.0 }))
     }
@@ -72,10 +77,9 @@ impl DrillService for Service {
         let state = self.0.backend.linearizable().await?;
         let over = state.drills.iter().map(|drill| drill_record_to_pb(&state, drill, false));
         let running = state.drill.iter().map(|drill| running_drill_to_pb(&state, drill));
-        Ok(Response::new(v1::ListDrillsResponse {
-            drills: over.chain(running).collect(),
-            revision: state.revision.0,
-        }))
+        let v1::ListDrillsRequest { page_size, after } = request.into_inner();
+        let (drills, next) = page(over.chain(running), |drill| drill.id, page_size, after);
+        Ok(Response::new(v1::ListDrillsResponse { drills, next, revision: state.revision.0 }))
     }
 
     async fn get_drill(
@@ -85,16 +89,39 @@ impl DrillService for Service {
         self.0.caller(&request, Role::Viewer)?;
         let id = DrillId(request.get_ref().drill);
         let state = self.0.backend.linearizable().await?;
-        let drill = find_drill(&state, id).ok_or_else(|| {
-            let what = if id == NEWEST {
-                "the history contains no drill".to_owned()
-            } else {
-                format!("drill {id} is not remembered")
-            };
-            ApiError::new(ErrorReason::UnknownDrill, what)
-        })?;
+        let drill = find_drill(&state, id).ok_or_else(|| unknown_drill(id))?;
         Ok(Response::new(v1::GetDrillResponse { drill: Some(drill), revision: state.revision.0 }))
     }
+}
+
+fn source(request: v1::RunDrillRequest) -> Result<DrillSource, Status> {
+    let v1::RunDrillRequest { scenario, scenario_toml, file, .. } = request;
+    for (field, text, max) in [
+        ("scenario_toml", &scenario_toml, SCENARIO_BYTES_MAX),
+        ("scenario", &scenario, FILE_BYTES_MAX),
+        ("file", &file, FILE_BYTES_MAX),
+    ] {
+        if text.len() > max {
+            return Err(invalid(field, format!("longer than {max} bytes")));
+        }
+    }
+    match (scenario.is_empty(), scenario_toml.is_empty()) {
+        (false, false) => Err(invalid("scenario", "give either a name or scenario_toml")),
+        (false, true) => Ok(DrillSource::Builtin(scenario)),
+        (true, _) => {
+            let name = if file.is_empty() { "scenario".to_owned() } else { file };
+            Ok(DrillSource::File { name, text: scenario_toml })
+        }
+    }
+}
+
+fn unknown_drill(id: DrillId) -> ApiError {
+    let problem = if id == NEWEST {
+        "the history contains no drill".to_owned()
+    } else {
+        format!("drill {id} is not remembered")
+    };
+    ApiError::new(ErrorReason::UnknownDrill, problem)
 }
 
 /// Selects the newest drill.

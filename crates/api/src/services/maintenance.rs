@@ -1,21 +1,27 @@
 //! Pauses, drains, the breaker and the specification.
 
-use super::{Context, invalid, mutation, parsed, state};
+use super::{Context, invalid, parsed, state};
 use crate::convert::specs_to_pb;
 use crate::v1::{self, maintenance_service_server::MaintenanceService};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
-use twinsite_model::{Command, NodeId, Proposal, Role, State, spec};
+use twinsite_model::spec::{self, diff, validate};
+use twinsite_model::{ClusterSpec, Command, NodeId, Proposal, Role, State};
 
 pub(super) struct Service(pub(super) Context);
 
 #[tonic::async_trait]
 impl MaintenanceService for Service {
     async fn pause(&self, request: Request<v1::PauseRequest>) -> Result<Response<v1::PauseResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Operator)?;
-        let request = request.into_inner();
-        let (given, duration) = (mutation(request.mutation)?, request.duration_ms.map(Duration::from_millis));
+        let (caller, given, request) = self.0.change(request, Role::Operator)?;
+        let duration = request.duration_ms.map(Duration::from_millis);
+        if duration == Some(Duration::ZERO) {
+            return Err(invalid(
+                "duration_ms",
+                "a pause of 0 ms has no effect; omit it for the default, or call Resume",
+            ));
+        }
         let revision = self.0.backend.pause(&caller, given, duration, request.reason).await?;
         Ok(Response::new(v1::PauseResponse { revision: revision.0 }))
     }
@@ -24,8 +30,7 @@ impl MaintenanceService for Service {
         &self,
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Operator)?;
-        let given = mutation(request.into_inner().mutation)?;
+        let (caller, given, _) = self.0.change(request, Role::Operator)?;
         let revision = self.0.backend.resume(&caller, given).await?;
         Ok(Response::new(v1::ResumeResponse { revision: revision.0 }))
     }
@@ -34,9 +39,8 @@ impl MaintenanceService for Service {
         &self,
         request: Request<v1::SetDrainRequest>,
     ) -> Result<Response<v1::SetDrainResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Operator)?;
-        let request = request.into_inner();
-        let (given, upstream) = (mutation(request.mutation)?, parsed("upstream", &request.upstream)?);
+        let (caller, given, request) = self.0.change(request, Role::Operator)?;
+        let upstream = parsed("upstream", &request.upstream)?;
         let timeout = request.within_ms.map(Duration::from_millis);
         let revision = self.0.backend.set_drain(&caller, given, upstream, request.draining, timeout).await?;
         Ok(Response::new(v1::SetDrainResponse { revision: revision.0 }))
@@ -46,8 +50,7 @@ impl MaintenanceService for Service {
         &self,
         request: Request<v1::ResetBreakerRequest>,
     ) -> Result<Response<v1::ResetBreakerResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Operator)?;
-        let given = mutation(request.into_inner().mutation)?;
+        let (caller, given, _) = self.0.change(request, Role::Operator)?;
         let revision = self.0.backend.reset_breaker(&caller, given).await?;
         Ok(Response::new(v1::ResetBreakerResponse { revision: revision.0 }))
     }
@@ -56,9 +59,7 @@ impl MaintenanceService for Service {
         &self,
         request: Request<v1::SwitchRedisRequest>,
     ) -> Result<Response<v1::SwitchRedisResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Operator)?;
-        let request = request.into_inner();
-        let given = mutation(request.mutation)?;
+        let (caller, given, request) = self.0.change(request, Role::Operator)?;
         let revision =
             self.0.backend.switch_redis(&caller, given, NodeId(request.to), request.reason).await?;
         Ok(Response::new(v1::SwitchRedisResponse { revision: revision.0 }))
@@ -68,13 +69,16 @@ impl MaintenanceService for Service {
         &self,
         request: Request<v1::ApplySpecRequest>,
     ) -> Result<Response<v1::ApplySpecResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Admin)?;
-        let request = request.into_inner();
-        let given = mutation(request.mutation)?;
-        let wanted = spec::from_json(request.spec_json.as_bytes())
-            .map_err(|error| invalid(format!("spec_json: {error}")))?;
+        let (caller, given, request) = self.0.change(request, Role::Admin)?;
+        let wanted =
+            spec::from_json(request.spec_json.as_bytes()).map_err(|error| invalid("spec_json", error))?;
+        let changes = if given.dry_run {
+            spec_changes(&*self.0.backend.linearizable().await?, &wanted)
+        } else {
+            Vec::new()
+        };
         let revision = self.0.backend.apply_spec(&caller, given, wanted).await?;
-        Ok(Response::new(v1::ApplySpecResponse { revision: revision.0 }))
+        Ok(Response::new(v1::ApplySpecResponse { revision: revision.0, changes }))
     }
 
     async fn check_spec(
@@ -83,14 +87,16 @@ impl MaintenanceService for Service {
     ) -> Result<Response<v1::CheckSpecResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let wanted = spec::from_json(request.into_inner().spec_json.as_bytes())
-            .map_err(|error| invalid(format!("spec_json: {error}")))?;
+            .map_err(|error| invalid("spec_json", error))?;
         let state = self.0.backend.linearizable().await?;
-        let revision = state.revision.0;
+        let (revision, spec_revision) = (state.revision.0, state.spec_revision.0);
+        let changes = spec_changes(&state, &wanted);
+        let warnings = validate::warnings(&wanted).iter().map(ToString::to_string).collect();
         // Applies the command to a copy of the state, because a separate check here could diverge from the state machine.
         let command = Command::ApplySpec { spec: Arc::new(wanted) };
         let applied = State::clone(&state).apply(revision + 1, &Proposal::by_controller(state.wall, command));
         let refusal = applied.result.err().map(|refusal| refusal.to_string()).unwrap_or_default();
-        Ok(Response::new(v1::CheckSpecResponse { revision, refusal }))
+        Ok(Response::new(v1::CheckSpecResponse { revision, refusal, changes, warnings, spec_revision }))
     }
 
     async fn list_specs(
@@ -101,4 +107,9 @@ impl MaintenanceService for Service {
         let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
         Ok(Response::new(specs_to_pb(&state)))
     }
+}
+
+fn spec_changes(state: &State, wanted: &ClusterSpec) -> Vec<v1::SpecChange> {
+    let changes = state.wanted_spec().into_iter().flat_map(|former| diff::changes(former, wanted));
+    changes.map(|diff::Change { key, before, after }| v1::SpecChange { key, before, after }).collect()
 }

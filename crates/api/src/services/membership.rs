@@ -1,6 +1,6 @@
 //! Cluster membership and certificates.
 
-use super::{Context, invalid, mutation, parsed};
+use super::{Context, invalid, parsed, role};
 use crate::v1::{self, membership_service_server::MembershipService};
 use tonic::{Request, Response, Status};
 use twinsite_model::spec::NodeSpec;
@@ -15,6 +15,13 @@ impl MembershipService for Service {
         request: Request<v1::ListMembersRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
+        // Only the leader knows every column. Without a leader, the node answers from its own view.
+        if let Err(error) = self.0.backend.require_leader()
+            && error.leader.is_some()
+            && self.0.backend.forwarding().is_some()
+        {
+            return Err(error.into());
+        }
         let health = self.0.backend.health().await;
         Ok(Response::new(v1::ListMembersResponse {
             members: health.members,
@@ -27,11 +34,9 @@ impl MembershipService for Service {
         &self,
         request: Request<v1::PutNodeRequest>,
     ) -> Result<Response<v1::PutNodeResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Admin)?;
-        let request = request.into_inner();
-        let given = mutation(request.mutation)?;
-        let node: NodeSpec = serde_json::from_str(&request.node_json)
-            .map_err(|error| invalid(format!("node_json: {error}")))?;
+        let (caller, given, request) = self.0.change(request, Role::Admin)?;
+        let node: NodeSpec =
+            serde_json::from_str(&request.node_json).map_err(|error| invalid("node_json", error))?;
         let revision = self.0.backend.put_node(&caller, given, node).await?;
         Ok(Response::new(v1::PutNodeResponse { revision: revision.0 }))
     }
@@ -40,9 +45,8 @@ impl MembershipService for Service {
         &self,
         request: Request<v1::RetireNodeRequest>,
     ) -> Result<Response<v1::RetireNodeResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Admin)?;
-        let request = request.into_inner();
-        let (given, node) = (mutation(request.mutation)?, NodeId(request.node));
+        let (caller, given, request) = self.0.change(request, Role::Admin)?;
+        let node = NodeId(request.node);
         let (revision, done) = self.0.backend.retire_node(&caller, given, node).await?;
         Ok(Response::new(v1::RetireNodeResponse { revision: revision.0, done }))
     }
@@ -51,8 +55,9 @@ impl MembershipService for Service {
         &self,
         request: Request<v1::TransferLeadershipRequest>,
     ) -> Result<Response<v1::TransferLeadershipResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Operator)?;
-        self.0.backend.transfer_leadership(&caller, NodeId(request.get_ref().node)).await?;
+        let v1::TransferLeadershipRequest { node, dry_run } = *request.get_ref();
+        let caller = self.0.caller(&request, role(Role::Operator, dry_run))?;
+        self.0.backend.transfer_leadership(&caller, NodeId(node), dry_run).await?;
         Ok(Response::new(v1::TransferLeadershipResponse {}))
     }
 
@@ -68,9 +73,8 @@ impl MembershipService for Service {
         &self,
         request: Request<v1::WithdrawCertificateRequest>,
     ) -> Result<Response<v1::WithdrawCertificateResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Admin)?;
-        let request = request.into_inner();
-        let (given, serial) = (mutation(request.mutation)?, parsed("serial", &request.serial)?);
+        let (caller, given, request) = self.0.change(request, Role::Admin)?;
+        let serial = parsed("serial", &request.serial)?;
         let revision = self.0.backend.withdraw_certificate(&caller, given, serial, request.reason).await?;
         Ok(Response::new(v1::WithdrawCertificateResponse { revision: revision.0 }))
     }
@@ -87,9 +91,7 @@ impl MembershipService for Service {
         &self,
         request: Request<v1::RenewServerCertificatesRequest>,
     ) -> Result<Response<v1::RenewServerCertificatesResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Operator)?;
-        let request = request.into_inner();
-        let given = mutation(request.mutation)?;
+        let (caller, given, request) = self.0.change(request, Role::Operator)?;
         let revision = self.0.backend.renew_server_certificates(&caller, given, request.hosts).await?;
         Ok(Response::new(v1::RenewServerCertificatesResponse { revision: revision.0 }))
     }
@@ -98,9 +100,7 @@ impl MembershipService for Service {
         &self,
         request: Request<v1::ImportServerCertificateRequest>,
     ) -> Result<Response<v1::ImportServerCertificateResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Admin)?;
-        let request = request.into_inner();
-        let given = mutation(request.mutation)?;
+        let (caller, given, request) = self.0.change(request, Role::Admin)?;
         let revision =
             self.0.backend.import_server_certificate(&caller, given, request.chain, request.key).await?;
         Ok(Response::new(v1::ImportServerCertificateResponse { revision: revision.0 }))
@@ -110,7 +110,7 @@ impl MembershipService for Service {
         &self,
         request: Request<v1::InstallCertificateRequest>,
     ) -> Result<Response<v1::InstallCertificateResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Admin)?;
+        let caller = self.0.caller(&request, role(Role::Admin, request.get_ref().dry_run))?;
         Ok(Response::new(self.0.backend.install_certificate(&caller, request.into_inner()).await?))
     }
 }

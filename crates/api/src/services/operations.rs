@@ -1,14 +1,23 @@
 //! Manual moves.
 
-use super::{Context, floating_ip, invalid, mutation, parsed, state};
-use crate::backend::MoveResponse;
+use super::{Context, floating_ip, invalid, page, parsed, role, state};
+use crate::backend::{MoveResponse, Mutation};
 use crate::convert::{failover_stats_to_pb, operation_to_pb};
 use crate::error::{ApiError, ErrorReason};
 use crate::v1::{self, r#move::To, operation_service_server::OperationService};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 use twinsite_model::{
-    FailoverStats, MoveKind, MoveRequest, MoveTarget, NodeId, NodeName, OperationId, Role, SafetyRule, State,
+    FailoverStats, MoveKind, MoveRequest, MoveTarget, NodeId, NodeName, Operation, OperationId, Role,
+    SafetyRule, State,
 };
+
+/// Default and maximum duration of `WaitOperation`.
+const WAIT_DEFAULT: Duration = Duration::from_mins(1);
+const WAIT_MAX: Duration = Duration::from_hours(1);
+/// Interval at which a waiting call checks that the node still has a quorum.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Service(pub(super) Context);
 
@@ -17,11 +26,10 @@ impl Service {
         &self,
         caller: &str,
         kind: MoveKind,
-        given: Option<v1::Mutation>,
+        mutation: Mutation,
         wanted: Option<v1::Move>,
     ) -> Result<MoveResponse, Status> {
         let wanted = wanted.unwrap_or_default();
-        let mutation = mutation(given)?;
         let request = MoveRequest {
             ip: floating_ip(&self.0.backend.local_state(), &wanted.floating_ip)?,
             kind,
@@ -35,7 +43,7 @@ impl Service {
         Ok(self.0.backend.move_ip(caller, mutation, request, wanted.plan_only).await?)
     }
 
-    /// Looks a node up by name. Only the leader rejects a name, because a follower may lag behind.
+    /// Looks a node up by name. Only a confirmed state rejects a name, because a follower may lag behind.
     async fn node_id(&self, name: &NodeName) -> Result<NodeId, ApiError> {
         let find = |state: &State| Some(state.spec.as_ref()?.node_named(name)?.id);
         match find(&self.0.backend.local_state()) {
@@ -47,14 +55,20 @@ impl Service {
 }
 
 /// Returns the role that a move needs. A plan-only request is read-only.
-fn role(wanted: Option<&v1::Move>) -> Role {
-    if wanted.is_some_and(|wanted| wanted.plan_only) { Role::Viewer } else { Role::Operator }
+fn move_role(wanted: Option<&v1::Move>) -> Role {
+    role(Role::Operator, wanted.is_some_and(|wanted| wanted.plan_only))
+}
+
+fn find(state: &State, id: OperationId) -> Result<&Operation, ApiError> {
+    let unknown =
+        || ApiError::new(ErrorReason::UnknownOperation, format!("operation {id} is not remembered"));
+    state.operation(id).ok_or_else(unknown)
 }
 
 fn rule(name: &str) -> Result<SafetyRule, Status> {
     SafetyRule::named(name).ok_or_else(|| {
         let known: Vec<_> = SafetyRule::ALL.iter().map(|rule| rule.as_str()).collect();
-        invalid(format!("move.overrides: there is no rule `{name}`; there are: {}", known.join(", ")))
+        invalid("move.overrides", format!("there is no rule `{name}`; there are: {}", known.join(", ")))
     })
 }
 
@@ -64,9 +78,9 @@ impl OperationService for Service {
         &self,
         request: Request<v1::SwitchoverRequest>,
     ) -> Result<Response<v1::SwitchoverResponse>, Status> {
-        let caller = self.0.caller(&request, role(request.get_ref().r#move.as_ref()))?;
-        let request = request.into_inner();
-        let answer = self.move_ip(&caller, MoveKind::Switchover, request.mutation, request.r#move).await?;
+        let needed = move_role(request.get_ref().r#move.as_ref());
+        let (caller, given, request) = self.0.change(request, needed)?;
+        let answer = self.move_ip(&caller, MoveKind::Switchover, given, request.r#move).await?;
         Ok(Response::new(v1::SwitchoverResponse {
             revision: answer.revision.0,
             operation: answer.operation.map_or(0, |operation| operation.0),
@@ -78,9 +92,9 @@ impl OperationService for Service {
         &self,
         request: Request<v1::FailoverRequest>,
     ) -> Result<Response<v1::FailoverResponse>, Status> {
-        let caller = self.0.caller(&request, role(request.get_ref().r#move.as_ref()))?;
-        let request = request.into_inner();
-        let answer = self.move_ip(&caller, MoveKind::Failover, request.mutation, request.r#move).await?;
+        let needed = move_role(request.get_ref().r#move.as_ref());
+        let (caller, given, request) = self.0.change(request, needed)?;
+        let answer = self.move_ip(&caller, MoveKind::Failover, given, request.r#move).await?;
         Ok(Response::new(v1::FailoverResponse {
             revision: answer.revision.0,
             operation: answer.operation.map_or(0, |operation| operation.0),
@@ -89,10 +103,8 @@ impl OperationService for Service {
     }
 
     async fn abort(&self, request: Request<v1::AbortRequest>) -> Result<Response<v1::AbortResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Operator)?;
-        let request = request.into_inner();
+        let (caller, given, request) = self.0.change(request, Role::Operator)?;
         let ip = floating_ip(&self.0.backend.local_state(), &request.floating_ip)?;
-        let given = mutation(request.mutation)?;
         let revision = self.0.backend.abort(&caller, given, ip, request.reason).await?;
         Ok(Response::new(v1::AbortResponse { revision: revision.0 }))
     }
@@ -104,13 +116,43 @@ impl OperationService for Service {
         self.0.caller(&request, Role::Viewer)?;
         let id = OperationId(request.get_ref().operation);
         let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
-        let operation = state.operation(id).ok_or_else(|| {
-            ApiError::new(ErrorReason::UnknownOperation, format!("operation {id} is not remembered"))
-        })?;
+        let operation = find(&state, id)?;
         Ok(Response::new(v1::GetOperationResponse {
             operation: Some(operation_to_pb(&state, operation)),
             revision: state.revision.0,
         }))
+    }
+
+    async fn wait_operation(
+        &self,
+        request: Request<v1::WaitOperationRequest>,
+    ) -> Result<Response<v1::WaitOperationResponse>, Status> {
+        self.0.caller(&request, Role::Viewer)?;
+        let v1::WaitOperationRequest { operation, timeout_ms } = request.into_inner();
+        let wait = if timeout_ms == 0 { WAIT_DEFAULT } else { Duration::from_millis(timeout_ms) };
+        if wait > WAIT_MAX {
+            return Err(invalid("timeout_ms", "at most one hour is allowed; call again after that"));
+        }
+        let (backend, deadline) = (&self.0.backend, Instant::now() + wait);
+        let (_, mut changes) = self.0.hub.subscribe(None)?;
+        let mut state = backend.linearizable().await?;
+        loop {
+            let found = find(&state, OperationId(operation))?;
+            if found.ended.is_some() || Instant::now() >= deadline {
+                let operation = Some(operation_to_pb(&state, found));
+                return Ok(Response::new(v1::WaitOperationResponse {
+                    operation,
+                    revision: state.revision.0,
+                }));
+            }
+            let is_idle = timeout_at(deadline.min(Instant::now() + QUORUM_CHECK_INTERVAL), changes.next())
+                .await
+                .is_err();
+            if is_idle && !backend.quorum().0 {
+                return Err(backend.no_quorum().into());
+            }
+            state = backend.local_state();
+        }
     }
 
     async fn list_operations(
@@ -120,9 +162,11 @@ impl OperationService for Service {
         self.0.caller(&request, Role::Viewer)?;
         let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
         let running = state.floating_ips.values().filter_map(|ip| ip.operation.as_ref());
-        let operations = state.history.iter().chain(running);
+        let v1::ListOperationsRequest { page_size, after, .. } = request.into_inner();
+        let (operations, next) = page(state.history.iter().chain(running), |it| it.id.0, page_size, after);
         Ok(Response::new(v1::ListOperationsResponse {
-            operations: operations.map(|operation| operation_to_pb(&state, operation)).collect(),
+            next,
+            operations: operations.into_iter().map(|operation| operation_to_pb(&state, operation)).collect(),
             revision: state.revision.0,
         }))
     }

@@ -1,6 +1,6 @@
 //! Room placements and open connections, as this node knows them.
 
-use super::{Context, invalid, parsed};
+use super::{Context, invalid, parsed, role};
 use crate::convert::token_to_pb;
 use crate::v1::{self, session_service_server::SessionService};
 use tonic::{Request, Response, Status};
@@ -24,8 +24,11 @@ impl SessionService for Service {
         let after = if request.after.is_empty() {
             None
         } else {
-            let key =
-                request.after.as_slice().try_into().map_err(|_| invalid("after: a room key has 16 bytes"))?;
+            let key = request
+                .after
+                .as_slice()
+                .try_into()
+                .map_err(|_| invalid("after", "a room key has 16 bytes"))?;
             Some(RoomKey(key))
         };
         let pins = self.0.backend.pins();
@@ -54,11 +57,11 @@ impl SessionService for Service {
         &self,
         request: Request<v1::MoveRoomRequest>,
     ) -> Result<Response<v1::MoveRoomResponse>, Status> {
-        let caller = self.0.caller(&request, Role::Operator)?;
-        let v1::MoveRoomRequest { room, from, to } = request.into_inner();
-        let room = room.as_slice().try_into().map_err(|_| invalid("room: a room key has 16 bytes"))?;
+        let caller = self.0.caller(&request, role(Role::Operator, request.get_ref().dry_run))?;
+        let v1::MoveRoomRequest { room, from, to, dry_run } = request.into_inner();
+        let room = room.as_slice().try_into().map_err(|_| invalid("room", "a room key has 16 bytes"))?;
         let (from, to) = (parsed("from", &from)?, parsed("to", &to)?);
-        let upstream = self.0.backend.move_room(&caller, RoomKey(room), from, to).await?;
+        let upstream = self.0.backend.move_room(&caller, RoomKey(room), from, to, dry_run).await?;
         Ok(Response::new(v1::MoveRoomResponse { upstream: upstream.to_string() }))
     }
 }

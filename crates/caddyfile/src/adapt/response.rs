@@ -83,7 +83,7 @@ pub(super) fn respond(
             }
         },
     };
-    let text = body.map_or_else(|| Some(Template::default()), |body| template::read(body, notes))?;
+    let text = body.map_or_else(|| Some(Template::default()), |body| template::body(body, notes))?;
     // RFC 9110 sections 15.3.5, 15.3.6 and 15.4.5.
     if let (204 | 205 | 304, Some(body)) = (status, body.filter(|_| !text.parts().is_empty())) {
         return notes.error(&body.place, format!("an answer of status {status} has no body"), "remove it");

@@ -2,10 +2,23 @@
 
 use super::diagnostics::{Diagnostics, shown};
 use crate::document::Word;
-use twinsite_model::spec::Template;
+use twinsite_model::spec::{Template, TemplateError};
 
 /// Converts a word into a template.
 pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Template> {
+    convert(word, notes, str::parse)
+}
+
+/// Converts a word into the template of a response body, which may have several lines.
+pub(super) fn body(word: &Word, notes: &mut Diagnostics) -> Option<Template> {
+    convert(word, notes, Template::of_body)
+}
+
+fn convert(
+    word: &Word,
+    notes: &mut Diagnostics,
+    parse: fn(&str) -> Result<Template, TemplateError>,
+) -> Option<Template> {
     let mut written = String::new();
     let mut rest = word.text.as_str();
     while let Some(at) = rest.find(['\\', '{', '}']) {
@@ -45,8 +58,7 @@ pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Template> {
         }
     }
     written += rest;
-    written
-        .parse()
+    parse(&written)
         .map_err(|error| {
             let what = format!("`{}` cannot be written here: {error}", shown(&word.text));
             notes.error::<()>(&word.place, what, "write a shorter text, in one line")

@@ -12,6 +12,7 @@ use twinsite_certificates::{CertificateAuthority, IssuanceError, IssuedCertifica
 use twinsite_consensus::TokioRuntime;
 use twinsite_host::certificate_status::CertificateStatus;
 use twinsite_host::config::TlsConfig;
+use twinsite_host::config::read_cluster_text;
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{self, NodeSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, Generation, NodeName, PersonName, Principal, Role};
@@ -146,6 +147,19 @@ impl ClusterFolder {
             }
             Err(source) => Err(ClusterFolderError::File { path, source }),
         }
+    }
+
+    /// Makes a text the folder's specification, which other commands read. Returns the new path of a different one.
+    pub fn store_spec(&self, text: &str) -> Result<Option<PathBuf>, ClusterFolderError> {
+        let path = self.spec_file();
+        if read_cluster_text(&path).is_ok_and(|known| known == text) {
+            return Ok(None);
+        }
+        let former = path.exists().then(|| path.with_extension("toml.previous"));
+        if let Some(former) = &former {
+            fs::rename(&path, former).map_err(|source| ClusterFolderError::File { path, source })?;
+        }
+        self.write_initial_spec(text).map(|()| former)
     }
 
     /// Generates the files of the folder's owner and of each host from a specification.

@@ -124,3 +124,13 @@ fn all_certificates_are_renewed_and_the_former_ones_stay_known() {
     assert_eq!(serials(&folder, &spec).len(), 7);
     assert_eq!(folder.admin(), Some(home.path().join("people/ada/client.toml")));
 }
+
+#[test]
+fn the_folder_gets_the_specification_and_keeps_the_former() {
+    let home = tempfile::tempdir().unwrap();
+    let folder = ClusterFolder::at(home.path().join("meet"));
+    assert_eq!([folder.store_spec(SPEC).unwrap(), folder.store_spec(SPEC).unwrap()], [None, None]);
+    let changed = format!("{SPEC}# changed\n");
+    let former = folder.store_spec(&changed).unwrap().unwrap();
+    assert_eq!([former, folder.spec_file()].map(|file| fs::read_to_string(file).unwrap()), [SPEC, &changed]);
+}

@@ -14,9 +14,9 @@ use twinsite_api::{ApiError, Client, ErrorReason, v1};
 use twinsite_host::config::read_cluster;
 use twinsite_model::spec::diff::{Change, changes};
 use twinsite_model::spec::{self, ClusterSpec, validate};
-use twinsite_model::{Revision, WallTime};
+use twinsite_model::{Format, Revision, WallTime};
 
-/// Maximum number of attempts when unrelated state changes keep advancing the revision.
+/// Maximum number of attempts at a cluster without object revisions, when unrelated state changes keep advancing the revision.
 const TRIES: usize = 10;
 
 /// Shows the changes and applies them, unless this is a dry run.
@@ -55,7 +55,8 @@ pub(super) async fn propose_spec(
     dry_run: bool,
 ) -> Result<Exit, CliError> {
     let wanted = proposed.wanted;
-    let (former, revision) = committed_spec(client).await?;
+    let (former, seen) = committed_spec(client).await?;
+    let revision = seen.state;
     let found = changes(&former, wanted);
     // A JSON dry run keeps the same output format when there are no changes.
     if found.is_empty() && !(dry_run && arguments.json) {
@@ -67,7 +68,15 @@ pub(super) async fn propose_spec(
     };
     let warnings: Vec<_> = validate::warnings(wanted).iter().map(ToString::to_string).collect();
     if dry_run {
-        let refusal = client.check_spec(&json_of(wanted)).await?;
+        let checked = client.check_spec(&json_of(wanted)).await?;
+        let refusal = Some(checked.refusal).filter(|refusal| !refusal.is_empty());
+        // An older cluster returns only the refusal.
+        let (found, warnings) = if checked.spec_revision == 0 {
+            (found, warnings)
+        } else {
+            let change = |v1::SpecChange { key, before, after }| Change { key, before, after };
+            (checked.changes.into_iter().map(change).collect(), checked.warnings)
+        };
         return preview(arguments, &Preview { revision, found, reverted, warnings, refusal });
     }
     if !arguments.json {
@@ -77,16 +86,24 @@ pub(super) async fn propose_spec(
             return Err(CliError::Refused("cancelled; the specification is unchanged".to_owned()));
         }
     }
-    let applied = apply(client, &former, wanted, revision).await?;
+    let applied = apply(client, &former, wanted, seen).await?;
     done(arguments, applied, &format!("applied: {}", format_change_count(&found)))
 }
 
-/// Returns the committed specification and the revision at which it was read.
-async fn committed_spec(client: &Client) -> Result<(ClusterSpec, Revision), CliError> {
+/// The revisions at which a specification was read.
+struct ReadRevisions {
+    state: Revision,
+    /// The specification's own revision; `None` if the cluster is too old to check it.
+    spec: Option<Revision>,
+}
+
+/// Returns the committed specification and the revisions at which it was read.
+async fn committed_spec(client: &Client) -> Result<(ClusterSpec, ReadRevisions), CliError> {
     let state = client.state().await?.state.unwrap_or_default();
     let spec = spec::from_json(state.spec_json.as_bytes())
         .map_err(|error| CliError::Usage(format!("cannot parse the cluster's specification: {error}")))?;
-    Ok((spec, Revision(state.revision)))
+    let own = (state.format >= Format::API.0).then_some(Revision(state.spec_revision));
+    Ok((spec, ReadRevisions { state: Revision(state.revision), spec: own }))
 }
 
 /// Returns the earlier specifications that the cluster keeps and this version can parse. Errors are ignored,
@@ -166,10 +183,19 @@ async fn apply(
     client: &Client,
     former: &ClusterSpec,
     wanted: &ClusterSpec,
-    seen: Revision,
+    seen: ReadRevisions,
 ) -> Result<Revision, CliError> {
     let json = json_of(wanted);
-    let mut revision = seen;
+    let overtaken = || {
+        let problem = "someone else changed the specification meanwhile, so your changes were not \
+                       applied; review them with --dry-run and apply again";
+        CliError::Usage(problem.to_owned())
+    };
+    if let Some(revision) = seen.spec {
+        let applied = client.replace_spec(json, revision).await;
+        return applied.map_err(|error| if is_stale(&error) { overtaken() } else { error.into() });
+    }
+    let mut revision = seen.state;
     for _ in 0..TRIES {
         match client.apply_spec(json.clone(), Some(revision)).await {
             Err(error) if is_stale(&error) => {}
@@ -177,11 +203,9 @@ async fn apply(
         }
         let (now, at) = committed_spec(client).await?;
         if now != *former {
-            let problem = "someone else changed the specification meanwhile, so your changes were not \
-                           applied; review them with --dry-run and apply again";
-            return Err(CliError::Usage(problem.to_owned()));
+            return Err(overtaken());
         }
-        revision = at;
+        revision = at.state;
     }
     let problem = "not applied, because the cluster state keeps changing; try again in a moment";
     Err(CliError::Usage(problem.to_owned()))

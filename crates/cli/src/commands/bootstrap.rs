@@ -231,6 +231,9 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
         folder.write_initial_spec(&text)?;
     }
     let founded = folder.generate(&spec, &text, &arguments.me)?;
+    if let Some(former) = folder.store_spec(&text)? {
+        output::line(&format!("the folder's former specification is now {}", former.display()))?;
+    }
     for warning in validate::warnings(&spec) {
         output::line(&format!("warning: {warning}"))?;
     }

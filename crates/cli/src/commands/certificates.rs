@@ -70,6 +70,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
         let taken = match &one.holder {
             Principal::Node(id) => {
                 let files = v1::InstallCertificateRequest {
+                    dry_run: false,
                     authority: authority.pem().to_owned(),
                     certificate: one.identity.certificate.clone(),
                     key: one.identity.key.clone(),

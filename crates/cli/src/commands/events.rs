@@ -6,7 +6,9 @@ use super::quorum::read;
 use crate::error::{CliError, Exit};
 use crate::{format, output};
 use serde_json::{Value, json};
+use twinsite_api::convert::event_to_pb;
 use twinsite_api::describe::{NodeNames, describe_event};
+use twinsite_api::json::event_fields;
 use twinsite_api::{WatchMessage, v1};
 use twinsite_drill::engine::DrillEvent;
 use twinsite_model::{Event, Revision, WallTime};
@@ -24,7 +26,9 @@ pub(super) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> 
         Err(_) => NodeNames::default(),
     };
     let mut messages = client.watch(arguments.since.map(Revision)).await?;
+    let mut had_quorum = true;
     while let Some(message) = messages.recv().await {
+        let is_first_warning = std::mem::replace(&mut had_quorum, message != WatchMessage::NoQuorum);
         match message {
             WatchMessage::Snapshot(state) => {
                 names = NodeNames::of(&state);
@@ -46,7 +50,12 @@ pub(super) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> 
             WatchMessage::Bookmark(revision) if arguments.client.json => {
                 output::json(&json!({ "bookmark": { "revision": revision.0 } }))?;
             }
-            WatchMessage::Bookmark(_) => {}
+            WatchMessage::NoQuorum if is_first_warning => {
+                anstream::eprintln!(
+                    "NO QUORUM at the watched node: changes are delayed until a node with a quorum responds"
+                );
+            }
+            WatchMessage::Bookmark(_) | WatchMessage::NoQuorum => {}
         }
     }
     Err(CliError::Unreachable("the watch ended: this certificate is no longer authorised".to_owned()))
@@ -63,6 +72,9 @@ fn event_json(names: &NodeNames, event: &Event) -> Value {
     let kind = format!("{event:?}");
     let kind = kind.split([' ', '(', '{']).next().unwrap_or_default().to_owned();
     let mut value = json!({ "type": kind, "text": describe_event(names, event) });
+    if let Some((kind, fields)) = event_fields(&event_to_pb(names, event)) {
+        (value["kind"], value["fields"]) = (json!(kind), fields);
+    }
     if let Event::OwnerChanged { ip, owner } = event {
         value["floating_ip"] = json!(ip.as_str());
         value["owner"] = json!({ "node": names.name(owner.node), "token": owner.token.to_string() });

@@ -22,8 +22,11 @@ pub(super) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
         return Ok(exit);
     }
     let mut changes = client.watch(None).await?;
+    let mut had_quorum = exit == Exit::Done;
     while let Some(message) = changes.recv().await {
-        if matches!(message, WatchMessage::Bookmark(_)) {
+        let has_quorum = message != WatchMessage::NoQuorum;
+        let is_same = std::mem::replace(&mut had_quorum, has_quorum) == has_quorum;
+        if is_same && matches!(message, WatchMessage::Bookmark(_) | WatchMessage::NoQuorum) {
             continue;
         }
         tokio::time::sleep(SETTLE).await;

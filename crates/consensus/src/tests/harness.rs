@@ -300,6 +300,7 @@ pub(crate) fn proposal(request: &str) -> Proposal {
         by: "test".into(),
         request: RequestId::new(request),
         expected_revision: None,
+        preconditions: Vec::new(),
         command: Command::Pause { until: WallTime(1_700_000_100_000), reason: request.into() },
     }
 }

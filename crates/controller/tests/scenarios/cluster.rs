@@ -387,8 +387,13 @@ impl Cluster {
     /// Sends an operator request and returns the response.
     pub(crate) fn request(&mut self, action: OperatorAction) -> Result<OperatorAnswer, OperatorRefusal> {
         let call = CallId(self.core.next_number());
-        let request =
-            OperatorRequest { by: "anna".to_owned(), request: None, expected_revision: None, action };
+        let request = OperatorRequest {
+            by: "anna".to_owned(),
+            request: None,
+            expected_revision: None,
+            preconditions: Vec::new(),
+            action,
+        };
         self.send(Input::Operator { call, request });
         self.answers.remove(&call).unwrap()
     }

@@ -79,7 +79,13 @@ fn is_granted(cluster: &mut Cluster, owner: &Owner) -> bool {
 
 fn failover() -> Input {
     let action = OperatorAction::Move(move_request(MoveKind::Failover, MoveTarget::Best, &[]));
-    let request = OperatorRequest { by: "anna".to_owned(), request: None, expected_revision: None, action };
+    let request = OperatorRequest {
+        by: "anna".to_owned(),
+        request: None,
+        expected_revision: None,
+        preconditions: Vec::new(),
+        action,
+    };
     Input::Operator { call: CallId(0), request }
 }
 

@@ -8,6 +8,7 @@ use crate::ids::{
     DrillId, FloatingIpName, NodeId, NodeName, OperationId, ProviderCallId, Revision, Token, UpstreamName,
 };
 use crate::operation::Step;
+use crate::request::StateObject;
 use crate::spec::HumanDuration;
 use crate::spec::validate::Finding;
 use crate::state::AHEAD_MAX;
@@ -23,6 +24,19 @@ pub enum Refusal {
         /// The current revision.
         actual: Revision,
     },
+    /// The caller expected another revision of an object.
+    #[error("{object} is at revision {actual}, not at {expected}: read it again, then retry")]
+    ObjectChanged {
+        /// The object.
+        object: StateObject,
+        /// The expected revision.
+        expected: Revision,
+        /// The current revision.
+        actual: Revision,
+    },
+    /// Another call, or another caller, used the request id at this revision.
+    #[error("this request id was used for another call, at revision {0}: give each change its own id")]
+    RequestIdReused(Revision),
     /// There is no specification yet.
     #[error("the cluster has no specification yet")]
     NoSpec,

@@ -9,6 +9,7 @@ mod members;
 mod properties;
 mod records;
 mod redis;
+mod requests;
 mod sessions;
 mod specification;
 

@@ -28,14 +28,14 @@ fn golden(format: Format, name: &str, written_now: &[u8]) -> Vec<u8> {
 fn every_command_is_written_and_read_as_in_the_golden_files() {
     for (name, proposal) in samples::proposals() {
         let bytes = encode_proposal(&proposal);
-        let format = proposal.command.required_format();
+        let format = proposal.required_format();
         let kept = golden(format, name, &bytes);
         assert!(kept == bytes, "{name}: this program writes other bytes than the format's first one did");
         assert_eq!(decode_proposal(&kept), Ok(proposal), "{name}");
     }
 }
 
-fn states() -> [(&'static str, State); 12] {
+fn states() -> [(&'static str, State); 13] {
     [
         ("state", samples::rich_state()),
         ("state-empty", State::default()),
@@ -49,6 +49,7 @@ fn states() -> [(&'static str, State); 12] {
         ("state-pending-spec", samples::state_with_pending_spec()),
         ("state-withdrawn", samples::state_with_withdrawn_certificate()),
         ("state-acme", samples::state_with_acme()),
+        ("state-object-revisions", samples::state_with_object_revisions()),
     ]
 }
 
@@ -66,7 +67,7 @@ fn the_state_is_written_and_read_as_in_the_golden_files() {
 fn no_golden_file_is_left_without_a_test() {
     for format in (Format::FIRST.0..=Format::NEWEST.0).map(Format) {
         let proposals = samples::proposals().into_iter();
-        let of_format = proposals.filter(|(_, proposal)| proposal.command.required_format() == format);
+        let of_format = proposals.filter(|(_, proposal)| proposal.required_format() == format);
         let mut known: Vec<_> = of_format.map(|(name, _)| format!("{name}.bin")).collect();
         let states = states().into_iter().filter(|(_, state)| state.format == format);
         known.extend(states.map(|(name, _)| format!("{name}.bin")));
@@ -86,7 +87,7 @@ fn an_older_program_reads_only_its_own_formats() {
     for known in (Format::FIRST.0..Format::NEWEST.0).map(Format) {
         for (name, proposal) in samples::proposals() {
             let read = decode_proposal_as(&encode_proposal(&proposal), known);
-            if proposal.command.required_format() <= known {
+            if proposal.required_format() <= known {
                 assert_eq!(read, Ok(proposal), "{name}");
             } else {
                 assert!(read.unwrap_err().needs_newer_version(), "{name}");

@@ -5,9 +5,7 @@ use super::fields::{
     WireEnum, read_address, read_name, read_nanos, read_room, read_secret, required, required_token,
     write_address, write_name, write_nanos, write_room, write_token,
 };
-use super::{
-    DecodeError, acme, certificate, drill, operation, provider_call, read_request, redis, spec, wire,
-};
+use super::{DecodeError, acme, certificate, drill, operation, provider_call, redis, request, spec, wire};
 use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{
@@ -45,8 +43,13 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         requests: state
             .requests
             .iter()
-            .map(|(id, revision)| wire::SnapshotRequest { id: id.as_str().to_owned(), revision: revision.0 })
+            .map(|(id, revision)| wire::SnapshotRequest {
+                id: id.as_str().to_owned(),
+                revision: revision.0,
+                digest: request::write_digest(Some(id)),
+            })
             .collect(),
+        object_revisions: state.object_revisions.iter().map(request::write_revision).collect(),
         longest_lease_ns: write_nanos(state.longest.lease),
         longest_wait_ns: write_nanos(state.longest.wait),
         drill: state.drill.as_ref().map(drill::write),
@@ -103,6 +106,13 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             "this format has neither automatic HTTPS nor dynamic upstreams",
         ));
     }
+    let has_digests = state.requests.iter().any(|request| !request.digest.is_empty());
+    if format < Format::API && (has_digests || !state.object_revisions.is_empty()) {
+        return Err(DecodeError::invalid(
+            "object_revisions",
+            "this format has neither these nor digests of calls",
+        ));
+    }
     let written = state.spec.as_ref().map(spec::read).transpose()?;
     let pins = table(state.pins, "pins", read_pin)?;
     let sessions = EmbeddedSessions { token: required_token(state.sessions_token)?, pins };
@@ -138,8 +148,9 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         announced: table(state.announced, "announced", read_announced)?,
         sessions,
         requests: requests
-            .map(|request| Ok((read_request(request.id)?, Revision(request.revision))))
+            .map(|it| Ok((request::read_id(it.id, &it.digest)?, Revision(it.revision))))
             .collect::<Result<_, DecodeError>>()?,
+        object_revisions: table(state.object_revisions, "object_revisions", request::read_revision)?,
         drill: state.drill.map(drill::read),
         drills: state.drills.into_iter().map(drill::read_record).collect::<Result<_, _>>()?,
         ticket_keys: state.ticket_keys.into_iter().map(read_ticket_key).collect::<Result<_, _>>()?,

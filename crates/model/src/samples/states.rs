@@ -6,8 +6,7 @@ use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{
-    DrillId, Epoch, Generation, Incarnation, NodeId, OperationId, ProviderCallId, RequestId, Revision,
-    RoomKey, Token,
+    DrillId, Epoch, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision, RoomKey, Token,
 };
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
@@ -17,6 +16,7 @@ use crate::provider_call::ProviderCall;
 use crate::redis::{
     RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
 };
+use crate::request::RequestId;
 use crate::spec::ProviderKind;
 use crate::state::{
     AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,

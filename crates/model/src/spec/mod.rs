@@ -156,7 +156,9 @@ impl ClusterSpec {
 
     /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
-        if self.is_of_format_11() {
+        if self.routes.iter().filter_map(|route| route.respond.as_ref()).any(|it| it.body.has_line_break()) {
+            Format::API
+        } else if self.is_of_format_11() {
             Format::WEB
         } else if self.is_of_format_10() {
             Format::MEETINGS

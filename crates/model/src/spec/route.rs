@@ -242,8 +242,8 @@ pub struct RespondSpec {
     /// Status code, from 200 to 599.
     #[serde(default = "ok")]
     pub status: u16,
-    /// The response body.
-    #[serde(default)]
+    /// The response body. It may have several lines.
+    #[serde(default, deserialize_with = "Template::deserialize_body")]
     pub body: Template,
 }
 

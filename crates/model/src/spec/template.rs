@@ -140,10 +140,29 @@ impl FromStr for Template {
     type Err = TemplateError;
 
     fn from_str(written: &str) -> Result<Self, TemplateError> {
+        Self::parse(written, &['\t'])
+    }
+}
+
+impl Template {
+    /// Parses the template of a response body, which may have several lines.
+    pub fn of_body(written: &str) -> Result<Self, TemplateError> {
+        Self::parse(written, &['\t', '\r', '\n'])
+    }
+
+    pub(super) fn deserialize_body<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Self::of_body(&String::deserialize(from)?).map_err(serde::de::Error::custom)
+    }
+
+    pub(super) fn has_line_break(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part, Part::Text(text) if text.contains(['\r', '\n'])))
+    }
+
+    fn parse(written: &str, allowed_controls: &[char]) -> Result<Self, TemplateError> {
         if written.len() > BYTES_MAX {
             return Err(TemplateError::TooLong);
         }
-        if let Some(control) = written.chars().find(|c| c.is_control() && *c != '\t') {
+        if let Some(control) = written.chars().find(|c| c.is_control() && !allowed_controls.contains(c)) {
             return Err(TemplateError::Control(control));
         }
         let (mut parts, mut text, mut rest) = (Vec::new(), String::new(), written);

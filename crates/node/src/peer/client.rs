@@ -50,6 +50,8 @@ struct Connection {
     channel: Option<Channel>,
     /// Start of the current run of unanswered calls.
     unanswered_since: Option<Instant>,
+    /// Duration of the last answered ping.
+    round_trip: Option<Duration>,
 }
 
 /// Why a call to a peer failed.
@@ -138,6 +140,11 @@ impl PeerClient {
     /// Whether a node has answered that this one was removed from the cluster for good.
     pub fn is_removed(&self) -> bool {
         self.0.removed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the round-trip time of the last ping that a node answered.
+    pub fn round_trip(&self, to: NodeId) -> Option<Duration> {
+        self.connections().get(&(to, CallPriority::Urgent))?.round_trip
     }
 
     /// Whether a node is in the specification.
@@ -357,10 +364,10 @@ impl twinsite_agents::PeerRpc for PeerClient {
     }
 
     async fn ping(&self, to: NodeId, timeout: Duration) -> Result<(), PeerError> {
-        self.call(to, CallPriority::Urgent, timeout, async |mut client| {
-            client.ping(pb::PingRequest::default()).await
-        })
-        .await?;
+        let took = self.echo(to, 0, timeout).await?.took;
+        if let Some(connection) = self.connections().get_mut(&(to, CallPriority::Urgent)) {
+            connection.round_trip = Some(took);
+        }
         Ok(())
     }
 
@@ -434,7 +441,7 @@ mod tests {
     #[tokio::test]
     async fn only_prolonged_silence_replaces_a_connection() {
         let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
-        let mut connection = Connection { channel: Some(channel), unanswered_since: None };
+        let mut connection = Connection { channel: Some(channel), ..Connection::default() };
         let began = Instant::now();
         for millis in [0, 20, 100, 500] {
             let at = began + Duration::from_millis(millis);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::Status;
 use twinsite_api::{ApiError, ErrorReason};
 use twinsite_model::drill::{DRILL_TEXT_BYTES_MAX, SUMMARY_BYTES_MAX};
-use twinsite_model::{DrillId, DrillOutcome, Incarnation, NodeId, RequestId};
+use twinsite_model::{CallDigest, DrillId, DrillOutcome, Incarnation, NodeId, RequestId};
 
 pub(super) fn drill_request_to_pb(start: &DrillStartRequest, dry_run: bool) -> pb::BeginDrillRequest {
     pb::BeginDrillRequest {
@@ -17,6 +17,7 @@ pub(super) fn drill_request_to_pb(start: &DrillStartRequest, dry_run: bool) -> p
         within_ms: u64::try_from(start.timeout.as_millis()).unwrap_or(u64::MAX),
         request_id: start.request.as_str().to_owned(),
         dry_run,
+        request_digest: start.request.digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
     }
 }
 
@@ -30,7 +31,7 @@ pub(super) fn drill_request(wire: pb::BeginDrillRequest) -> Result<DrillStartReq
         runner: NodeId(wire.runner),
         incarnation: Incarnation(wire.incarnation),
         timeout: Duration::from_millis(wire.within_ms),
-        request: request(wire.request_id)?,
+        request: request(wire.request_id)?.with_digest(wire.request_digest.try_into().ok().map(CallDigest)),
     })
 }
 

@@ -189,7 +189,8 @@ pub(super) fn report_ack_to_pb(heard: ReportAck) -> pb::ReportResponse {
     let ProviderDigest { routes, views, requests } = heard.providers;
     let mut m = pb::ReportResponse {
         leads: heard.leads,
-        has_quorum: heard.has_quorum,
+        has_quorum: heard.quorum_age.is_some(),
+        quorum_age_ms: heard.quorum_age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
         ..pb::ReportResponse::default()
     };
     m.routes.extend(routes.into_iter().map(|(ip, node)| (ip.to_string(), node.0)));
@@ -210,7 +211,11 @@ pub(super) fn report_ack(m: pb::ReportResponse) -> Result<ReportAck, MalformedMe
     for (ip, view) in m.routings {
         providers.views.insert(ip_name(ip)?, routing(view, NodeId(0)));
     }
-    Ok(ReportAck { leads: m.leads, has_quorum: m.has_quorum, providers })
+    Ok(ReportAck {
+        leads: m.leads,
+        quorum_age: m.has_quorum.then_some(Duration::from_millis(m.quorum_age_ms)),
+        providers,
+    })
 }
 
 pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessage> {

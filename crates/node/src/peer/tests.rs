@@ -164,8 +164,14 @@ impl PeerServerFixture {
 
     async fn commit(&self, command: Command) {
         let by = "test".to_owned();
-        let proposal =
-            Proposal { at: WallTime::default(), by, request: None, expected_revision: None, command };
+        let proposal = Proposal {
+            at: WallTime::default(),
+            by,
+            request: None,
+            expected_revision: None,
+            preconditions: Vec::new(),
+            command,
+        };
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         while let Err(error) = self.raft.propose(&proposal).await {
             assert!(tokio::time::Instant::now() < deadline, "{error}");

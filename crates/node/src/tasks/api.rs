@@ -1,29 +1,32 @@
 //! This node's implementation of the public API, backed by its state, its controller and its consensus.
 
-use super::api_convert::reason;
-use super::drill_runner::{ClusterAccess, DrillRunner};
+use super::drill_runner::{ClusterAccess, DrillRunner, live_scenarios, reject_repetition};
 use super::shared::NodeShared;
 use super::voters::Voters;
-use super::{api_convert, reported};
+use super::{api_convert, drill_follower, reported};
+use futures_util::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
-use twinsite_agents::{NodeRuntime, timing};
+use twinsite_agents::{NodeRuntime, PeerRpc as _, timing};
 use twinsite_api::{
-    ApiBackend, ApiError, DrillCall, DrillMessages, ErrorReason, LeaderHint, MoveResponse, Mutation,
-    RoomLocation, v1,
+    ApiBackend, ApiError, ClientOptions, DrillCall, DrillMessages, DrillUpdates, ErrorReason, LeaderHint,
+    MoveResponse, Mutation, RoomLocation, v1,
 };
-use twinsite_consensus::{MemberRole, ReadError, TokioRuntime, TransferError};
+use twinsite_consensus::{LogIndex, ReadError, TokioRuntime, TransferError};
 use twinsite_controller::report::report_interval;
 use twinsite_controller::{NodeReport, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    CertificateSerial, ClusterSpec, FloatingIpName, MoveRequest, NodeId, NodeName, OperationId, Revision,
-    RoomKey, State, UpstreamName, Verdict,
+    CertificateSerial, ClusterSpec, DrillId, FloatingIpName, Format, MoveRequest, NodeId, NodeName,
+    OperationId, Refusal, Revision, RoomKey, State, UpstreamName, Verdict,
 };
 
 /// Maximum wait for this node's state to catch up with a quorum.
 const APPLY_MAX: Duration = Duration::from_secs(2);
+
+/// Timeout for a follower's request of a read index from the leader.
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Minimum time for which a confirmed quorum counts, even if voters do not answer meanwhile.
 const QUORUM_FRESH_MIN: Duration = Duration::from_secs(1);
@@ -31,14 +34,16 @@ const QUORUM_FRESH_MIN: Duration = Duration::from_secs(1);
 /// The backend behind the API services.
 pub(super) struct NodeBackend {
     pub(super) shared: Arc<NodeShared>,
-    drills: DrillRunner,
+    access: Arc<ClusterAccess>,
+    drills: Arc<DrillRunner>,
 }
 
 impl NodeBackend {
-    /// Creates the backend. `access` lets the node call its own cluster when it runs a drill.
+    /// Creates the backend. `access` lets the node call its own cluster, to forward calls and to run drills.
     pub(super) fn new(shared: Arc<NodeShared>, access: ClusterAccess) -> Self {
-        let drills = DrillRunner::new(Arc::clone(&shared), access);
-        Self { shared, drills }
+        let access = Arc::new(access);
+        let drills = Arc::new(DrillRunner::new(Arc::clone(&shared), Arc::clone(&access)));
+        Self { shared, access, drills }
     }
 
     /// Returns the error for a node that does not lead. An unreachable last known leader is not named,
@@ -65,16 +70,25 @@ impl NodeBackend {
         self.shared.raft.status().borrow().leader
     }
 
-    /// Fails unless this node leads, because only the leader executes operator requests. The error names the leader.
-    pub(super) fn require_leader(&self) -> Result<(), ApiError> {
-        let (leads, leader) = {
-            let status = self.shared.raft.status();
-            let status = status.borrow();
-            (status.is_leader, status.leader)
+    /// Fails unless a quorum confirms that this node leads. Returns the confirmed state.
+    pub(super) async fn confirm_leadership(&self) -> Result<Arc<State>, ApiError> {
+        self.require_leader()?;
+        self.linearizable().await
+    }
+
+    /// Returns the log index that a linearizable read must wait for.
+    async fn read_index(&self) -> Result<LogIndex, ApiError> {
+        let leader = match self.shared.raft.read_index().await {
+            Ok(index) => return Ok(index),
+            Err(ReadError::NotLeader { leader }) => leader,
+            Err(ReadError::NoQuorum) => return Err(self.no_quorum()),
+            Err(ReadError::Stopped(why)) => {
+                return Err(ApiError::new(ErrorReason::Unavailable, why.to_string()));
+            }
         };
-        // An isolated leader does not know of its successor. Its refusals would be wrong, and clients take them as final.
-        let is_isolated = !self.quorum().0 && !self.voters().are_quorum();
-        if leads && !is_isolated { Ok(()) } else { Err(self.not_leader(leader)) }
+        let reachable = leader.filter(|leader| self.shared.reachable_nodes().contains(leader));
+        let Some(leader) = reachable else { return Err(self.not_leader(None)) };
+        self.shared.peers.read_index(leader, READ_INDEX_TIMEOUT).await.map_err(|_| self.not_leader(None))
     }
 
     async fn operate(
@@ -83,13 +97,26 @@ impl NodeBackend {
         mutation: Mutation,
         action: OperatorAction,
     ) -> Result<OperatorAnswer, ApiError> {
-        self.require_leader()?;
+        // Without a quorum, the caller gets a certain refusal instead of an unknown outcome.
+        let state = self.confirm_leadership().await?;
         let request = OperatorRequest {
             by: caller.to_owned(),
             request: mutation.request,
             expected_revision: mutation.expected_revision,
+            preconditions: mutation.preconditions,
             action,
         };
+        if mutation.dry_run {
+            let revision = state.revision;
+            let check = move |controller: &twinsite_controller::Controller| {
+                controller.dry_run(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state, &request)
+            };
+            let checked = self.shared.controller_task.inspect(check).await;
+            let checked = checked.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
+            return checked
+                .map(|()| OperatorAnswer::Unchanged { revision })
+                .map_err(|refusal| self.refused(&refusal));
+        }
         // An isolated leader cannot commit, so limit the caller's wait.
         let timeout = 2 * timing(&self.shared.raft).lease + Duration::from_secs(1);
         match tokio::time::timeout(timeout, self.shared.controller_task.operator(request)).await {
@@ -120,7 +147,7 @@ impl NodeBackend {
         if *refusal == OperatorRefusal::NotLeader {
             return self.not_leader(self.leader().filter(|leader| *leader != self.shared.me));
         }
-        ApiError::new(reason(refusal), refusal.to_string())
+        api_convert::refusal(refusal)
     }
 
     pub(super) async fn reports(&self) -> Vec<NodeReport> {
@@ -150,12 +177,28 @@ impl ApiBackend for NodeBackend {
         self.shared.raft.state()
     }
 
+    fn require_leader(&self) -> Result<(), ApiError> {
+        let (leads, leader) = {
+            let status = self.shared.raft.status();
+            let status = status.borrow();
+            (status.is_leader, status.leader)
+        };
+        // An isolated leader does not know of its successor. Its refusals would be wrong, and clients take them as final.
+        let is_isolated = !self.quorum().0 && !self.voters().are_quorum();
+        if leads && !is_isolated { Ok(()) } else { Err(self.not_leader(leader)) }
+    }
+
+    fn forwarding(&self) -> Option<ClientOptions> {
+        // An older leader would take the forwarding node for the caller.
+        (self.shared.raft.state().format >= Format::API).then(|| self.access.options(Vec::new()))
+    }
+
+    fn no_quorum(&self) -> ApiError {
+        self.voters().no_quorum(&self.shared)
+    }
+
     async fn linearizable(&self) -> Result<Arc<State>, ApiError> {
-        let index = self.shared.raft.read_index().await.map_err(|error| match error {
-            ReadError::NotLeader { leader } => self.not_leader(leader),
-            ReadError::NoQuorum => self.voters().no_quorum(&self.shared),
-            ReadError::Stopped(why) => ApiError::new(ErrorReason::Unavailable, why.to_string()),
-        })?;
+        let index = self.read_index().await?;
         let caught_up = self.shared.raft.wait_applied(index, APPLY_MAX).await;
         caught_up.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?;
         // The first leader after `init`, `restore` or `recover` commits the specification and the generation in a moment.
@@ -171,45 +214,7 @@ impl ApiBackend for NodeBackend {
     }
 
     async fn health(&self) -> v1::ClusterHealth {
-        let (reports, heard) = (self.reports().await, self.heard().await);
-        let state = self.shared.raft.state();
-        let status = self.shared.raft.status().borrow().clone();
-        let name = |node: NodeId| api_convert::node_name(&state, node);
-        let members = status.members.iter().map(|(node, member)| v1::Member {
-            id: node.0,
-            name: name(*node),
-            address: member.address.clone(),
-            votes: member.role == MemberRole::Voter,
-            leads: status.leader == Some(*node),
-            heard: heard.as_ref().map(|heard| heard.contains(node)),
-            matched: member.matched.map(|index| index.0),
-        });
-        let voters: Vec<_> = status.voters().collect();
-        let tolerated = heard.as_ref().map(|heard| {
-            let alive = voters.iter().filter(|voter| heard.contains(voter)).count();
-            u32::try_from(alive.saturating_sub(voters.len() / 2 + 1)).unwrap_or(u32::MAX)
-        });
-        let leader = status.leader.and_then(|leader| state.spec.as_ref()?.node(leader).cloned());
-        v1::ClusterHealth {
-            node: self.shared.me.0,
-            node_name: self.shared.name.to_string(),
-            leader: status.leader.map(|leader| leader.0),
-            leader_name: status.leader.map(name).unwrap_or_default(),
-            leader_address: leader.map(|leader| leader.api.to_string()).unwrap_or_default(),
-            term: status.term,
-            members: members.collect(),
-            tolerated_failures: tolerated,
-            truths: reported::truths(&state, &reports),
-            redis_problems: reported::redis_problems(&state, &reports),
-            redis: reported::redis_servers(&state, &reports),
-            hears: self
-                .voters()
-                .heard
-                .iter()
-                .filter(|node| **node != self.shared.me)
-                .map(|node| node.0)
-                .collect(),
-        }
+        self.cluster_health().await
     }
 
     async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]) {
@@ -237,10 +242,8 @@ impl ApiBackend for NodeBackend {
         ip: FloatingIpName,
         consistency: v1::Consistency,
     ) -> Result<v1::Explanation, ApiError> {
-        if consistency != v1::Consistency::Local {
-            self.require_leader()?;
-        }
-        let state = self.shared.raft.state();
+        let is_local = consistency == v1::Consistency::Local;
+        let state = if is_local { self.shared.raft.state() } else { self.confirm_leadership().await? };
         let (looked_at, wanted) = (Arc::clone(&state), ip.clone());
         let look = move |controller: &twinsite_controller::Controller| {
             controller.explain(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &wanted)
@@ -250,10 +253,10 @@ impl ApiBackend for NodeBackend {
         let unknown =
             || ApiError::new(ErrorReason::UnknownFloatingIp, format!("there is no floating IP `{ip}`"));
         let explanation = api_convert::explanation(&state, &explained.ok_or_else(unknown)?);
-        if self.quorum().0 {
+        if !is_local || self.quorum().0 {
             return Ok(explanation);
         }
-        Ok(api_convert::without_quorum(explanation, self.voters().no_quorum(&self.shared).message))
+        Ok(api_convert::without_quorum(explanation, self.no_quorum().message))
     }
 
     async fn move_ip(
@@ -263,9 +266,11 @@ impl ApiBackend for NodeBackend {
         request: MoveRequest,
         plan_only: bool,
     ) -> Result<MoveResponse, ApiError> {
-        self.require_leader()?;
-        let state = self.shared.raft.state();
-        if plan_only {
+        if mutation.dry_run && !plan_only {
+            self.operate(caller, mutation.clone(), OperatorAction::Move(request.clone())).await?;
+        }
+        if plan_only || mutation.dry_run {
+            let state = self.confirm_leadership().await?;
             let looked_at = Arc::clone(&state);
             let look = move |controller: &twinsite_controller::Controller| {
                 controller.plan(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &request)
@@ -390,7 +395,7 @@ impl ApiBackend for NodeBackend {
     }
 
     async fn server_certificates(&self) -> Result<v1::ListServerCertificatesResponse, ApiError> {
-        let state = self.linearizable().await?;
+        let state = self.confirm_leadership().await?;
         Ok(self.list_server_certificates(&state).await)
     }
 
@@ -413,9 +418,12 @@ impl ApiBackend for NodeBackend {
         self.import(caller, mutation, &chain, key).await
     }
 
-    async fn transfer_leadership(&self, caller: &str, node: NodeId) -> Result<(), ApiError> {
-        self.require_leader()?;
-        if node == self.shared.me {
+    async fn transfer_leadership(&self, caller: &str, node: NodeId, dry_run: bool) -> Result<(), ApiError> {
+        self.confirm_leadership().await?;
+        if !self.shared.raft.status().borrow().voters().any(|voter| voter == node) {
+            return Err(ApiError::new(ErrorReason::UnknownNode, TransferError::NotVoter(node).to_string()));
+        }
+        if dry_run || node == self.shared.me {
             return Ok(());
         }
         tracing::info!(%node, by = caller, "transferring leadership");
@@ -427,7 +435,21 @@ impl ApiBackend for NodeBackend {
     }
 
     async fn run_drill(&self, caller: &str, call: DrillCall) -> Result<DrillMessages, ApiError> {
-        self.drills.run(caller, call).await
+        if let Some(id) = &call.mutation.request {
+            reject_repetition(&*self.linearizable().await?, id)?;
+        }
+        // A separate task, because a caller that disconnects must not leave a registered drill without its run.
+        let (drills, caller) = (Arc::clone(&self.drills), caller.to_owned());
+        let started = tokio::spawn(async move { drills.run(&caller, call).await }.boxed()).await;
+        started.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
+    }
+
+    fn follow_drill(&self, drill: DrillId) -> DrillUpdates {
+        drill_follower::follow(Arc::clone(&self.drills), drill)
+    }
+
+    fn scenarios(&self) -> Vec<v1::Scenario> {
+        live_scenarios()
     }
 
     async fn abort_drill(
@@ -445,11 +467,26 @@ impl ApiBackend for NodeBackend {
         room: RoomKey,
         from: UpstreamName,
         to: UpstreamName,
+        dry_run: bool,
     ) -> Result<UpstreamName, ApiError> {
         let state = self.shared.raft.state();
+        if state.spec.as_ref().and_then(|spec| spec.upstream(&to)).is_none() {
+            return Err(ApiError::new(
+                ErrorReason::UnknownUpstream,
+                Refusal::UnknownUpstream(to).to_string(),
+            ));
+        }
+        let is_placed = self.shared.sessions.is_placed(room).await;
+        if !is_placed.map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))? {
+            let problem = format!("room {room} is not placed: ListPins lists the rooms");
+            return Err(ApiError::new(ErrorReason::UnknownRoom, problem));
+        }
         if state.verdict(&to) != Verdict::Healthy {
             let why = format!("{to} is {}, so no room can move there", state.verdict(&to).as_str());
             return Err(ApiError::new(ErrorReason::RuleForbids, why));
+        }
+        if dry_run {
+            return Ok(from);
         }
         tracing::info!(%room, %from, %to, caller, "moving room");
         let placed = self.shared.sessions.place(room, to, Some(from)).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 use twinsite_api::convert::{kind_to_pb, owner_to_pb, reason_to_pb, step_to_pb};
-use twinsite_api::{ErrorReason, v1};
+use twinsite_api::{ApiError, ErrorReason, v1};
 use twinsite_controller::{
     Explanation, Forecast, NoMoveReason, OperatorRefusal, OwnerExplanation, Plan, RuleResult,
 };
@@ -52,8 +52,12 @@ pub(super) fn explanation(state: &State, explained: &Explanation) -> v1::Explana
 pub(super) fn without_quorum(explanation: v1::Explanation, why: String) -> v1::Explanation {
     let quiet = v1::QuietReason { code: "no-quorum".to_owned(), text: why, rules: Vec::new() };
     v1::Explanation {
+        failover: Some(v1::Forecast {
+            possible: Some(false),
+            why_not: vec![quiet.text.clone()],
+            ..v1::Forecast::default()
+        }),
         quiet: vec![quiet],
-        failover: Some(v1::Forecast::default()),
         candidates: Vec::new(),
         ..explanation
     }
@@ -191,8 +195,19 @@ pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the API reason for a refusal.
-pub(super) const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
+/// Returns the API error for a refusal.
+pub(super) fn refusal(refusal: &OperatorRefusal) -> ApiError {
+    let error = ApiError::new(reason(refusal), refusal.to_string());
+    match refusal {
+        OperatorRefusal::Refused(
+            Refusal::RevisionMismatch { actual, .. } | Refusal::ObjectChanged { actual, .. },
+        ) => error.with("revision", actual),
+        OperatorRefusal::OperationRunning(operation) => error.with("operation", operation),
+        _ => error,
+    }
+}
+
+const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
     match refusal {
         OperatorRefusal::NotLeader => ErrorReason::NotLeader,
         OperatorRefusal::NoSpec => ErrorReason::NoSpec,
@@ -214,7 +229,10 @@ pub(super) const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
         | OperatorRefusal::Refused(Refusal::DrillBlocked(_)) => ErrorReason::DrillBlocked,
         OperatorRefusal::NotDone => ErrorReason::Unavailable,
         OperatorRefusal::OutcomeUnknown => ErrorReason::OutcomeUnknown,
-        OperatorRefusal::Refused(Refusal::RevisionMismatch { .. }) => ErrorReason::RevisionMismatch,
+        OperatorRefusal::Refused(Refusal::RevisionMismatch { .. } | Refusal::ObjectChanged { .. }) => {
+            ErrorReason::RevisionMismatch
+        }
+        OperatorRefusal::Refused(Refusal::RequestIdReused(_)) => ErrorReason::RequestIdReused,
         OperatorRefusal::Refused(Refusal::UnknownUpstream(_)) => ErrorReason::UnknownUpstream,
         OperatorRefusal::Refused(_)
         | OperatorRefusal::RedisNotReady { .. }

@@ -206,8 +206,7 @@ pub(super) async fn run_until_stopped(
         tasks.spawn_on(supervisor.transient("the connection to the guardian", keeping), &urgent_runtime());
     }
     let readiness = Readiness::default();
-    servers::start(&mut tasks, listeners, &loaded, &shared, hub, &readiness, announced.endpoint, &stop)
-        .await?;
+    servers::start(&mut tasks, listeners, &loaded, &shared, hub, &readiness, announced.endpoint, &stop)?;
     shared.raft.set_ready();
     if loaded.node.bootstrap {
         bootstrap(&loaded, &shared.raft).await?;

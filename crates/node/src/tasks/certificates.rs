@@ -35,16 +35,21 @@ impl NodeBackend {
         caller: &str,
         files: v1::InstallCertificateRequest,
     ) -> Result<v1::InstallCertificateResponse, ApiError> {
-        let v1::InstallCertificateRequest { authority, certificate, key } = files;
+        let v1::InstallCertificateRequest { authority, certificate, key, dry_run } = files;
         let new = TlsCredentials::from_pem(authority.into(), certificate.into(), key.into())
             .map_err(|error| ApiError::new(ErrorReason::InvalidArgument, error.to_string()))?;
         let credentials = self.shared.credentials.clone();
-        let installed = tokio::task::spawn_blocking(move || credentials.install(&new)).await;
+        let installed = tokio::task::spawn_blocking(move || {
+            if dry_run { credentials.check(&new) } else { credentials.install(&new) }
+        })
+        .await;
         let status = installed
             .map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
             .map_err(|error| ApiError::new(ErrorReason::Refused, error.to_string()))?;
-        tracing::info!(by = caller, serial = %status.serial, "certificate installed");
-        self.shared.report_soon.notify_one();
+        if !dry_run {
+            tracing::info!(by = caller, serial = %status.serial, "certificate installed");
+            self.shared.report_soon.notify_one();
+        }
         Ok(v1::InstallCertificateResponse { serial: status.serial.to_string(), ends_ms: status.ends.0 })
     }
 }

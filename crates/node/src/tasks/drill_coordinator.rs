@@ -1,7 +1,7 @@
 //! The leader's handling of drill requests, and the client that reaches the leader from any node.
 
 use super::Raft;
-use super::api_convert::reason;
+use super::api_convert::refusal as refused;
 use crate::peer::{DrillStartRequest, EndedDrill, PeerClient};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
@@ -74,7 +74,13 @@ impl DrillCoordinator {
         action: OperatorAction,
     ) -> Result<OperatorAnswer, ApiError> {
         let by = format!("node {runner}");
-        let request = OperatorRequest { by, request: Some(request), expected_revision: None, action };
+        let request = OperatorRequest {
+            by,
+            request: Some(request),
+            expected_revision: None,
+            preconditions: Vec::new(),
+            action,
+        };
         let timeout = 2 * timing(&self.raft).lease + Duration::from_secs(1);
         match tokio::time::timeout(timeout, self.controller_task.operator(request)).await {
             Err(_) => Err(refused(&OperatorRefusal::OutcomeUnknown)),
@@ -82,10 +88,6 @@ impl DrillCoordinator {
             Ok(Ok(answer)) => answer.map_err(|refusal| refused(&refusal)),
         }
     }
-}
-
-fn refused(refusal: &OperatorRefusal) -> ApiError {
-    ApiError::new(reason(refusal), refusal.to_string())
 }
 
 /// A pending call to a node; yields `None` if the node does not respond.

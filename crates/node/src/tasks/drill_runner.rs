@@ -1,7 +1,7 @@
 //! Runs a drill on this node: parses the scenario, checks the guards and registers the drill with the leader.
 //! The drill then continues even if the caller disconnects.
 
-use super::api_convert::millis;
+use super::api_convert::{millis, refusal};
 use super::drill_coordinator::{DrillCoordinator, DrillLeaderClient};
 use super::shared::NodeShared;
 use crate::peer::{DrillStartRequest, EndedDrill};
@@ -9,11 +9,11 @@ use futures_util::FutureExt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use twinsite_agents::NodeRuntime;
 use twinsite_api::convert::drill_record_to_pb;
 use twinsite_api::v1::{self, run_drill_response::Message};
-use twinsite_api::{ApiError, Client, ClientOptions, DrillCall, DrillMessages, ErrorReason};
+use twinsite_api::{ApiError, Client, ClientOptions, DrillCall, DrillMessages, DrillSource, ErrorReason};
 use twinsite_consensus::TokioRuntime;
 use twinsite_drill::client::DrillApi;
 use twinsite_drill::engine::ClusterApi;
@@ -21,12 +21,12 @@ use twinsite_drill::live::{
     self, DrillContext, Guard, HttpProbes, LiveDrillProgress, LiveDrillResult, Phase, Preview, PreviewError,
     admissible, prepare, summary,
 };
-use twinsite_drill::scenario::{Scenario, ScenarioError};
+use twinsite_drill::scenario::{Scenario, ScenarioError, builtin, builtins};
 use twinsite_host::identity::server_name;
 use twinsite_host::live_credentials::LiveCredentials;
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{ClusterName, ClusterSpec, DrillId, FloatingIpName, RequestId};
+use twinsite_model::{ClusterName, ClusterSpec, DrillId, FloatingIpName, RequestId, State};
 
 /// Capacity of the message queue to the caller. Further progress messages are dropped.
 const QUEUE: usize = 64;
@@ -47,13 +47,26 @@ pub(super) struct ClusterAccess {
     pub dial: DialMap,
 }
 
+impl ClusterAccess {
+    /// Returns the settings of a client of these nodes, with this node's current certificate.
+    pub(super) fn options(&self, endpoints: Vec<SocketAddr>) -> ClientOptions {
+        let options =
+            ClientOptions::new(endpoints, self.credentials.now().client(), server_name(&self.cluster));
+        ClientOptions { dial: self.dial.clone(), ..options }
+    }
+}
+
 /// Runs drills. The replicated state allows only one at a time.
 pub(super) struct DrillRunner {
-    shared: Arc<NodeShared>,
-    access: ClusterAccess,
+    pub(super) shared: Arc<NodeShared>,
+    pub(super) access: Arc<ClusterAccess>,
+    /// The newest progress of the latest drill that ran here.
+    pub(super) progress: ProgressSender,
     /// The latest drill started here, so that a retried request does not run it twice.
     newest: Mutex<Option<DrillId>>,
 }
+
+type ProgressSender = watch::Sender<Option<(DrillId, v1::DrillProgress)>>;
 
 /// A validated drill that is ready to start.
 struct PreparedDrill {
@@ -66,14 +79,14 @@ struct PreparedDrill {
 
 impl DrillRunner {
     /// Creates this node's runner.
-    pub(super) fn new(shared: Arc<NodeShared>, access: ClusterAccess) -> Self {
-        Self { shared, access, newest: Mutex::default() }
+    pub(super) fn new(shared: Arc<NodeShared>, access: Arc<ClusterAccess>) -> Self {
+        Self { shared, access, progress: ProgressSender::default(), newest: Mutex::default() }
     }
 
     /// Sends the drill's preview, and runs the drill unless this is a dry run.
     pub(super) async fn run(&self, caller: &str, call: DrillCall) -> Result<DrillMessages, ApiError> {
-        if call.mutation.expected_revision.is_some() {
-            let problem = "mutation.expected_revision: not supported, because a drill starts at any revision at which its guards hold";
+        if call.mutation.expected_revision.is_some() || !call.mutation.preconditions.is_empty() {
+            let problem = "mutation: expected revisions are not supported, because a drill starts at any revision at which its guards hold";
             return Err(ApiError::new(ErrorReason::InvalidArgument, problem));
         }
         let mut prepared = self.prepare(&call).await?;
@@ -88,7 +101,7 @@ impl DrillRunner {
         };
         let allowed = to_leader.begin(&start, true, BEGIN_MAX).await;
         let (messages, receiver) = mpsc::channel(QUEUE);
-        if call.dry_run {
+        if call.mutation.dry_run {
             prepared.preview.guards.push(cluster_allows(&allowed));
             try_send(&messages, Message::Preview(self.preview(&prepared)));
             return Ok(receiver);
@@ -103,10 +116,7 @@ impl DrillRunner {
             .ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the leader returned no drill id"))?;
         let before = self.newest.lock().unwrap_or_else(PoisonError::into_inner).replace(drill);
         if before == Some(drill) {
-            let problem = format!(
-                "this request has already started drill {drill}; `twinsite drill history --live` shows it"
-            );
-            return Err(ApiError::new(ErrorReason::DrillRunning, problem));
+            return Err(already_started(ErrorReason::DrillRunning, drill));
         }
         let until = TokioRuntime::wall_now().plus(start.timeout);
         try_send(&messages, Message::Preview(self.preview(&prepared)));
@@ -114,7 +124,16 @@ impl DrillRunner {
         let dial = self.access.dial.clone();
         // A separate task, so that a failing drill cannot stop the node. An unreported drill ends at its deadline.
         drop(tokio::spawn(
-            execute_drill(Arc::clone(&self.shared), to_leader, prepared, drill, dial, messages).boxed(),
+            execute_drill(
+                Arc::clone(&self.shared),
+                to_leader,
+                prepared,
+                drill,
+                dial,
+                messages,
+                self.progress.clone(),
+            )
+            .boxed(),
         ));
         Ok(receiver)
     }
@@ -123,14 +142,20 @@ impl DrillRunner {
         let invalid = |errors: Vec<ScenarioError>| {
             ApiError::new(ErrorReason::InvalidArgument, twinsite_text::first_lines(errors))
         };
-        let scenario = Scenario::parse(&call.file, &call.scenario).map_err(invalid)?;
-        let findings = admissible(&call.file, &call.scenario, &scenario);
+        let (file, text) = match &call.source {
+            DrillSource::File { name, text } => (name.as_str(), text.as_str()),
+            DrillSource::Builtin(name) => {
+                (name.as_str(), builtin(name).map_err(|_| unknown_scenario(name))?.text)
+            }
+        };
+        let scenario = Scenario::parse(file, text).map_err(invalid)?;
+        let findings = admissible(file, text, &scenario);
         if !findings.is_empty() {
             return Err(invalid(findings));
         }
         let no_spec = || ApiError::new(ErrorReason::NoSpec, "the cluster has no specification yet");
         let known = self.shared.raft.state().spec.clone().ok_or_else(no_spec)?;
-        let client = self.client(&known)?;
+        let client = Client::new(self.access.options(known.nodes.iter().map(|node| node.api).collect()))?;
         // Use the currently committed specification, because this node's copy may be stale.
         let named = call.ip.clone();
         let first = named.clone().or_else(|| known.floating_ips.first().map(|ip| ip.name.clone()));
@@ -142,19 +167,10 @@ impl DrillRunner {
             PreviewError::Api(error) => from_engine_error(error),
             PreviewError::Cluster(_) => ApiError::new(ErrorReason::DrillBlocked, error.to_string()),
             PreviewError::TooLong(_) | PreviewError::Step { .. } => {
-                ApiError::new(ErrorReason::InvalidArgument, format!("{}: {error}", call.file))
+                ApiError::new(ErrorReason::InvalidArgument, format!("{file}: {error}"))
             }
         })?;
         Ok(PreparedDrill { scenario, spec, ip, api, preview })
-    }
-
-    /// Creates an API client for this node's own cluster, with the node's certificate.
-    fn client(&self, spec: &ClusterSpec) -> Result<Client, ApiError> {
-        let endpoints = spec.nodes.iter().map(|node| node.api).collect();
-        let domain = server_name(&self.access.cluster);
-        let mut options = ClientOptions::new(endpoints, self.access.credentials.now().client(), domain);
-        options.dial = self.access.dial.clone();
-        Client::new(options)
     }
 
     fn to_leader(&self) -> DrillLeaderClient {
@@ -200,6 +216,40 @@ impl DrillRunner {
     }
 }
 
+/// Rejects a request whose id has already started a drill, on whichever node.
+pub(super) fn reject_repetition(state: &State, id: &RequestId) -> Result<(), ApiError> {
+    let earlier = state.earlier_call(id).map_err(|reused| refusal(&reused.into()))?;
+    // A drill's id is the revision at which it began.
+    let Some(drill) = earlier.map(|revision| DrillId(revision.0)) else { return Ok(()) };
+    let is_running = state.drill.as_ref().is_some_and(|running| running.id == drill);
+    Err(already_started(
+        if is_running { ErrorReason::DrillRunning } else { ErrorReason::DrillFinished },
+        drill,
+    ))
+}
+
+fn already_started(reason: ErrorReason, drill: DrillId) -> ApiError {
+    let problem = format!("this request has already started drill {drill}: follow it with FollowDrill");
+    ApiError::new(reason, problem).with("drill", drill)
+}
+
+/// Lists the built-in scenarios that may run on a live cluster.
+pub(super) fn live_scenarios() -> Vec<v1::Scenario> {
+    let live = builtins().iter().filter_map(|builtin| {
+        let scenario =
+            builtin.scenario().ok().filter(|it| admissible(builtin.name, builtin.text, it).is_empty())?;
+        let (name, scenario_toml) = (builtin.name.to_owned(), builtin.text.to_owned());
+        Some(v1::Scenario { name, description: scenario.description, scenario_toml })
+    });
+    live.collect()
+}
+
+fn unknown_scenario(name: &str) -> ApiError {
+    let known: Vec<_> = live_scenarios().into_iter().map(|scenario| scenario.name).collect();
+    let problem = format!("there is no scenario {name:?}; choose one of {}", known.join(", "));
+    ApiError::new(ErrorReason::UnknownScenario, problem)
+}
+
 /// Runs the drill and reports its outcome.
 async fn execute_drill(
     shared: Arc<NodeShared>,
@@ -208,14 +258,18 @@ async fn execute_drill(
     drill: DrillId,
     dial: DialMap,
     messages: mpsc::Sender<Result<v1::RunDrillResponse, ApiError>>,
+    followers: ProgressSender,
 ) {
     let PreparedDrill { scenario, spec, ip, api, .. } = prepared;
     let port = ip.probe_port().unwrap_or(80);
     let probes = HttpProbes::start(dial.resolve(SocketAddr::new(ip.address, port)));
     let drill_context = DrillContext { drill, me: format!("node {}", shared.me), spec, ip };
     let listener = messages.clone();
-    let mut listen =
-        move |progress: LiveDrillProgress| try_send(&listener, Message::Progress(progress_to_pb(progress)));
+    let mut listen = move |progress: LiveDrillProgress| {
+        let progress = progress_to_pb(progress);
+        followers.send_replace(Some((drill, progress.clone())));
+        try_send(&listener, Message::Progress(progress));
+    };
     let finished = live::run(&scenario, &drill_context, &api, &probes, &mut listen).await;
     drop(probes);
     let LiveDrillResult { outcome, report } = finished;

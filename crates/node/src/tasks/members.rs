@@ -4,7 +4,7 @@ use super::api::NodeBackend;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use twinsite_api::{ApiError, ErrorReason, Mutation};
+use twinsite_api::{ApiBackend, ApiError, ErrorReason, Mutation};
 use twinsite_controller::OperatorAction;
 use twinsite_model::{NodeId, Revision};
 
@@ -62,20 +62,20 @@ impl NodeBackend {
         node: NodeId,
     ) -> Result<(Revision, bool), ApiError> {
         self.require_leader()?;
-        let began = Instant::now();
+        let (began, dry_run) = (Instant::now(), mutation.dry_run);
         let state = self.shared.raft.state();
         let revision = if state.retired_nodes.contains(&node) {
             state.revision
         } else {
             self.may_remove(node, began + JUDGE_TIMEOUT).await?;
-            if node == self.shared.me {
+            if node == self.shared.me && !dry_run {
                 // The next leader removes this node, so that no election is needed.
                 twinsite_agents::transfer_leadership(self.shared.me, &self.shared.raft).await;
                 self.require_leader()?;
             }
             self.change(caller, mutation, OperatorAction::RetireNode(node)).await?
         };
-        Ok((revision, self.is_gone(node, began + ANSWER_TIMEOUT).await))
+        Ok((revision, !dry_run && self.is_gone(node, began + ANSWER_TIMEOUT).await))
     }
 
     async fn may_remove(&self, node: NodeId, until: Instant) -> Result<(), ApiError> {

@@ -32,14 +32,17 @@
 //! The controller task, lease tasks, reporter and membership reconciler are in `twinsite-agents`.
 
 mod acme;
+mod alarm_text;
 mod announcing;
 mod api;
 mod api_convert;
+mod api_health;
 mod assembly;
 mod callers;
 mod certificates;
 mod connections;
 mod drill_coordinator;
+mod drill_follower;
 mod drill_runner;
 mod dynamic_upstreams;
 mod floating_ip_deps;

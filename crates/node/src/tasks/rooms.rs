@@ -70,6 +70,7 @@ impl Proposer for LogProposer {
                 by: format!("node {}", self.name),
                 request: None,
                 expected_revision: None,
+                preconditions: Vec::new(),
                 command,
             };
             if leader == self.me {

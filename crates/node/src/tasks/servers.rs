@@ -1,6 +1,7 @@
 //! A node's listeners other than the proxy's: for peers, the public API, Prometheus and local meeting instances.
 
 use super::api::NodeBackend;
+use super::api_health::report_serving_status;
 use super::callers::{CallerAuthoriser, Port};
 use super::drill_runner::ClusterAccess;
 use super::incoming::incoming;
@@ -10,6 +11,7 @@ use super::tls_acceptor::secured;
 use super::{DrillCoordinator, metrics};
 use crate::error::NodeError;
 use crate::peer::{self, PeerServerDeps};
+use futures_util::FutureExt;
 use metrics_exporter_prometheus::PrometheusHandle;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tonic::service::InterceptorLayer;
+use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
 use twinsite_agents::{PeerRequestHandler, urgent_runtime};
 use twinsite_announce::AnnounceEndpoint;
@@ -65,7 +67,7 @@ async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, Nod
 
 /// Starts the servers, which run until cancelled.
 #[allow(clippy::too_many_arguments)] // all parts of a node are connected here
-pub(super) async fn start(
+pub(super) fn start(
     tasks: &mut JoinSet<()>,
     listeners: NodeListeners,
     loaded: &HostConfig,
@@ -96,7 +98,7 @@ pub(super) async fn start(
         .layer(InterceptorLayer::new(callers.clone().interceptor(Port::Peer)))
         .add_service(service(shared.raft.inbound(), PeerCheck::Certificate(cluster.clone())))
         .add_service(peer::serve(local));
-    let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials)?;
+    let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials, Port::Peer)?;
     let stopped = stop.clone().cancelled_owned();
     let serving = supervisor.permanent("the peer server", async move {
         if let Err(error) = peers.serve_with_incoming_shutdown(accepted, stopped).await {
@@ -108,25 +110,18 @@ pub(super) async fn start(
     let access =
         ClusterAccess { cluster, credentials: shared.credentials.clone(), dial: loaded.node.dial.clone() };
     let backend = Arc::new(NodeBackend::new(Arc::clone(shared), access));
-    let known = callers.clone();
-    let routes =
-        twinsite_api::services(backend, hub, Arc::new(move |certificates| known.caller(certificates)));
     let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_service_status("", tonic_health::ServingStatus::Serving).await;
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(twinsite_api::FILE_DESCRIPTOR_SET)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-        .build_v1()
-        .map_err(|error| NodeError::System {
-            what: "describe the API",
-            source: std::io::Error::other(error),
-        })?;
+    let reporting =
+        stop.clone().run_until_cancelled_owned(report_serving_status(Arc::clone(&backend), health));
+    tasks.spawn(supervisor.permanent("the health service", reporting.map(drop)));
+    let known = callers.clone();
+    let caller = Arc::new(move |certificates: &[_]| known.caller(certificates));
+    let routes = twinsite_api::routes(backend, hub, caller, with_reflection(Routes::new(health_service))?);
     let api = server()
+        .accept_http1(true)
         .layer(InterceptorLayer::new(callers.interceptor(Port::Api)))
-        .add_routes(routes)
-        .add_service(health_service)
-        .add_service(reflection);
-    let accepted = secured(incoming(listeners.api, "api"), &shared.credentials)?;
+        .add_routes(routes);
+    let accepted = secured(incoming(listeners.api, "api"), &shared.credentials, Port::Api)?;
     let stopped = stop.clone().cancelled_owned();
     tasks.spawn(supervisor.permanent("the API server", async move {
         if let Err(error) = api.serve_with_incoming_shutdown(accepted, stopped).await {
@@ -147,6 +142,19 @@ pub(super) async fn start(
         }));
     }
     Ok(())
+}
+
+/// Adds both versions of server reflection. Google's Python client knows only `v1alpha`.
+fn with_reflection(routes: Routes) -> Result<Routes, NodeError> {
+    let builder = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(twinsite_api::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let failed = |error| NodeError::System { what: "describe the API", source: std::io::Error::other(error) };
+    Ok(routes
+        .add_service(builder().build_v1().map_err(failed)?)
+        .add_service(builder().build_v1alpha().map_err(failed)?))
 }
 
 /// Returns a server builder for connections accepted by [`secured`].

@@ -1,6 +1,7 @@
 //! Accepts TLS connections with the current certificate. tonic's own server would keep the certificate that
 //! it started with.
 
+use super::callers::Port;
 use futures_util::stream::unfold;
 use futures_util::{Stream, StreamExt};
 use rustls::ServerConfig;
@@ -15,6 +16,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use twinsite_consensus::grpc::TlsError;
+use twinsite_host::identity::TlsCredentials;
 use twinsite_host::live_credentials::LiveCredentials;
 
 /// Handshake timeout, because a client that connects and sends no data holds a descriptor.
@@ -24,8 +26,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 struct Handshakes<S, C> {
     incoming: Pin<Box<S>>,
     under_way: JoinSet<Option<TlsStream<C>>>,
-    credentials: watch::Receiver<Arc<twinsite_host::identity::TlsCredentials>>,
+    credentials: watch::Receiver<Arc<TlsCredentials>>,
     config: Arc<ServerConfig>,
+    port: Port,
 }
 
 /// Returns the connections that have authenticated with a certificate of the cluster's CA. A slow handshake
@@ -33,14 +36,16 @@ struct Handshakes<S, C> {
 pub(super) fn secured<S, C>(
     incoming: S,
     credentials: &LiveCredentials,
+    port: Port,
 ) -> Result<impl Stream<Item = io::Result<TlsStream<C>>> + Send + use<S, C>, TlsError>
 where
     S: Stream<Item = io::Result<C>> + Send + 'static,
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut credentials = credentials.subscribe();
-    let config = credentials.borrow_and_update().server()?;
-    let first = Handshakes { incoming: Box::pin(incoming), under_way: JoinSet::new(), credentials, config };
+    let config = server_config(&credentials.borrow_and_update(), port)?;
+    let first =
+        Handshakes { incoming: Box::pin(incoming), under_way: JoinSet::new(), credentials, config, port };
     Ok(unfold(first, |mut this| async move {
         loop {
             tokio::select! {
@@ -57,11 +62,19 @@ where
     }))
 }
 
+fn server_config(credentials: &TlsCredentials, port: Port) -> Result<Arc<ServerConfig>, TlsError> {
+    let mut config = credentials.server()?;
+    if matches!(port, Port::Api) {
+        Arc::make_mut(&mut config).alpn_protocols.push(b"http/1.1".to_vec()); // for HTTP/JSON
+    }
+    Ok(config)
+}
+
 impl<S, C: AsyncRead + AsyncWrite + Unpin + Send + 'static> Handshakes<S, C> {
     fn begin(&mut self, stream: C) {
         // A receiver whose sender is gone has no changes.
         if self.credentials.has_changed().unwrap_or(false)
-            && let Ok(config) = self.credentials.borrow_and_update().server()
+            && let Ok(config) = server_config(&self.credentials.borrow_and_update(), self.port)
         {
             self.config = config;
         }

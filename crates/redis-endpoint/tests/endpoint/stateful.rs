@@ -78,7 +78,7 @@ fn a_change_of_connection_keeps_the_order_of_a_pipeline() {
 }
 
 #[test]
-fn a_transaction_runs_once_on_the_next_primary() {
+fn a_transaction_runs_once_when_its_replica_is_promoted() {
     let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else { return };
     let endpoint = Endpoint::before(&old);
     let mut client = endpoint.client();
@@ -92,7 +92,8 @@ fn a_transaction_runs_once_on_the_next_primary() {
     while !watcher.line("INFO errorstats").contains("READONLY") {
         assert!(begun.elapsed() < TIMEOUT, "the replica gets no transaction");
     }
-    endpoint.route.send_replace(Route::To { server: server_settings(&new), under: None });
+    // A new route could overtake the rejection, and the outcome would then be unknown.
+    assert_eq!(watcher.line("REPLICAOF NO ONE"), "+OK");
     assert_eq!([client.receive(), client.line("GET n")], [":1 :2", "2"]);
 }
 

@@ -200,7 +200,7 @@ impl Cluster {
         &self.layout
     }
 
-    /// The folder with all files: `cluster.toml`, `ca.pem`, `operator.pem`, `operator.key`, and one folder for
+    /// The folder with all files: `cluster.toml`, `ca.pem`, `operator.*` and `viewer.*`, and one folder for
     /// each process with its log.
     pub fn directory(&self) -> &Path {
         self.files.root()

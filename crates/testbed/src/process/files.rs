@@ -166,6 +166,7 @@ impl Files {
         write(&self.root.join("ca.pem"), authority.pem())?;
         let operator = authority.person(Role::Admin, &PersonName::new("demo")?)?;
         write_identity(&self.root, "operator", &operator)?;
+        write_identity(&self.root, "viewer", &authority.person(Role::Viewer, &PersonName::new("guest")?)?)?;
         if layout.https.is_some() {
             write_identity(&self.root, "tls", &authority.server("localhost")?)?;
         }

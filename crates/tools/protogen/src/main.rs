@@ -4,17 +4,19 @@ use prost::Message;
 use std::error::Error;
 use std::fs;
 use std::path::{Path, PathBuf};
-
-/// Each crate with generated code, and its file or folder in `proto/twinsite`.
-const SOURCES: [(&str, &str); 4] = [
-    ("api", "v1"),
-    ("consensus", "internal/v1/raft.proto"),
-    ("model", "internal/v1/log.proto"),
-    ("node", "internal/v1/node.proto"),
-];
+use tonic_prost_build::FileDescriptorSet;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    SOURCES.iter().try_for_each(|(name, source)| generate(name, source, &checked_in(name)))
+    crate_names()?.iter().try_for_each(|name| generate(name, &checked_in(name)))
+}
+
+/// The folder in which the build script leaves one descriptor set for each crate.
+fn descriptors() -> PathBuf {
+    Path::new(env!("OUT_DIR")).join("descriptors")
+}
+
+fn crate_names() -> std::io::Result<Vec<String>> {
+    fs::read_dir(descriptors())?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
 fn root() -> PathBuf {
@@ -25,17 +27,8 @@ fn checked_in(name: &str) -> PathBuf {
     root().join("crates").join(name).join("generated")
 }
 
-fn files_in(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let mut files =
-        fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
-    files.sort();
-    Ok(files)
-}
-
-fn generate(name: &str, source: &str, folder: &Path) -> Result<(), Box<dyn Error>> {
-    let source = root().join("proto/twinsite").join(source);
-    let files = if source.is_dir() { files_in(&source)? } else { vec![source] };
-    let descriptors = protox::compile(files, [root().join("proto")])?;
+fn generate(name: &str, folder: &Path) -> Result<(), Box<dyn Error>> {
+    let descriptors = FileDescriptorSet::decode(fs::read(descriptors().join(name))?.as_slice())?;
     fs::create_dir_all(folder)?;
     let mut builder = tonic_prost_build::configure().out_dir(folder).emit_rerun_if_changed(false);
     match name {
@@ -52,12 +45,16 @@ mod tests {
 
     #[test]
     fn generated_code_is_current() {
-        let contents = |folder: &Path| -> Vec<_> {
-            files_in(folder).unwrap().iter().map(|file| fs::read(file).unwrap()).collect()
+        let contents = |folder: &Path| -> std::collections::BTreeMap<_, _> {
+            fs::read_dir(folder)
+                .unwrap()
+                .flatten()
+                .map(|file| (file.file_name(), fs::read(file.path()).unwrap()))
+                .collect()
         };
-        for (name, source) in SOURCES {
+        for name in &crate_names().unwrap() {
             let fresh = tempfile::tempdir().unwrap();
-            generate(name, source, fresh.path()).unwrap();
+            generate(name, fresh.path()).unwrap();
             let is_current = contents(fresh.path()) == contents(&checked_in(name));
             assert!(
                 is_current,

@@ -13,7 +13,7 @@ use std::process::Command;
 const SHELLS: [(&str, &str); 3] =
     [("bash", "bash/twinsite"), ("zsh", "zsh/_twinsite"), ("fish", "fish/twinsite.fish")];
 /// The files that are packaged with the program.
-const SOURCES: [&str; 5] = ["README.md", "HA_SETUP.md", "SECURITY.md", "docs", "deploy"];
+const SOURCES: [&str; 6] = ["README.md", "HA_SETUP.md", "SECURITY.md", "docs", "deploy", "proto"];
 
 /// Arguments of `cargo xtask package`.
 #[derive(Args)]

@@ -16,6 +16,7 @@ fn redirects_and_responses() {
     assert_eq!(only("redir https://{host}{uri} permanent"), "redirect: /* -> 301 https://{host}{uri}");
     assert_eq!(only("redir * /b"), "redirect: /* -> 302 /b");
     assert_eq!(only("redir https://b.org{http.request.uri} 308"), "redirect: /* -> 308 https://b.org{uri}");
+    assert_eq!(only("respond <<END\na\nb\nEND"), "answer: /* -> 200 \"a\\nb\"");
     assert_eq!(only("respond 204"), "answer: /* -> 204 \"\"");
     assert_eq!(only("respond \"gone away\" 410"), "answer: /* -> 410 \"gone away\"");
     assert_eq!(only("respond 503 {\nbody later\n}"), "answer: /* -> 503 \"later\"");

@@ -126,7 +126,7 @@ fn answers() {
     in_site("respond a b c", "2:13", "too many arguments");
     in_site("respond x 204", "2:9", "has no body");
     in_site("respond x {\nclose\n}", "3:1", "option `close`");
-    in_site("respond \"a\nb\"", "2:9", "control character");
+    in_site("redir \"a\nb\"", "2:7", "control character");
     in_site("encode br", "2:8", "encoding `br`");
     in_site("encode {\ngzip 9\n}", "3:6", "twinsite chooses");
     in_site("encode {\nminimum_length 1\n}", "3:1", "512 bytes");

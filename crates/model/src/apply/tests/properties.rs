@@ -185,6 +185,7 @@ impl Draft {
             by: if self.by_person { "anna" } else { "controller" }.to_owned(),
             request: self.request.and_then(|id| crate::RequestId::new(format!("r{id}"))),
             expected_revision: (!self.fits && self.request.is_some()).then_some(Revision(self.number)),
+            preconditions: Vec::new(),
             command: self.command(state),
         }
     }

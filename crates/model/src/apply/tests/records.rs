@@ -4,7 +4,7 @@ use super::{
     ApplyResult, Cluster, Command, Effect, Event, Format, NewVerdict, NodeId, OperationKind, Proposal,
     Refusal, Revision, State, Token, Verdict, WallTime, ip, record_incarnation, samples, verdict,
 };
-use crate::ids::RequestId;
+use crate::request::RequestId;
 use crate::samples::upstream;
 use crate::state::{EVIDENCE_MAX, REQUESTS_MAX};
 use std::sync::Arc;

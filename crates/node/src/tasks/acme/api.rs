@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use twinsite_acme::{PrivateKey, read_chain};
 use twinsite_agents::NodeRuntime;
-use twinsite_api::{ApiError, ErrorReason, Mutation, v1};
+use twinsite_api::{ApiBackend, ApiError, ErrorReason, Mutation, v1};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::OperatorAction;
 use twinsite_model::acme::{AcmeCommand, HostNames};
@@ -107,9 +107,10 @@ impl NodeBackend {
         if !ordered.iter().any(|wanted| hosts.covers_all(wanted)) {
             return Err(invalid(Refusal::UnknownCertificate(hosts).to_string()));
         }
-        keys::share(&self.shared, &key)
-            .await
-            .map_err(|error| ApiError::new(ErrorReason::Unavailable, error))?;
+        if !mutation.dry_run {
+            let shared = keys::share(&self.shared, &key).await;
+            shared.map_err(|error| ApiError::new(ErrorReason::Unavailable, error))?;
+        }
         let command = AcmeCommand::Import { hosts, certificate: Arc::new(certificate) };
         self.change(caller, mutation, OperatorAction::Acme(command)).await
     }

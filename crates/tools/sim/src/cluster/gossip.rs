@@ -83,6 +83,7 @@ impl Proposer for LogProposer {
                 by: format!("node {}", self.end.node),
                 request: None,
                 expected_revision: None,
+                preconditions: Vec::new(),
                 command,
             };
             if leader == self.end.node {

@@ -236,7 +236,13 @@ impl SimulationRun {
 }
 
 pub(super) async fn operate(controller_task: &ControllerHandle, action: OperatorAction) -> RequestOutcome {
-    let request = OperatorRequest { by: "ada".to_owned(), request: None, expected_revision: None, action };
+    let request = OperatorRequest {
+        by: "ada".to_owned(),
+        request: None,
+        expected_revision: None,
+        preconditions: Vec::new(),
+        action,
+    };
     match controller_task.operator(request).await {
         Ok(Ok(answer)) => {
             let (OperatorAnswer::Done { revision }
@@ -256,6 +262,7 @@ async fn propose(raft: &Raft, request: RequestId, command: Command) -> RequestOu
         by: "sim".to_owned(),
         request: Some(request.clone()),
         expected_revision: None,
+        preconditions: Vec::new(),
         command,
     };
     match raft.propose(&proposal).await {

@@ -11,6 +11,7 @@ fn spec(keys: &str) -> ClusterSpec {
 
 #[test]
 fn each_key_requires_format_11() {
+    assert_eq!(spec(r#"respond.body = "a\nb""#).required_format(), Format::API);
     assert!(spec("match.methods = ['GET']").required_format() < Format::WEB);
     for keys in [
         "normalize_path = true",

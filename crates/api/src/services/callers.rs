@@ -1,0 +1,73 @@
+//! Identifies the caller of a request, and checks its role.
+
+use super::Context;
+use crate::error::{ApiError, ErrorReason, LeaderHint};
+use crate::forward::ForwardedCaller;
+use tonic::{Request, Status};
+use twinsite_model::{Principal, Role};
+
+/// An authorised caller.
+pub(super) struct Caller {
+    pub(super) principal: Principal,
+    /// The principal and its address, as the journal records them.
+    pub(super) description: String,
+}
+
+/// Checks that a caller is still authorised.
+pub(super) type AuthorisationCheck = Box<dyn Fn() -> Result<(), ApiError> + Send + Sync>;
+
+impl Context {
+    /// Checks that the caller has the `needed` role, and returns its description.
+    pub(super) fn caller<T>(&self, request: &Request<T>, needed: Role) -> Result<String, Status> {
+        Ok(self.authorise(&head(request), needed)?.description)
+    }
+
+    /// Checks that the caller has the `needed` role. Every call needs a certificate, even a read.
+    pub(super) fn authorise(&self, request: &Request<()>, needed: Role) -> Result<Caller, ApiError> {
+        let mut principal = (self.caller)(&request.peer_certs().unwrap_or_default())?;
+        let mut address = request.remote_addr().map(|address| address.ip());
+        if let Some(forwarded) = ForwardedCaller::read(request.metadata()) {
+            self.may_forward(&principal, needed)?;
+            (principal, address) = ((self.caller)(&[forwarded.certificate])?, forwarded.address);
+        }
+        if principal.role() < needed {
+            let problem =
+                format!("{principal} may not do this: a certificate with role {needed} is required");
+            return Err(ApiError::new(ErrorReason::PermissionDenied, problem));
+        }
+        let description =
+            address.map_or_else(|| principal.to_string(), |ip| format!("{principal} from {ip}"));
+        Ok(Caller { principal, description })
+    }
+
+    /// Checks that the sender may call in another's name. A voter could become the leader, so it gains no rights by
+    /// that. A node without a vote stays within its own role.
+    fn may_forward(&self, sender: &Principal, needed: Role) -> Result<(), ApiError> {
+        let Principal::Node(sender_id) = sender else {
+            let problem = format!("{sender} may not forward calls: only nodes do that");
+            return Err(ApiError::new(ErrorReason::PermissionDenied, problem));
+        };
+        let state = self.backend.local_state();
+        let node = |id| state.spec.as_ref().and_then(|spec| spec.node(id));
+        if needed <= sender.role() || node(*sender_id).is_some_and(|node| node.kind.votes()) {
+            return Ok(());
+        }
+        let me = node(self.backend.me().0);
+        Err(ApiError::not_leader(me.map(|me| LeaderHint {
+            node: me.id,
+            name: me.name.to_string(),
+            api: me.api,
+        })))
+    }
+
+    /// Returns a check for long-running calls, because a certificate can be withdrawn during the call.
+    pub(super) fn still_allowed<T>(&self, request: &Request<T>) -> AuthorisationCheck {
+        let (caller, certificates) = (self.caller.clone(), request.peer_certs().unwrap_or_default());
+        Box::new(move || caller(&certificates).map(drop))
+    }
+}
+
+/// Returns a request without its message, so that the checks are compiled once for all calls.
+pub(super) fn head<T>(request: &Request<T>) -> Request<()> {
+    Request::from_parts(request.metadata().clone(), request.extensions().clone(), ())
+}
