@@ -1,6 +1,8 @@
 //! `client.toml`: the connection settings that commands use.
 
 use crate::error::CliError;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::net::SocketAddr;
@@ -10,10 +12,10 @@ use twinsite_api::{Client, ClientOptions};
 use twinsite_consensus::TokioRuntime;
 use twinsite_host::certificate_status::{CertificateProblem, CertificateStatus};
 use twinsite_host::config::{FILE_BYTES_MAX, TlsConfig};
-use twinsite_host::identity::server_name;
+use twinsite_host::identity::{caller, server_name};
 use twinsite_host::live_credentials;
-use twinsite_model::ClusterName;
 use twinsite_model::dial::DialMap;
+use twinsite_model::{ClusterName, Principal};
 use twinsite_testbed::lab::{self, LabError, leftovers};
 use twinsite_text::{Diagnostic, FileError, read_toml};
 
@@ -95,6 +97,13 @@ impl ClientFile {
             },
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Returns the holder of the certificate.
+    pub fn principal(&self) -> Result<Principal, CliError> {
+        let credentials = live_credentials::of_command(&self.tls)?;
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(credentials.cert()).flatten().collect();
+        Ok(caller(&self.cluster, &certificates)?)
     }
 
     /// Writes the file.

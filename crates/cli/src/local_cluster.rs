@@ -86,6 +86,8 @@ pub struct LocalCluster {
     pub cluster: Cluster,
     /// The API client.
     pub api: DrillApi,
+    /// The settings of that client.
+    pub file: ClientFile,
 }
 
 impl LocalCluster {
@@ -98,7 +100,7 @@ impl LocalCluster {
         client_file::point_demo_at(&cluster.directory().join(CLIENT_FILE))?;
         let api = DrillApi::local(client_file::client(&file)?, cluster.layout());
         wait_until_healthy(&api).await?;
-        Ok(Self { cluster, api })
+        Ok(Self { cluster, api, file })
     }
 
     /// Stops the cluster gracefully.

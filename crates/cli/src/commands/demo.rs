@@ -1,12 +1,14 @@
 //! `twinsite demo`: runs a whole cluster on this machine, to explore and to break on purpose.
 
 use super::arguments::DemoArguments;
+use super::console;
 use crate::error::{CliError, Exit};
 use crate::local_cluster::{self, LocalCluster};
 use crate::progress::ProgressLine;
 use crate::signals::Interrupts;
 use crate::{output, scenarios};
 use std::sync::Arc;
+use twinsite_console::ConsoleServer;
 use twinsite_drill::client::DrillApi;
 use twinsite_drill::engine;
 use twinsite_drill::scenario::Scenario;
@@ -15,9 +17,19 @@ use twinsite_testbed::lab::LabNetwork;
 use twinsite_testbed::layout::{ClusterShape, Family, NetworkMode};
 use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher};
 
+/// `twinsite demo`.
+pub(super) fn run(arguments: &DemoArguments) -> Result<Exit, CliError> {
+    if arguments.list {
+        return scenarios::list("SCENARIO", arguments.json);
+    }
+    let console = console::bind(0)?;
+    let lab = enter_lab(arguments)?;
+    super::block_on(run_cluster(arguments, lab, console))
+}
+
 /// Creates the lab, if requested, and enters its client namespace. Must run before the runtime starts threads.
-pub(super) fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<LabNetwork>>, CliError> {
-    if !arguments.lab || arguments.list {
+fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<LabNetwork>>, CliError> {
+    if !arguments.lab {
         return Ok(None);
     }
     let scenario = arguments.scenario.as_deref().map(scenarios::load).transpose()?;
@@ -33,10 +45,11 @@ fn shape(arguments: &DemoArguments, scenario: Option<&Scenario>) -> ClusterShape
 }
 
 /// Starts the cluster. Then prints its changes until Ctrl-C, or runs a scenario and exits.
-pub(super) async fn run(arguments: DemoArguments, lab: Option<Arc<LabNetwork>>) -> Result<Exit, CliError> {
-    if arguments.list {
-        return scenarios::list("SCENARIO", arguments.json);
-    }
+async fn run_cluster(
+    arguments: &DemoArguments,
+    lab: Option<Arc<LabNetwork>>,
+    console: ConsoleServer,
+) -> Result<Exit, CliError> {
     let scenario =
         arguments.scenario.as_deref().map(scenarios::load).transpose()?.map(|chosen| chosen.scenario);
     let as_client = lab.as_ref().map(|lab| format!("{} ", lab.as_client())).unwrap_or_default();
@@ -53,7 +66,7 @@ pub(super) async fn run(arguments: DemoArguments, lab: Option<Arc<LabNetwork>>) 
         launcher,
         directory: arguments.directory.clone(),
         profile: local_cluster::profile(arguments.profile.map(Profile::from), scenario.as_ref()),
-        shape: shape(&arguments, scenario.as_ref()),
+        shape: shape(arguments, scenario.as_ref()),
         lab,
     };
     let progress = ProgressLine::new();
@@ -62,8 +75,10 @@ pub(super) async fn run(arguments: DemoArguments, lab: Option<Arc<LabNetwork>>) 
         started = LocalCluster::start(options, &progress) => started?,
         () = interrupts.next() => return Ok(Exit::Refused), // dropping the future stops all started processes
     };
+    let (welcome, file) = (introduction(&local.cluster, &as_client, &console.url()), local.file.clone());
     let outcome = tokio::select! {
-        outcome = run_or_follow(&arguments, scenario.as_ref(), &mut local, &progress, &as_client) => outcome,
+        outcome = run_or_follow(arguments, scenario.as_ref(), &mut local, &progress, &welcome) => outcome,
+        error = console::serve(console, &file) => Err(error),
         () = interrupts.next() => Ok(Exit::Done),
     };
     progress.show("ending all processes");
@@ -77,11 +92,11 @@ async fn run_or_follow(
     scenario: Option<&Scenario>,
     local: &mut LocalCluster,
     progress: &ProgressLine,
-    as_client: &str,
+    welcome: &str,
 ) -> Result<Exit, CliError> {
-    let LocalCluster { cluster, api } = local;
+    let LocalCluster { cluster, api, .. } = local;
     let Some(scenario) = scenario else {
-        return follow(cluster, api, progress, as_client).await;
+        return follow(api, progress, welcome).await;
     };
     let options = engine::DrillOptions { runs: arguments.runs, ..engine::DrillOptions::default() };
     let mut on_progress = |at: engine::DrillProgress| {
@@ -99,16 +114,11 @@ async fn run_or_follow(
 }
 
 /// Prints suggested commands, then every change.
-async fn follow(
-    cluster: &Cluster,
-    api: &DrillApi,
-    progress: &ProgressLine,
-    as_client: &str,
-) -> Result<Exit, CliError> {
+async fn follow(api: &DrillApi, progress: &ProgressLine, welcome: &str) -> Result<Exit, CliError> {
     let mut changes = local_cluster::watch(api).await?;
     let names = api.names().await;
     progress.end();
-    output::line(&introduction(cluster, as_client))?;
+    output::line(welcome)?;
     while let Some(change) = changes.recv().await {
         output::line(&crate::commands::events::line(&names, &change))?;
     }
@@ -116,11 +126,12 @@ async fn follow(
 }
 
 /// Returns the welcome text. `as_client` is the prefix that runs a command where the cluster is reachable.
-fn introduction(cluster: &Cluster, as_client: &str) -> String {
+fn introduction(cluster: &Cluster, as_client: &str, console: &str) -> String {
     let layout = cluster.layout();
     format!(
         "All healthy: {cluster}.\n\n\
-         The floating address is http://{floating}\n\n\
+         The floating address is http://{floating}\n\
+         The console is at {console}\n\n\
          Try, in another terminal:\n\
          \x20 {as_client}curl -s -H 'x-twinsite-trace: 1' -i http://{floating}/health\n\
          \x20 twinsite status\n\

@@ -1,5 +1,6 @@
 //! The lab's supervisor process. It reports start-up progress to the terminal, or to `twinsite lab up` as lines of JSON.
 
+use super::console;
 use super::lab_arguments::UpArguments;
 use crate::error::{CliError, Exit};
 use crate::local_cluster::{self, CLIENT_FILE, write_client_file};
@@ -13,6 +14,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::oneshot;
+use twinsite_console::ConsoleServer;
 use twinsite_drill::client::DrillApi;
 use twinsite_drill::persistent_lab::{ControlSocket, LabClaim, LabName, LabRegistry, LabSupervisor};
 use twinsite_host::telemetry;
@@ -58,6 +60,8 @@ pub(super) struct LabDetails {
     pub floating: SocketAddr,
     /// The floating address with the HTTPS port, if the lab serves HTTPS.
     pub https: Option<SocketAddr>,
+    /// URL of the console, with its secret.
+    pub console: String,
     /// Client file for the lab's cluster.
     pub client_file: PathBuf,
     /// Folder with one subfolder per process, which holds its log.
@@ -79,7 +83,8 @@ impl LabDetails {
         let [one, other] = [0, 1].map(|at| self.sites.get(at).map_or("SITE", SiteName::as_str));
         format!(
             "The lab `{lab}` is up and healthy: {what}.\n\n\
-             The floating address is http://{floating}{https}, on the lab's private network.\n\n\
+             The floating address is http://{floating}{https}, on the lab's private network.\n\
+             The console is at {console}\n\n\
              Try:\n\
              \x20 export TWINSITE_CLIENT={client}\n\
              \x20 twinsite status\n\
@@ -93,6 +98,7 @@ impl LabDetails {
              The processes' folders and logs are in {directory}\n\
              (`twinsite` is {program}.)",
             https = self.https.map(|at| format!(" and https://{at}")).unwrap_or_default(),
+            console = self.console,
             lab = self.name,
             what = self.what,
             floating = self.floating,
@@ -182,7 +188,7 @@ pub(super) fn print(ready: &LabDetails, json: bool) -> Result<(), CliError> {
     if !json {
         return output::line(&ready.introduction());
     }
-    let LabDetails { name, pid, floating, client_file, directory, clients, .. } = ready;
+    let LabDetails { name, pid, floating, client_file, directory, clients, console, .. } = ready;
     output::json(&serde_json::json!({
         "name": name,
         "pid": pid,
@@ -190,6 +196,7 @@ pub(super) fn print(ready: &LabDetails, json: bool) -> Result<(), CliError> {
         "client_file": client_file,
         "directory": directory,
         "clients": clients,
+        "console": console,
     }))
 }
 
@@ -262,6 +269,7 @@ fn run_lab(
     let mut layout = Layout::on(NetworkMode::Lab, 0, options.profile, &options.shape, options.store.clone());
     layout.cluster = arguments.name.clone();
     let claim = LabRegistry::default().claim(&arguments.name, &layout)?;
+    let console = console::bind(0)?;
     let lab = LabNetwork::up(&layout)?;
     // Applies to this thread and to all threads that the runtime starts.
     lab.enter()?;
@@ -269,7 +277,7 @@ fn run_lab(
     let options =
         ClusterOptions { directory: Some(claim.found().files()), lab: Some(Arc::clone(&lab)), ..options };
     let runtime = runtime()?;
-    let ended = runtime.block_on(run_until_stopped(options, &claim, &lab, listener));
+    let ended = runtime.block_on(run_until_stopped(options, &claim, &lab, listener, console));
     runtime.shutdown_timeout(std::time::Duration::from_millis(200));
     // Stop any shells opened in the lab, and the processes that they started.
     let left = leftovers::kill_processes_in(&namespaces);
@@ -287,6 +295,7 @@ async fn run_until_stopped(
     claim: &LabClaim,
     lab: &Arc<LabNetwork>,
     listener: &mut StartupObserver,
+    console: ConsoleServer,
 ) -> Result<Exit, CliError> {
     let found = claim.found();
     let gone = listener.parent_exited();
@@ -297,10 +306,10 @@ async fn run_until_stopped(
         client_file::point_demo_at(&cluster.directory().join(CLIENT_FILE))?;
         local_cluster::wait_until_healthy(&DrillApi::local(client_file::client(&file)?, cluster.layout()))
             .await?;
-        Ok::<_, CliError>(cluster)
+        Ok::<_, CliError>((cluster, file))
     };
     let mut interrupts = Interrupts::new();
-    let cluster = tokio::select! {
+    let (cluster, file) = tokio::select! {
         started = start => started?,
         // Dropping the future stops all started processes.
         () = interrupts.next() => return Ok(Exit::Refused),
@@ -317,6 +326,7 @@ async fn run_until_stopped(
         what: local_cluster::describe(layout),
         floating: layout.floating,
         https: layout.https.as_ref().map(|_| SocketAddr::new(layout.floating.ip(), HTTPS_PORT)),
+        console: console.url(),
         client_file: found.client_file(),
         directory: found.files(),
         clients: lab.clients(),
@@ -326,6 +336,7 @@ async fn run_until_stopped(
     })?;
     tokio::select! {
         () = keeper.serve(&mut control) => {}
+        error = console::serve(console, &file) => tracing::error!(%error, "console failed"),
         () = interrupts.next() => {}
     }
     drop(control);

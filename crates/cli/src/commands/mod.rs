@@ -12,6 +12,7 @@ mod check;
 mod cleanup;
 mod confirm;
 mod connect;
+mod console;
 mod demo;
 #[cfg(test)]
 mod documented;
@@ -58,6 +59,7 @@ pub mod spec_arguments;
 mod specs;
 mod status;
 pub mod tools;
+mod top;
 pub mod tree;
 mod upstreams;
 
@@ -69,10 +71,8 @@ use clap::CommandFactory;
 use maintenance_arguments::MembersCommand;
 use std::io;
 use std::process::ExitCode;
-use std::sync::Arc;
 use tree::{CliArguments, CliCommand};
 use twinsite_model::MoveKind;
-use twinsite_testbed::lab::LabNetwork;
 use twinsite_testbed::meeting::{self, MeetingConfig};
 
 impl From<Exit> for ExitCode {
@@ -117,21 +117,24 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Sim(_) | CliCommand::CompareFailover(_) => Err(tools::exec()),
         CliCommand::Lab(command) => lab::run(&command),
         CliCommand::Drill(command) => drill::run(&command),
+        CliCommand::Console(arguments) => console::run(&arguments),
+        CliCommand::Demo(arguments) => demo::run(&arguments),
         CliCommand::Schema(arguments) => schema::run(&arguments),
         CliCommand::Render(command) => render::run(&command),
         CliCommand::Janitor(arguments) => Ok(cleanup::run(&arguments)),
         command => {
             enter_cluster_network(&command)?;
-            let lab = match &command {
-                CliCommand::Demo(arguments) => demo::enter_lab(arguments)?,
-                _ => None,
-            };
-            let runtime = runtime()?;
-            let outcome = runtime.block_on(run_async(command, lab));
-            runtime.shutdown_timeout(std::time::Duration::from_millis(200));
-            outcome
+            block_on(run_async(command))
         }
     }
+}
+
+/// Runs a command on a new runtime, and does not wait long for the tasks that it leaves.
+fn block_on(command: impl Future<Output = Result<Exit, CliError>>) -> Result<Exit, CliError> {
+    let runtime = runtime()?;
+    let outcome = runtime.block_on(Box::pin(command));
+    runtime.shutdown_timeout(std::time::Duration::from_millis(200));
+    outcome
 }
 
 /// Enters the network namespace of the command's cluster. A command with a cluster's folder must not end up in an unrelated lab.
@@ -148,9 +151,9 @@ fn enter_cluster_network(command: &CliCommand) -> Result<(), CliError> {
         .map_or(Ok(()), |file| file.enter())
 }
 
-async fn run_async(command: CliCommand, lab: Option<Arc<LabNetwork>>) -> Result<Exit, CliError> {
+async fn run_async(command: CliCommand) -> Result<Exit, CliError> {
     match command {
-        CliCommand::Demo(arguments) => Box::pin(demo::run(arguments, lab)).await,
+        CliCommand::Top(arguments) => top::run(&arguments).await,
         CliCommand::Status(arguments) => status::run(&arguments).await,
         CliCommand::Watch(arguments) => events::watch(&arguments).await,
         CliCommand::Events(arguments) => events::list(&arguments).await,
@@ -191,6 +194,8 @@ async fn run_async(command: CliCommand, lab: Option<Arc<LabNetwork>>) -> Result<
             Ok(Exit::Done)
         }
         CliCommand::Adapt(_)
+        | CliCommand::Console(_)
+        | CliCommand::Demo(_)
         | CliCommand::Check(_)
         | CliCommand::Init(_)
         | CliCommand::Certify(_)

@@ -12,6 +12,7 @@ use super::bootstrap::{
 use super::bundle::BundleArguments;
 use super::certificates_arguments::CertificatesCommand;
 use super::cleanup::CleanupArguments;
+use super::console::ConsoleArguments;
 use super::drill_arguments::DrillCommand;
 use super::lab_arguments::LabCommand;
 use super::maintenance_arguments::{MembersCommand, UpstreamCommand};
@@ -94,6 +95,13 @@ pub enum CliCommand {
     RedisEndpoint(NodeArguments),
     /// Show the floating IP owners, node and upstream health, and whether failover is possible now
     Status(StatusArguments),
+    /// Open the cluster's live page in a browser, with the rights of your certificate
+    Console(ConsoleArguments),
+    /// Show the cluster's live overview in the terminal
+    #[command(after_help = "Examples:
+  twinsite top
+  twinsite top | cat      print it once")]
+    Top(QueryArguments),
     /// Print the cluster's changes as they happen
     Watch(WatchArguments),
     /// List recent moves of the floating IPs, with the duration of each step
@@ -212,6 +220,7 @@ pub(super) fn client_of(command: &CliCommand) -> Option<&ClientArguments> {
     Some(match command {
         CliCommand::Status(arguments) => &arguments.client,
         CliCommand::Watch(arguments) => &arguments.client,
+        CliCommand::Console(arguments) => &arguments.client,
         CliCommand::Explain(arguments) => &arguments.client,
         CliCommand::Switchover(arguments) | CliCommand::Failover(arguments) => &arguments.client,
         CliCommand::Abort(arguments) => &arguments.client,
@@ -220,6 +229,7 @@ pub(super) fn client_of(command: &CliCommand) -> Option<&ClientArguments> {
         CliCommand::Backup(arguments) => &arguments.client,
         CliCommand::Events(arguments)
         | CliCommand::Rto(arguments)
+        | CliCommand::Top(arguments)
         | CliCommand::Resume(arguments)
         | CliCommand::Redis(RedisSubcommand::Show(arguments))
         | CliCommand::Breaker(BreakerCommand::Reset(arguments))

@@ -1,0 +1,104 @@
+//! Each floating IP: its owner, the external probes, and the forecast of a failover.
+
+use super::{Fact, Severity, Sources, counted, duration};
+use serde::Serialize;
+use twinsite_api::v1;
+
+/// The state of one floating IP.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct AddressSummary {
+    pub name: String,
+    pub address: String,
+    /// The address's own revision, on which actions depend.
+    pub revision: u64,
+    pub owner_node: Option<String>,
+    pub owner_site: Option<String>,
+    pub owner: Fact,
+    /// Whether the external probes reach the owner.
+    pub served: Fact,
+    pub failover: Fact,
+    /// The target of the running move.
+    pub moving: Option<String>,
+}
+
+pub(super) fn summaries(sources: &Sources<'_>) -> Vec<AddressSummary> {
+    let summary = |ip: &v1::FloatingIpState| AddressSummary {
+        name: ip.name.clone(),
+        address: ip.address.clone(),
+        revision: ip.revision,
+        owner_node: ip.owner.as_ref().map(|owner| owner.node_name.clone()),
+        owner_site: ip.owner.as_ref().map(|owner| owner.site.clone()),
+        owner: owner(sources, ip),
+        served: served(sources, ip),
+        failover: failover(sources, ip),
+        moving: ip.operation.as_ref().map(|operation| operation.target_name.clone()),
+    };
+    sources.state.floating_ips.iter().map(summary).collect()
+}
+
+fn owner(sources: &Sources<'_>, ip: &v1::FloatingIpState) -> Fact {
+    let Some(owner) = &ip.owner else { return Severity::Critical.of("No owner") };
+    let place = format!("{} at {}", owner.node_name, owner.site);
+    if !sources.is_up(owner.node) {
+        Severity::Critical.of(format!("{place}, which does not respond"))
+    } else if sources.newest.has_quorum {
+        Severity::Good.of(format!("{place}, for {}", duration(sources.now_ms.saturating_sub(owner.since_ms))))
+    } else {
+        Severity::Unknown.of(format!("{place}, when there last was a quorum"))
+    }
+}
+
+fn served(sources: &Sources<'_>, ip: &v1::FloatingIpState) -> Fact {
+    let Some(health) = sources.leader_health() else {
+        return Severity::Unknown.of("Unknown without the leader");
+    };
+    let truth = health.truths.iter().find(|truth| truth.floating_ip == ip.name);
+    let probes = truth.map_or(&[][..], |truth| &truth.outside);
+    let owner = ip.owner.as_ref().map(|owner| owner.node);
+    let reached = probes.iter().filter(|probe| probe.node.is_some() && probe.node == owner).count();
+    let Some(miss) = probes.iter().find(|probe| probe.node.is_none() || probe.node != owner) else {
+        return match (reached, owner) {
+            (_, None) => Severity::Critical.of("No: the address has no owner"),
+            (0, _) => Severity::Unknown.of("No node has probed it yet"),
+            _ => Severity::Good.of(format!("Yes, seen by {}", counted(reached, "node"))),
+        };
+    };
+    let result = if miss.node.is_some() {
+        format!("reaches {}", miss.node_name)
+    } else {
+        format!("gets: {}", miss.silent)
+    };
+    if reached == 0 {
+        Severity::Critical.of(format!("No: {} {result}", miss.asked_by))
+    } else {
+        Severity::Good.of(format!(
+            "Yes, seen by {reached} of {} nodes; {} {result}",
+            probes.len(),
+            miss.asked_by
+        ))
+    }
+}
+
+fn failover(sources: &Sources<'_>, ip: &v1::FloatingIpState) -> Fact {
+    if !sources.newest.has_quorum {
+        return Severity::Critical.of("Not possible without a quorum");
+    }
+    if ip.operation.is_some() {
+        return Severity::Warning.of("A move is in progress");
+    }
+    let explanation =
+        sources.leader.and_then(|leader| leader.explanations.iter().find(|it| it.floating_ip == ip.name));
+    let forecast = explanation.and_then(|explanation| explanation.failover.as_ref());
+    match forecast.and_then(|forecast| Some((forecast.possible?, forecast))) {
+        None => Severity::Unknown.of("Unknown without the leader"),
+        Some((false, forecast)) => {
+            Severity::Warning.of(format!("Not possible: {}", forecast.why_not.join("; ")))
+        }
+        Some((true, forecast)) => Severity::Good.of(format!(
+            "Possible, to {}: about {} after a crash, {} after silence",
+            forecast.target_name,
+            duration(forecast.after_crash_ms),
+            duration(forecast.after_silence_ms)
+        )),
+    }
+}

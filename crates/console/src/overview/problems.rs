@@ -1,0 +1,125 @@
+//! Conditions that need an operator, each with its remedy.
+
+use super::{Observations, Severity, Sources, duration};
+use serde::Serialize;
+use twinsite_api::v1;
+
+/// Alarms that users notice.
+const CRITICAL_ALARMS: [&str; 7] = [
+    "not-served",
+    "not-verified",
+    "failover-pending",
+    "address-conflict",
+    "drift",
+    "media-lost",
+    "redis-missing",
+];
+/// Maximum number of names in one line.
+const NAMES_MAX: usize = 5;
+
+/// A condition that needs an operator. Commands in its texts stand between backticks.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Problem {
+    pub severity: Severity,
+    pub title: String,
+    pub consequence: String,
+    pub remedy: String,
+    /// The page's action that repairs it.
+    pub action: Option<Repair>,
+}
+
+/// An action of the page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Repair {
+    Resume,
+    ResetBreaker,
+    Failover,
+}
+
+fn problem(severity: Severity, title: String, consequence: &str, remedy: &str) -> Problem {
+    Problem { severity, title, consequence: consequence.to_owned(), remedy: remedy.to_owned(), action: None }
+}
+
+pub(super) fn unreachable(observations: &Observations) -> Problem {
+    let errors =
+        observations.nodes.iter().filter_map(|(at, view)| Some(format!("{at} ({})", view.as_ref().err()?)));
+    problem(
+        Severity::Critical,
+        format!("No response from {}", list(errors.collect())),
+        "The nodes are down, or this host cannot reach them. The service may still work.",
+        "Check the network and the certificate, then run `systemctl status twinsite-node` on the hosts.",
+    )
+}
+
+/// Returns all problems, the most severe first.
+pub(super) fn all(sources: &Sources<'_>) -> Vec<Problem> {
+    let state = sources.state;
+    let alarms = sources.leader_health().map_or(&[][..], |health| &health.alarms);
+    let mut found: Vec<_> = alarms.iter().map(|alarm| of_alarm(alarm, state)).collect();
+    let missing =
+        list(state.nodes.iter().filter(|it| !sources.is_up(it.id)).map(|it| it.name.clone()).collect());
+    if !sources.newest.has_quorum {
+        let title = if missing.is_empty() {
+            "The nodes do not reach each other".to_owned()
+        } else {
+            format!("Missing: {missing}")
+        };
+        found.push(problem(
+            Severity::Critical,
+            title,
+            "Without a quorum, the owner's lease expires, and no other node can take over.",
+            "Start the missing nodes with `systemctl start twinsite-node`, or repair their network. \
+             Only if they are permanently lost, run `twinsite recover` on a surviving node.",
+        ));
+    } else if !missing.is_empty() && !alarms.iter().any(|alarm| alarm.name == "redundancy-lost") {
+        // The leader raises its alarm only after a delay, and only for voters.
+        let remedy = "Run `systemctl status twinsite-node` on those hosts.";
+        found.push(problem(
+            Severity::Warning,
+            format!("Missing: {missing}"),
+            "The cluster has less redundancy.",
+            remedy,
+        ));
+    }
+    let unhealthy = state.upstreams.iter().filter(|upstream| upstream.verdict() == v1::Verdict::Unhealthy);
+    let unhealthy = list(unhealthy.map(|upstream| upstream.name.clone()).collect());
+    if !unhealthy.is_empty() {
+        let (title, remedy) =
+            (format!("Unhealthy: {unhealthy}"), "`twinsite upstream list` shows the evidence.");
+        found.push(problem(Severity::Warning, title, "An unhealthy upstream gets no new rooms.", remedy));
+    }
+    if let Some(pause) = &state.pause {
+        let reason = if pause.reason.is_empty() { String::new() } else { format!(": {}", pause.reason) };
+        let rest = duration(pause.until_ms.saturating_sub(sources.now_ms));
+        let title = format!("Paused for another {rest} by {}{reason}", pause.by);
+        let paused = problem(
+            Severity::Warning,
+            title,
+            "A failed owner is not replaced.",
+            "`twinsite resume` ends the pause.",
+        );
+        found.push(Problem { action: Some(Repair::Resume), ..paused });
+    }
+    let (critical, others): (Vec<_>, Vec<_>) =
+        found.into_iter().partition(|it| it.severity == Severity::Critical);
+    [critical, others].concat()
+}
+
+fn of_alarm(alarm: &v1::Alarm, state: &v1::State) -> Problem {
+    let severity =
+        if CRITICAL_ALARMS.contains(&alarm.name.as_str()) { Severity::Critical } else { Severity::Warning };
+    let action = match alarm.name.as_str() {
+        "breaker-open" => Some(Repair::ResetBreaker),
+        "not-served" if state.pause.is_some() => Some(Repair::Resume),
+        "not-served" => Some(Repair::Failover),
+        _ => None,
+    };
+    Problem { action, ..problem(severity, alarm.title.clone(), &alarm.consequence, &alarm.remedy) }
+}
+
+fn list(mut names: Vec<String>) -> String {
+    let more = names.len().saturating_sub(NAMES_MAX);
+    names.truncate(NAMES_MAX);
+    names.join(", ") + &if more > 0 { format!(" and {more} more") } else { String::new() }
+}

@@ -1,0 +1,129 @@
+use super::problems::Repair;
+use super::{NodeView, Observations, Overview, Severity};
+use crate::terminal;
+use std::net::SocketAddr;
+use twinsite_api::v1;
+
+const SITES: [&str; 3] = ["gra", "sbg", "wit"];
+
+/// Returns the view of one of three nodes. Node 1 owns the address.
+fn view(node: u64, leader: u64, term: u64) -> NodeView {
+    let nodes = (1..).zip(SITES).map(|(id, site)| v1::NodeState {
+        id,
+        name: format!("{site}-1"),
+        site: site.to_owned(),
+        ..v1::NodeState::default()
+    });
+    let owner =
+        v1::Owner { node: 1, node_name: "gra-1".to_owned(), site: "gra".to_owned(), ..v1::Owner::default() };
+    let ip = v1::FloatingIpState {
+        name: "public".to_owned(),
+        owner: Some(owner),
+        ..v1::FloatingIpState::default()
+    };
+    let state =
+        v1::State { revision: term, nodes: nodes.collect(), floating_ips: vec![ip], ..v1::State::default() };
+    let probe =
+        v1::OutsideProbe { asked_by: "wit-1".to_owned(), node: Some(1), ..v1::OutsideProbe::default() };
+    let health = v1::ClusterHealth {
+        node,
+        node_name: state.nodes[usize::try_from(node).unwrap() - 1].name.clone(),
+        leader: Some(leader),
+        term,
+        hears: vec![1, 2, 3],
+        truths: vec![v1::FloatingIpTruth {
+            floating_ip: "public".to_owned(),
+            outside: vec![probe],
+            ..v1::FloatingIpTruth::default()
+        }],
+        ..v1::ClusterHealth::default()
+    };
+    let forecast =
+        v1::Forecast { possible: Some(true), target_name: "sbg-1".to_owned(), ..v1::Forecast::default() };
+    let explanation = v1::Explanation {
+        floating_ip: "public".to_owned(),
+        failover: Some(forecast),
+        ..v1::Explanation::default()
+    };
+    let response = v1::GetStateResponse {
+        state: Some(state),
+        revision: term,
+        has_quorum: true,
+        health: Some(health),
+        ..v1::GetStateResponse::default()
+    };
+    NodeView { response, explanations: vec![explanation], connections: Vec::new() }
+}
+
+fn overview<const N: usize>(views: [Result<NodeView, String>; N]) -> Overview {
+    let nodes = (1..).map(|port| SocketAddr::from(([127, 0, 0, 1], port))).zip(views).collect();
+    Overview::of(&Observations { nodes, ..Observations::default() }, 5_000)
+}
+
+#[test]
+fn a_healthy_cluster_has_no_problem() {
+    let overview = overview([Ok(view(1, 2, 1)), Ok(view(2, 2, 1))]);
+    assert_eq!(overview.headline, Severity::Good.of("Served, and ready to fail over"));
+    assert_eq!((overview.problems.len(), overview.sites.len(), overview.links.len()), (0, 3, 3));
+}
+
+#[test]
+fn a_replaced_leader_is_not_believed() {
+    let overview = overview([Ok(view(1, 1, 1)), Ok(view(3, 2, 2))]);
+    assert_eq!(overview.addresses[0].served.severity, Severity::Unknown);
+    assert_eq!(overview.headline.severity, Severity::Unknown);
+}
+
+#[test]
+fn silent_probes_outrank_a_healthy_owner() {
+    let mut leader = view(2, 2, 1);
+    leader.response.health.as_mut().unwrap().truths[0].outside[0].node = None;
+    assert_eq!(overview([Ok(leader)]).headline, Severity::Critical.of("public is not served"));
+}
+
+#[test]
+fn without_a_quorum_no_failover_is_promised() {
+    let mut alone = view(2, 2, 1);
+    alone.response.has_quorum = false;
+    alone.response.health.as_mut().unwrap().hears.clear();
+    let overview = overview([Ok(alone), Err("refused".to_owned())]);
+    assert_eq!(overview.addresses[0].failover.severity, Severity::Critical);
+    assert_eq!(overview.problems[0].title, "Missing: gra-1, wit-1");
+    let links: Vec<_> = overview.links.iter().map(|link| link.status.text.as_str()).collect();
+    assert_eq!(links, ["down", "unknown", "down"]);
+}
+
+#[test]
+fn the_connections_of_a_dead_node_are_not_counted() {
+    let mut leader = view(2, 2, 1);
+    let upstream =
+        v1::UpstreamState { name: "meet".to_owned(), site: "gra".to_owned(), ..v1::UpstreamState::default() };
+    leader.response.state.as_mut().unwrap().upstreams.push(upstream);
+    leader.response.health.as_mut().unwrap().hears = vec![3];
+    let upstreams = vec![v1::UpstreamConnections { upstream: "meet".to_owned(), connections: 4 }];
+    let counts =
+        |node| v1::NodeConnections { node, upstreams: upstreams.clone(), ..v1::NodeConnections::default() };
+    leader.connections = vec![counts(1), counts(2)];
+    let gra = overview([Ok(leader)]).sites.remove(0);
+    assert_eq!((gra.nodes[0].connections, gra.upstreams[0].connections), (None, Some(4)));
+}
+
+#[test]
+fn an_unreachable_cluster_names_the_errors() {
+    let overview = overview([Err("connection refused".to_owned())]);
+    assert!(
+        !overview.is_reachable && overview.problems[0].title.contains("127.0.0.1:1 (connection refused)")
+    );
+}
+
+#[test]
+fn a_reason_cannot_control_the_terminal() {
+    let mut leader = view(2, 2, 1);
+    let reason = "\u{1b}[2Jwiped\nline".to_owned();
+    leader.response.state.as_mut().unwrap().pause = Some(v1::Pause { reason, ..v1::Pause::default() });
+    let overview = overview([Ok(leader)]);
+    assert_eq!(overview.problems[0].action, Some(Repair::Resume));
+    let lines = terminal::lines(&overview, 200);
+    assert!(lines.iter().any(|line| line.contains("wiped")));
+    assert!(lines.iter().all(|line| !line.contains("\u{1b}[2J") && !line.contains('\n')), "{lines:?}");
+}
