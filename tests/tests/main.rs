@@ -28,6 +28,7 @@ mod notifications;
 mod overload;
 mod package;
 mod playbooks;
+mod programs;
 mod provider_mistakes;
 mod provider_simulator;
 mod redis_clients;

@@ -57,6 +57,8 @@ pub fn for_clusters() {
         ("faketime", "faketime"),
         ("pebble", "pebble"),
         ("curl", "curl"),
+        ("jq", "jq"),
+        ("script", "bsdutils"),
         ("python3", "python3"),
         ("caddy", "caddy"),
         ("haproxy", "haproxy"),
@@ -72,31 +74,54 @@ pub fn for_clusters() {
     }
 }
 
+/// Installs the browser, and the gRPC clients of other languages.
+pub fn for_api_clients() {
+    // Without a font, the browser draws no text.
+    ensure_all(&[
+        ("chromium", "chromium"),
+        ("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core"),
+    ]);
+    if let Err(why) = npm_packages("browser").and(npm_packages("api-clients")).and(python_grpc()) {
+        anstream::println!("tests with a browser and with real API clients will be left out: {why}");
+    }
+}
+
+fn python_grpc() -> Result<(), String> {
+    python_packages("api-clients", "requirements.txt", |folder, list| {
+        pip_install(folder, &list.lines().collect::<Vec<_>>())
+    })
+}
+
 /// Installs each listed version of redis-py into its own folder. Returns the reason on failure.
 fn python_redis() -> Result<(), String> {
-    const LIST: &str = "python-versions.txt";
-    let folder = target().join("redis-clients/python");
-    let versions = fs::read_to_string(root().join("tests/redis-clients").join(LIST))
-        .map_err(|error| error.to_string())?;
-    if fs::read_to_string(folder.join(LIST)).is_ok_and(|installed| installed == versions) {
+    python_packages("redis-clients", "python-versions.txt", |folder, list| {
+        list.lines().try_for_each(|version| pip_install(&folder.join(version), &[version]))
+    })
+}
+
+/// Calls `install` with a folder and the list of packages of a folder in `tests`, unless that list is installed.
+fn python_packages(
+    name: &str,
+    list: &str,
+    install: fn(&Path, &str) -> Result<(), TaskError>,
+) -> Result<(), String> {
+    let folder = target().join(name).join("python");
+    let wanted =
+        fs::read_to_string(root().join("tests").join(name).join(list)).map_err(|error| error.to_string())?;
+    if fs::read_to_string(folder.join(list)).is_ok_and(|installed| installed == wanted) {
         return Ok(());
     }
     if !ensure("pip3", "python3-pip") {
         return Err("pip3 is not installed".to_owned());
     }
-    for version in versions.lines() {
-        let options = [
-            "install",
-            "--quiet",
-            "--upgrade",
-            "--only-binary=:all:",
-            "--disable-pip-version-check",
-            "--target",
-        ];
-        run(Command::new("pip3").args(options).arg(folder.join(version)).arg(version))
-            .map_err(|error| error.to_string())?;
-    }
-    fs::write(folder.join(LIST), versions).map_err(|error| error.to_string())
+    install(&folder, &wanted).map_err(|error| error.to_string())?;
+    fs::write(folder.join(list), wanted).map_err(|error| error.to_string())
+}
+
+fn pip_install(folder: &Path, packages: &[&str]) -> Result<(), TaskError> {
+    let options =
+        ["install", "--quiet", "--upgrade", "--only-binary=:all:", "--disable-pip-version-check", "--target"];
+    run(Command::new("pip3").args(options).arg(folder).args(packages)).map(drop)
 }
 
 /// Installs the locked npm packages of a folder in `tests` into the target folder. Returns the reason on failure.

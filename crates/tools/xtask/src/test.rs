@@ -5,7 +5,7 @@ use crate::compile::build_and_lint;
 use crate::drills::{self, Drill};
 use crate::evaluation::{PassKind, run_judging};
 use crate::nextest::{FailedTest, Nextest, TestPartition};
-use crate::prerequisites::{advisories, debian_root, ensure, ensure_all, for_clusters, lab};
+use crate::prerequisites::{advisories, debian_root, ensure, ensure_all, for_api_clients, for_clusters, lab};
 use crate::run::{
     FIXED_SEED, TaskError, cargo, cargo_for_tests, found, output, run, settle_disk, target, temporary_folder,
 };
@@ -129,10 +129,11 @@ fn compile(checks: &mut Checks) -> bool {
 fn install(checks: &mut Checks, arguments: TestArguments) {
     checks.check("prerequisites", || {
         ensure("promtool", "prometheus");
+        for_api_clients();
         if !arguments.all {
             return Ok(());
         }
-        ensure_all(&[("ansible-playbook", "ansible-core"), ("buildah", "buildah")]);
+        ensure_all(&[("ansible-playbook", "ansible-core"), ("buildah", "buildah"), ("go", "golang-go")]);
         if let Err(why) = debian_root() {
             anstream::println!("the test of the Debian package will be left out: {why}");
         }

@@ -1,0 +1,91 @@
+//! The API as other programs and people use it: from curl, Python, Node.js and Go, and from the console.
+
+mod calls;
+mod clients;
+mod console;
+mod watches;
+
+use serde_json::{Value, json};
+use std::process::Command;
+use std::time::Duration;
+use twinsite_model::{Format, Profile};
+use twinsite_testbed::layout::{NodeLayout, StoreChoice};
+use twinsite_tests::{TestCluster, retry, run_command};
+
+const SOON: Duration = Duration::from_secs(30);
+
+/// Starts a cluster, and waits for the format that forwards calls.
+async fn cluster() -> TestCluster {
+    let lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
+    for node in &lab.cluster.layout().nodes {
+        retry("the newest format", SOON, || {
+            let response = JsonClient::at(&lab, node)
+                .call("ClusterService/GetState", json!({ "consistency": "CONSISTENCY_LOCAL" }));
+            (response["state"]["format"] == Format::NEWEST.0).then_some(()).ok_or(response.to_string())
+        });
+    }
+    lab
+}
+
+/// Returns the leader and the other nodes.
+fn leader_and_followers(lab: &TestCluster) -> (NodeLayout, Vec<NodeLayout>) {
+    let status = lab.wait("a leader", SOON, |status| status["leader"].is_string());
+    let nodes = lab.cluster.layout().nodes.iter().cloned();
+    let (mut leaders, followers): (Vec<_>, _) =
+        nodes.partition(|node| status["leader"] == node.name.as_str());
+    (leaders.remove(0), followers)
+}
+
+/// Calls one node by HTTP/JSON, with curl.
+struct JsonClient<'a> {
+    lab: &'a TestCluster,
+    node: &'a NodeLayout,
+    /// Name of the certificate's files.
+    identity: &'static str,
+}
+
+impl<'a> JsonClient<'a> {
+    fn at(lab: &'a TestCluster, node: &'a NodeLayout) -> Self {
+        Self { lab, node, identity: "operator" }
+    }
+
+    fn curl(&self, method: &str) -> Command {
+        let mut curl = Command::new("curl");
+        curl.current_dir(self.lab.cluster.directory()).args(["-sSN", "--noproxy", "*", "--cacert", "ca.pem"]);
+        curl.args(["--cert", &format!("{}.pem", self.identity), "--key", &format!("{}.key", self.identity)]);
+        curl.arg(format!("https://{}/twinsite.v1.{method}", self.lab.cluster.layout().api(self.node)));
+        curl
+    }
+
+    /// Returns the lines of a response that arrive within a time.
+    fn stream(&self, method: &str, request: Value, seconds: u32) -> Vec<Value> {
+        let mut curl = self.curl(method);
+        curl.args(["--json", &request.to_string(), "--max-time", &seconds.to_string()]);
+        let output = run_command(curl);
+        assert!(!output.out.is_empty(), "{method}: {output:?}");
+        output.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    fn call(&self, method: &str, request: Value) -> Value {
+        self.stream(method, request, 60).remove(0)
+    }
+
+    #[track_caller]
+    fn ok(&self, method: &str, request: Value) -> Value {
+        let response = self.call(method, request);
+        assert!(response["error"].is_null(), "{method} at {}: {response}", self.node.name);
+        response
+    }
+
+    /// Asserts that a call fails for this reason, and returns the error.
+    #[track_caller]
+    fn refused(&self, reason: &str, method: &str, request: Value) -> Value {
+        let mut response = self.call(method, request);
+        assert_eq!(response["error"]["reason"], reason, "{method} at {}: {response}", self.node.name);
+        response["error"].take()
+    }
+
+    fn state(&self) -> Value {
+        self.ok("ClusterService/GetState", json!({}))["state"].take()
+    }
+}
