@@ -149,10 +149,10 @@ fn lasting(state: &v1::State) -> v1::State {
         (upstream.evidence_age_ms, upstream.invalid_announcement) = (None, None);
         upstream.announced_ip.clear();
         upstream.expected_ip.clear();
-        upstream.announced_token = None;
+        (upstream.announced_token, upstream.revision) = (None, 0);
     }
     for ip in &mut lasting.floating_ips {
-        (ip.owner, ip.operation) = (None, None);
+        (ip.owner, ip.operation, ip.revision) = (None, None, 0);
     }
     lasting.automatic_failovers_ms.clear();
     lasting.history.clear();
@@ -179,6 +179,7 @@ fn assert_grown(before: &v1::State, after: &v1::State, what: &str) {
     assert!(token(after.session_token) >= token(before.session_token), "{what}");
     for (before, after) in before.floating_ips.iter().zip(&after.floating_ips) {
         let held = |ip: &v1::FloatingIpState| token(ip.owner.as_ref().and_then(|owner| owner.token));
+        assert!(after.revision >= before.revision, "{what}");
         assert!(held(after) >= held(before), "{what}: {:?} after {:?}", held(after), held(before));
     }
     let oldest = after.history.first().map_or(0, |operation| operation.id);

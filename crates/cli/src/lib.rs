@@ -32,7 +32,8 @@ pub fn run(dispatch: fn(CliArguments) -> Result<Exit, CliError>) -> ExitCode {
             for line in error.to_string().lines() {
                 anstream::eprintln!("twinsite: {line}");
             }
-            if wants_json(&matches) {
+            // Scripts expect one document.
+            if wants_json(&matches) && !output::has_printed() {
                 output::json(&error.to_json()).ok(); // standard error already has the message
             }
             ExitCode::from(error.code())

@@ -3,9 +3,18 @@
 use crate::error::CliError;
 use comfy_table::{Table, presets};
 use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
+
+/// Whether this process has printed a result.
+pub(crate) fn has_printed() -> bool {
+    HAS_PRINTED.load(Ordering::Relaxed)
+}
 
 /// Prints one line. A closed pipe (`| head`) is not an error.
 pub fn line(text: &str) -> Result<(), CliError> {
+    HAS_PRINTED.store(true, Ordering::Relaxed);
     ignore_broken_pipe(writeln!(anstream::stdout(), "{text}"))
 }
 

@@ -88,10 +88,12 @@ impl Operator {
         for query in ["status", "explain", "events", "rto", "sessions"] {
             assert_ne!(self.types(&format!("twinsite {query}"), &[]), "");
         }
-        let watch = self.line("twinsite watch");
-        self.run(&format!(
-            "{watch} > watched 2>&1 &\nuntil [ -s watched ]; do kill -0 $!; sleep 0.1; done; kill $!"
-        ));
+        for endless in ["watch", "console"] {
+            let line = self.line(&format!("twinsite {endless}"));
+            self.run(&format!(
+                "{line} > {endless}.out &\nuntil [ -s {endless}.out ]; do kill -0 $!; sleep 0.1; done; kill $!"
+            ));
+        }
         for change in ["upstream drain", "pause", "switchover --to sbg --plan", "switchover --to sbg"] {
             self.types(&format!("twinsite {change}"), &[]);
         }
