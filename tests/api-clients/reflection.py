@@ -6,7 +6,7 @@ import pathlib
 import grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-files = (pathlib.Path(name).read_bytes() for name in ("ca.pem", "dashboard.key", "dashboard.pem"))
+files = (pathlib.Path(name).read_bytes() for name in ("ca.pem", "client.key", "client.pem"))
 options = [("grpc.ssl_target_name_override", os.environ["SERVER_NAME"])]
 with grpc.secure_channel(os.environ["NODES"].split(",")[0], grpc.ssl_channel_credentials(*files), options) as channel:
     print(*ProtoReflectionDescriptorDatabase(channel).get_services(), sep="\n")

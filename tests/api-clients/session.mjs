@@ -12,7 +12,7 @@ const definitions = loader.loadSync(["twinsite/v1/cluster.proto", "twinsite/v1/m
   includeDirs: [PROTO], keepCase: true, longs: Number, enums: String, oneofs: true,
 });
 const { ClusterService, MaintenanceService } = grpc.loadPackageDefinition(definitions).twinsite.v1;
-const credentials = grpc.credentials.createSsl(...["ca.pem", "dashboard.key", "dashboard.pem"].map((name) => fs.readFileSync(name)));
+const credentials = grpc.credentials.createSsl(...["ca.pem", "client.key", "client.pem"].map((name) => fs.readFileSync(name)));
 const retryPolicy = { maxAttempts: 5, initialBackoff: "0.2s", maxBackoff: "2s", backoffMultiplier: 2, retryableStatusCodes: ["UNAVAILABLE", "DEADLINE_EXCEEDED"] };
 const options = {
   "grpc.ssl_target_name_override": SERVER_NAME,
@@ -29,7 +29,7 @@ async function pause(reason) {
   const request = { mutation: { request_id: randomUUID() }, duration_ms: 600_000, reason };
   for (;;) {
     try {
-      return (await promisify(maintenance.Pause).call(maintenance, request, { deadline: Date.now() + 10_000 })).revision;
+      return (await promisify(maintenance.Pause).call(maintenance, request, { deadline: Date.now() + 3000 })).revision;
     } catch (error) {
       if (!TRANSIENT.includes(error.code)) throw error;
       await sleep(200);

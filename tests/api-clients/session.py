@@ -9,7 +9,7 @@ sys.path.append(os.environ["PROTO"])  # The definitions are compiled at import.
 cluster, cluster_grpc = grpc.protos_and_services("twinsite/v1/cluster.proto")
 maintenance, maintenance_grpc = grpc.protos_and_services("twinsite/v1/maintenance.proto")
 
-ca, key, cert = (pathlib.Path(name).read_bytes() for name in ("ca.pem", "dashboard.key", "dashboard.pem"))
+ca, key, cert = (pathlib.Path(name).read_bytes() for name in ("ca.pem", "client.key", "client.pem"))
 retry = {"maxAttempts": 5, "initialBackoff": "0.2s", "maxBackoff": "2s", "backoffMultiplier": 2,
          "retryableStatusCodes": ["UNAVAILABLE", "DEADLINE_EXCEEDED"]}
 config = {"loadBalancingConfig": [{"round_robin": {}}], "methodConfig": [{"name": [{}], "retryPolicy": retry}]}
@@ -30,7 +30,7 @@ def pause(reason):
     request = maintenance.PauseRequest(mutation={"request_id": str(uuid.uuid4())}, duration_ms=600_000, reason=reason)
     while True:
         try:
-            return maintenance_grpc.MaintenanceServiceStub(channel).Pause(request, timeout=10).revision
+            return maintenance_grpc.MaintenanceServiceStub(channel).Pause(request, timeout=3).revision
         except grpc.RpcError as error:
             if error.code() not in TRANSIENT:
                 raise

@@ -14,7 +14,7 @@ transient_exit() { [[ $1 =~ ^(7|16|18|28|35|52|55|56|92)$ ]]; }
 
 # Usage: api SERVICE/METHOD [OPTIONS]. The call goes to the current node, and curl replaces the calling subshell.
 api() {
-  exec curl -sN --cacert ca.pem --cert dashboard.pem --key dashboard.key --connect-timeout 3 \
+  exec curl -sN --cacert ca.pem --cert client.pem --key client.key --connect-timeout 3 \
     --connect-to "::${nodes[node]}" "https://$SERVER_NAME/twinsite.v1.$1" "${@:2}"
 }
 

@@ -21,7 +21,7 @@ impl ClientFolder {
     fn new(lab: &TestCluster, packages: PathBuf) -> Self {
         let (folder, layout) = (tempfile::tempdir_in(&packages).unwrap(), lab.cluster.layout());
         for (from, to) in
-            [("ca.pem", "ca.pem"), ("operator.pem", "dashboard.pem"), ("operator.key", "dashboard.key")]
+            [("ca.pem", "ca.pem"), ("operator.pem", "client.pem"), ("operator.key", "client.key")]
         {
             fs::copy(lab.cluster.directory().join(from), folder.path().join(to)).unwrap();
         }

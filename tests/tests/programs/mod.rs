@@ -3,6 +3,7 @@
 mod calls;
 mod clients;
 mod console;
+mod edge;
 mod watches;
 
 use serde_json::{Value, json};
