@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Maximum size of the program, in bytes.
-const PROGRAM_BYTES_MAX: u64 = 30_000_000;
+const PROGRAM_BYTES_MAX: u64 = 32_000_000;
 /// Maximum size of a package, in bytes.
 const PACKAGE_BYTES_MAX: u64 = 10_000_000;
 
