@@ -172,14 +172,20 @@ async fn measure_changes(lab: &TestCluster, leader: &NodeLayout, label: &str) ->
     }
     let (memory, used) = usage(pid);
     let share = (used - used_before) as f64 / began.elapsed().as_secs_f64() / 10.0;
-    println!("leader {label}: {memory} kB, {share:.1} % of a core");
+    println!(
+        "{} {label}: {memory} kB, {share:.1} % of a core; {} leads",
+        leader.name,
+        leader_and_followers(lab).0.name
+    );
     revisions
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_watchers_get_every_change() {
     let lab = cluster().await;
-    let (leader, _) = leader_and_followers(&lab);
+    // The leadership would soon leave the owner's site by itself.
+    let leader = lab.cluster.layout().nodes.iter().rfind(|node| node.kind.may_own()).unwrap().clone();
+    lab.ask(&["members", "lead", leader.name.as_str()]).assert_success();
     measure_changes(&lab, &leader, "without watchers").await;
     let mut watchers = JoinSet::new();
     // Each node has 20 connections with 10 watches.
