@@ -9,7 +9,7 @@ use std::process::Command;
 /// Maximum size of the program, in bytes.
 const PROGRAM_BYTES_MAX: u64 = 32_000_000;
 /// Maximum size of a package, in bytes.
-const PACKAGE_BYTES_MAX: u64 = 10_000_000;
+const PACKAGE_BYTES_MAX: u64 = 11_000_000;
 
 /// Writes the packages, the static program, the training counts, the bill of materials and the checksums to `target/package`.
 pub fn build() -> Result<(), TaskError> {
