@@ -402,14 +402,7 @@ mod tests {
         assert_eq!(controller_task.inspect(Controller::term).await.unwrap(), None);
         let command = Command::RaiseGeneration { generation: Generation(2), statement: String::new() };
         let by = "test".to_owned();
-        let proposal = Proposal {
-            at: WallTime::default(),
-            by,
-            request: None,
-            expected_revision: None,
-            preconditions: Vec::new(),
-            command,
-        };
+        let proposal = Proposal { by, ..Proposal::by_controller(WallTime::default(), command) };
         let deadline = Instant::now() + Duration::from_secs(10);
         while let Err(error) = raft.propose(&proposal).await {
             assert!(Instant::now() < deadline, "{error}");

@@ -120,14 +120,7 @@ impl SingleNode {
 
     pub(crate) async fn propose(&self, command: Command) -> Result<Effect, Refusal> {
         let by = "test".to_owned();
-        let proposal = Proposal {
-            at: WallTime::default(),
-            by,
-            request: None,
-            expected_revision: None,
-            preconditions: Vec::new(),
-            command,
-        };
+        let proposal = Proposal { by, ..Proposal::by_controller(WallTime::default(), command) };
         let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.raft.propose(&proposal).await {

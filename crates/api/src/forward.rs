@@ -36,7 +36,7 @@ pub(crate) struct ForwardedCaller {
 }
 
 impl ForwardedCaller {
-    /// Returns the caller that the sender names. A malformed certificate is empty, and so authorises nothing.
+    /// Returns the caller that the sender names. A malformed certificate becomes an empty one, which is rejected.
     pub(crate) fn read(metadata: &MetadataMap) -> Option<Self> {
         let certificate = metadata.get_bin(CALLER_CERTIFICATE)?.to_bytes().unwrap_or_default().to_vec();
         let address = metadata.get(CALLER_ADDRESS).and_then(|address| address.to_str().ok()?.parse().ok());

@@ -28,7 +28,7 @@ const PLACES: [&str; 2] = ["client.toml", "/etc/twinsite/client.toml"];
 pub struct ClientFile {
     /// The cluster's name.
     pub cluster: ClusterName,
-    /// API addresses of the nodes. Any of them leads to the leader.
+    /// API addresses of the nodes. Any of them accepts any call.
     pub endpoints: Vec<SocketAddr>,
     /// Network namespace of a local lab to connect from, named as in `ip netns`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,6 +1,6 @@
 // Keeps the page current, and dispatches its buttons.
 
-// The server sends an overview at least every three seconds.
+// The server sends an overview after each read of a node, and reads each node about once a second.
 const SILENCE_LIMIT_MS = 6000;
 
 async function followOverview() {

@@ -51,7 +51,7 @@ struct Session {
     secret: String,
     client: Client,
     user: Principal,
-    /// Starts with the first page, so that an unused console costs the cluster nothing.
+    /// Starts with the first page, so that an unused console makes no calls.
     monitor: OnceLock<ClusterMonitor>,
 }
 

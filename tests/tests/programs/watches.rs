@@ -183,7 +183,7 @@ async fn measure_changes(lab: &TestCluster, leader: &NodeLayout, label: &str) ->
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_watchers_get_every_change() {
     let lab = cluster().await;
-    // The leadership would soon leave the owner's site by itself.
+    // The cluster would transfer the leadership away from the owner's site during the measurement.
     let leader = lab.cluster.layout().nodes.iter().rfind(|node| node.kind.may_own()).unwrap().clone();
     lab.ask(&["members", "lead", leader.name.as_str()]).assert_success();
     measure_changes(&lab, &leader, "without watchers").await;

@@ -89,15 +89,15 @@ impl Context {
 
 fn preconditions(given: &v1::Mutation) -> Result<Vec<Precondition>, Status> {
     let mut found = Vec::new();
-    let mut expect = |object, revision| found.push(Precondition { object, revision: Revision(revision) });
+    let mut require = |object, revision| found.push(Precondition { object, revision: Revision(revision) });
     if let Some(revision) = given.expected_spec_revision {
-        expect(StateObject::Spec, revision);
+        require(StateObject::Spec, revision);
     }
     for (name, revision) in &given.expected_floating_ip_revisions {
-        expect(StateObject::FloatingIp(parsed("mutation.expected_floating_ip_revisions", name)?), *revision);
+        require(StateObject::FloatingIp(parsed("mutation.expected_floating_ip_revisions", name)?), *revision);
     }
     for (name, revision) in &given.expected_upstream_revisions {
-        expect(StateObject::Upstream(parsed("mutation.expected_upstream_revisions", name)?), *revision);
+        require(StateObject::Upstream(parsed("mutation.expected_upstream_revisions", name)?), *revision);
     }
     Ok(found)
 }

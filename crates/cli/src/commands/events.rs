@@ -117,7 +117,7 @@ pub(super) fn operation_text(operation: &v1::Operation) -> String {
         text.push_str(&format!("\n    saw      {line}"));
     }
     for step in &operation.steps {
-        // The last step ends with the move.
+        // An older node leaves the last step open.
         let finished = if step.finished_ms > 0 { step.finished_ms } else { operation.ended_ms };
         let took = finished.checked_sub(step.started_ms);
         let took = took.map_or_else(|| "...".to_owned(), |took| format!("{took} ms"));

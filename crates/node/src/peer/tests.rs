@@ -164,14 +164,7 @@ impl PeerServerFixture {
 
     async fn commit(&self, command: Command) {
         let by = "test".to_owned();
-        let proposal = Proposal {
-            at: WallTime::default(),
-            by,
-            request: None,
-            expected_revision: None,
-            preconditions: Vec::new(),
-            command,
-        };
+        let proposal = Proposal { by, ..Proposal::by_controller(WallTime::default(), command) };
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         while let Err(error) = self.raft.propose(&proposal).await {
             assert!(tokio::time::Instant::now() < deadline, "{error}");
