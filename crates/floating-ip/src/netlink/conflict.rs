@@ -9,6 +9,7 @@
 //! A takeover never waits for the result, because that would delay it, and a foreign host could prevent it. A
 //! conflict only raises an alarm.
 
+use super::arp_listener::{ArpSubscription, ETHERTYPE_ARP};
 use pnet_datalink::{Channel, ChannelType, Config};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io::{self, Read};
@@ -17,8 +18,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 use twinsite_model::HardwareAddress;
 
-/// `ETH_P_ARP` (`include/uapi/linux/if_ether.h`).
-const ETHERTYPE_ARP: u16 = 0x0806;
 const BROADCAST: [u8; 6] = [0xff; 6];
 const NEIGHBOUR_SOLICITATION: u8 = 135;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
@@ -42,49 +41,43 @@ const QUESTIONS_TO_FORGET: u32 = 2;
 
 /// Probes one address on one interface, and receives the replies.
 pub(super) struct ConflictDetector {
-    address: IpAddr,
     interface: String,
     index: u32,
     hardware: HardwareAddress,
-    line: Socket,
+    line: ReplySource,
     conflict_candidate: ConflictCandidate,
+}
+
+/// The address, and the source of the replies about it.
+enum ReplySource {
+    Arp(Ipv4Addr, ArpSubscription),
+    NeighbourDiscovery(Ipv6Addr, Socket),
 }
 
 impl ConflictDetector {
     /// Opens the socket and starts to receive.
     pub(super) fn open(address: IpAddr, interface: &str, index: u32, hardware: [u8; 6]) -> io::Result<Self> {
         let line = match address {
-            // No link header, so that Linux delivers the bare ARP message.
-            IpAddr::V4(_) => {
-                let arp = Protocol::from(i32::from(ETHERTYPE_ARP.to_be()));
-                Socket::new(Domain::PACKET, Type::DGRAM, Some(arp))?
-            }
-            IpAddr::V6(_) => {
+            IpAddr::V4(address) => ReplySource::Arp(address, ArpSubscription::new(address)?),
+            IpAddr::V6(address) => {
                 let line = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
                 line.set_multicast_hops_v6(HOPS)?;
                 line.set_multicast_if_v6(index)?;
                 line.set_multicast_loop_v6(false)?;
-                line
+                line.set_nonblocking(true)?;
+                ReplySource::NeighbourDiscovery(address, line)
             }
         };
-        line.set_nonblocking(true)?;
         let hardware = HardwareAddress(hardware);
         let interface = interface.to_owned();
-        Ok(Self {
-            address,
-            interface,
-            index,
-            hardware,
-            line,
-            conflict_candidate: ConflictCandidate::default(),
-        })
+        Ok(Self { interface, index, hardware, line, conflict_candidate: ConflictCandidate::default() })
     }
 
     /// Sends a probe for the address.
     pub(super) fn send_probe(&mut self) -> io::Result<()> {
         self.conflict_candidate.probe_sent(Instant::now());
-        match self.address {
-            IpAddr::V4(address) => {
+        match self.line {
+            ReplySource::Arp(address, _) => {
                 let known = pnet_datalink::interfaces();
                 let interface = known.into_iter().find(|known| known.name == self.interface);
                 let interface = interface
@@ -97,10 +90,10 @@ impl ConflictDetector {
                 let frame = probe(address, self.hardware);
                 out.send_to(&frame, None).unwrap_or(Err(io::ErrorKind::WriteZero.into()))
             }
-            IpAddr::V6(address) => {
+            ReplySource::NeighbourDiscovery(address, ref line) => {
                 let to = SocketAddrV6::new(solicited_node_address(address), 0, 0, self.index);
                 let question = solicitation(address, self.hardware);
-                self.line.send_to(&question, &SockAddr::from(to)).map(drop)
+                line.send_to(&question, &SockAddr::from(to)).map(drop)
             }
         }
     }
@@ -112,18 +105,13 @@ impl ConflictDetector {
 
     /// Processes the received messages.
     pub(super) fn receive(&mut self) -> io::Result<()> {
-        let mut message = [0; MESSAGE_BYTES];
-        for _ in 0..READ_MAX {
-            let length = match (&self.line).read(&mut message) {
-                Ok(length) => length,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                Err(error) => return Err(error),
-            };
-            let message = &message[..length];
-            let said_by = match self.address {
-                IpAddr::V4(address) => arp_sender(address, message),
-                IpAddr::V6(address) => advertiser(address, message),
-            };
+        let senders = match &self.line {
+            ReplySource::Arp(address, messages) => {
+                messages.take()?.iter().filter_map(|message| arp_sender(*address, message)).collect()
+            }
+            ReplySource::NeighbourDiscovery(address, line) => advertisers(*address, line)?,
+        };
+        for said_by in senders {
             // Other interfaces of this host may be in the same network, and reply too.
             let is_ours = |said_by: HardwareAddress| {
                 said_by == self.hardware
@@ -131,7 +119,7 @@ impl ConflictDetector {
                         .iter()
                         .any(|ours| ours.mac.is_some_and(|mac| mac.octets() == said_by.0))
             };
-            if let Some(said_by) = said_by.filter(|said_by| !is_ours(*said_by)) {
+            if !is_ours(said_by) {
                 self.conflict_candidate.reply_received(said_by);
             }
         }
@@ -142,6 +130,19 @@ impl ConflictDetector {
     pub(super) fn conflicting_host(&self) -> Option<HardwareAddress> {
         self.conflict_candidate.conflicting_host()
     }
+}
+
+/// Reads the waiting messages, and returns the hosts that advertise the address.
+fn advertisers(address: Ipv6Addr, mut line: &Socket) -> io::Result<Vec<HardwareAddress>> {
+    let (mut message, mut found) = ([0; MESSAGE_BYTES], Vec::new());
+    for _ in 0..READ_MAX {
+        match line.read(&mut message) {
+            Ok(length) => found.extend(advertiser(address, &message[..length])),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(found)
 }
 
 /// Returns the host, node or not, that answers for an address not held here. Blocks while it waits for replies.

@@ -1,23 +1,24 @@
 //! The dead-man switch: nftables tables that unblock an address for a short window at a time.
 //!
 //! Every change is a transaction. A transaction that unblocks an address names the rule set generation that
-//! it expects. The kernel rejects it if any rule has changed since (`nft flush ruleset`, a firewall restart).
-//! The rules are then verified, and the address is unblocked only if they are complete.
+//! it expects. The kernel rejects it if another program has changed a rule since (`nft flush ruleset`, a
+//! firewall restart). The rules are then verified, and the address is unblocked only if they are complete.
 
-use super::nftables::{self, Change, message};
+use super::nftables::{self, Change};
+use super::rule_set::{Installation, Period, RuleSet};
 use super::rules::{Chain, DEADLINE, HookPoint, Rule, Table, UNBLOCKED_SET, before, tables};
-use super::socket::{NetlinkSocket, is_errno};
+use super::socket::is_errno;
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
+use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, DataAttribute, DevHookNumber, GenAttribute, GenMessage, Hook, HookNumber,
-    InetHookNumber, ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute,
-    SetElementAttribute, SetElementList, SetElementMessage, SetFlags, SetMessage, TableMessage,
+    ChainAttribute, ChainMessage, DataAttribute, DevHookNumber, Hook, HookNumber, InetHookNumber,
+    ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute, SetElementAttribute,
+    SetElementList, SetElementMessage, SetFlags, SetMessage, TableMessage,
 };
-use netlink_packet_netfilter::{NetfilterMessageInner, NetfilterProtoFamily};
-use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::io::Errno;
 use std::io;
 use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// `include/uapi/linux/netfilter_arp.h`.
@@ -29,6 +30,9 @@ const FAMILIES: [NetfilterProtoFamily; 3] =
     [NetfilterProtoFamily::Inet, NetfilterProtoFamily::NetDev, NetfilterProtoFamily::ARP];
 /// Number of attempts while other programs keep changing the rule set.
 const TRIES: usize = 5;
+/// A deadline is written this much early, in nanoseconds. The rule can then stay until the lease is renewed, although
+/// each calculation of the deadline differs slightly.
+const DEADLINE_MARGIN: u64 = 1_000_000;
 
 /// Why an address could not be unblocked.
 #[derive(Debug, thiserror::Error)]
@@ -52,19 +56,29 @@ pub(super) struct UnblockWindow {
 
 /// The tables of one address.
 pub(super) struct Firewall {
-    line: NetlinkSocket,
     name: String,
     address: IpAddr,
     interface: String,
     tables: Vec<Table>,
-    /// The rule set generation at which the rules were last verified.
-    generation: u32,
+    rule_set: Arc<Mutex<RuleSet>>,
+    /// The period in which the rules were found complete.
+    verified: Option<Period>,
 }
 
 impl Firewall {
     /// Creates the tables in the blocked state, replacing those of an earlier incarnation.
+    ///
+    /// Keeps complete tables that this process has created, because replacing a hook waits for the kernel.
     pub(super) fn establish(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
         let mut firewall = Self::open(name, address, interface)?;
+        let installed = locked(&firewall.rule_set).installation(&firewall.name).cloned();
+        if let Some(installed) = installed.filter(|it| it.address == address && it.interface == interface) {
+            firewall.tables = tables(address, interface, installed.has_egress);
+            if firewall.verify()? {
+                firewall.block()?;
+                return Ok(firewall);
+            }
+        }
         firewall.rebuild()?;
         Ok(firewall)
     }
@@ -72,23 +86,21 @@ impl Firewall {
     /// Opens a handle to any existing tables without changing them.
     pub(super) fn open(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
         Ok(Self {
-            line: NetlinkSocket::open(NETLINK_NETFILTER)?,
             name: format!("twinsite-{name}"),
             address,
             interface: interface.to_owned(),
             tables: tables(address, interface, true),
-            generation: 0,
+            rule_set: RuleSet::of_this_namespace()?,
+            verified: None,
         })
     }
 
     /// Recreates the tables in the blocked state.
     pub(super) fn rebuild(&mut self) -> io::Result<()> {
-        self.tables = tables(self.address, &self.interface, true);
-        match self.make() {
+        match self.make(true) {
             // The kernel is older than Linux 5.16, or built without the egress hook.
             Err(error) if is_errno(&error, Errno::OPNOTSUPP) || is_errno(&error, Errno::AFNOSUPPORT) => {
-                self.tables = tables(self.address, &self.interface, false);
-                self.make()?;
+                self.make(false)?;
             }
             made => made?,
         }
@@ -97,8 +109,7 @@ impl Firewall {
         for family in FAMILIES.into_iter().filter(unused).collect::<Vec<_>>() {
             self.remove_table(family)?;
         }
-        self.generation = self.read_generation()?;
-        if self.is_complete()? {
+        if self.verify()? {
             Ok(())
         } else {
             Err(io::Error::other(
@@ -107,7 +118,8 @@ impl Firewall {
         }
     }
 
-    fn make(&mut self) -> io::Result<()> {
+    fn make(&mut self, has_egress: bool) -> io::Result<()> {
+        self.tables = tables(self.address, &self.interface, has_egress);
         let mut batch = Vec::new();
         for table in &self.tables {
             // Create the table first, so that deleting it cannot fail.
@@ -125,7 +137,12 @@ impl Firewall {
                 batch.push((table.family, self.rule(rule), NLM_F_CREATE | NLM_F_APPEND));
             }
         }
-        self.commit(None, batch)
+        let mut rule_set = locked(&self.rule_set);
+        rule_set.commit(batch)?;
+        let installation =
+            Installation { address: self.address, interface: self.interface.clone(), has_egress };
+        rule_set.record(&self.name, installation);
+        Ok(())
     }
 
     /// Unblocks the address for the window that `moment` returns immediately before the write. Returns false
@@ -134,67 +151,95 @@ impl Firewall {
         &mut self,
         moment: impl Fn() -> Option<UnblockWindow>,
     ) -> Result<bool, UnblockError> {
+        let shared = Arc::clone(&self.rule_set);
         for _ in 0..TRIES {
-            let mut batch = self.block_changes();
-            let Some(UnblockWindow { timeout, deadline }) = moment() else { return Ok(false) };
-            for table in &self.tables {
-                batch.push((table.family, self.element(table, timeout), NLM_F_CREATE));
-                batch.push((table.family, self.rule(&before(deadline)), NLM_F_CREATE | NLM_F_APPEND));
-            }
-            match self.commit(Some(self.generation), batch) {
-                Ok(()) => {
-                    self.generation = next_generation(self.generation);
-                    return Ok(true);
+            let mut rule_set = locked(&shared);
+            if self.verified == Some(rule_set.period()) {
+                let Some(UnblockWindow { timeout, deadline }) = moment() else { return Ok(false) };
+                let is_current = |written: &u64| {
+                    deadline.checked_sub(*written).is_some_and(|early| early <= 2 * DEADLINE_MARGIN)
+                };
+                let kept = rule_set.deadlines.remove(&self.name).filter(is_current);
+                let written = kept.unwrap_or_else(|| deadline.saturating_sub(DEADLINE_MARGIN));
+                let mut batch = Vec::new();
+                for table in &self.tables {
+                    batch.extend([
+                        self.no_elements(table),
+                        (table.family, self.element(table, timeout), NLM_F_CREATE),
+                    ]);
+                    if kept.is_none() {
+                        batch.extend([self.no_deadline(table), self.deadline(table, written)]);
+                    }
                 }
-                Err(error) if is_errno(&error, Errno::RESTART) => {}
-                // A table, set or chain is missing.
-                Err(error) if is_errno(&error, Errno::NOENT) => return Err(UnblockError::Unprotected),
-                Err(error) => return Err(error.into()),
+                match rule_set.commit_if_unchanged(batch) {
+                    Ok(()) => {
+                        rule_set.deadlines.insert(self.name.clone(), written);
+                        return Ok(true);
+                    }
+                    Err(error) if is_errno(&error, Errno::RESTART) => {}
+                    // A table, set or chain is missing.
+                    Err(error) if is_errno(&error, Errno::NOENT) => return Err(UnblockError::Unprotected),
+                    Err(error) => return Err(error.into()),
+                }
             }
-            // Read the generation before the rules, so that any later change causes another rejection.
-            self.generation = self.read_generation()?;
-            if !self.is_complete()? {
+            drop(rule_set);
+            if !self.verify()? {
                 return Err(UnblockError::Unprotected);
             }
         }
         Err(io::Error::from(Errno::RESTART).into())
     }
 
+    /// Checks that the rules are complete, and records the period in which they were.
+    fn verify(&mut self) -> io::Result<bool> {
+        // Read the generation before the rules, so that any later change causes a rejection.
+        let period = locked(&self.rule_set).synchronize()?;
+        self.verified = None;
+        self.verified = self.is_complete()?.then_some(period);
+        Ok(self.verified.is_some())
+    }
+
     /// Blocks all traffic of the address. If the tables are missing, only removing the address blocks it.
-    pub(super) fn block(&mut self) -> io::Result<()> {
-        let batch = self.block_changes();
-        match self.commit(None, batch) {
-            Ok(()) => {
-                // The next unblock detects changes by other programs.
-                self.generation = next_generation(self.generation);
-                Ok(())
-            }
+    pub(super) fn block(&self) -> io::Result<()> {
+        // The same transaction deletes this rule. It advances the generation if the address is already blocked.
+        let passed = self.tables.first().map(|table| self.deadline(table, 0));
+        let batch = passed.into_iter().chain(self.block_changes()).collect();
+        let mut rule_set = locked(&self.rule_set);
+        rule_set.deadlines.remove(&self.name);
+        match rule_set.commit(batch) {
             // One table is missing; the others must still be blocked.
             Err(error) if is_errno(&error, Errno::NOENT) => {
                 for message in self.block_changes() {
-                    match self.commit(None, vec![message]) {
+                    match nftables::commit(&mut rule_set.line, None, vec![message]) {
                         Err(error) if !is_errno(&error, Errno::NOENT) => return Err(error),
                         _ => {}
                     }
                 }
                 Ok(())
             }
-            Err(error) => Err(error),
+            blocked => blocked,
         }
     }
 
+    fn deadline(&self, table: &Table, deadline: u64) -> Change {
+        (table.family, self.rule(&before(deadline)), NLM_F_CREATE | NLM_F_APPEND)
+    }
+
+    fn no_deadline(&self, table: &Table) -> Change {
+        let chain = vec![RuleAttribute::Table(self.name.clone()), RuleAttribute::Chain(DEADLINE.to_owned())];
+        (table.family, NfTablesMessage::DeleteRule(RuleMessage { attributes: chain }), 0)
+    }
+
+    fn no_elements(&self, table: &Table) -> Change {
+        (
+            table.family,
+            NfTablesMessage::DeleteSetElement(SetElementMessage { attributes: self.set_named() }),
+            0,
+        )
+    }
+
     fn block_changes(&self) -> Vec<Change> {
-        let darkness = self.tables.iter().flat_map(|table| {
-            let all = SetElementMessage { attributes: self.set_named() };
-            let rules =
-                vec![RuleAttribute::Table(self.name.clone()), RuleAttribute::Chain(DEADLINE.to_owned())];
-            let rules = RuleMessage { attributes: rules };
-            [
-                (table.family, NfTablesMessage::DeleteSetElement(all), 0),
-                (table.family, NfTablesMessage::DeleteRule(rules), 0),
-            ]
-        });
-        darkness.collect()
+        self.tables.iter().flat_map(|table| [self.no_elements(table), self.no_deadline(table)]).collect()
     }
 
     /// Whether the rules also drop raw frames sent by programs.
@@ -202,53 +247,33 @@ impl Firewall {
         self.address.is_ipv6() || self.tables.iter().any(|table| table.family == NetfilterProtoFamily::NetDev)
     }
 
-    fn remove_table(&mut self, family: NetfilterProtoFamily) -> io::Result<()> {
+    fn remove_table(&self, family: NetfilterProtoFamily) -> io::Result<()> {
         let delete = NfTablesMessage::DeleteTable(self.named());
-        match self.commit(None, vec![(family, delete, 0)]) {
+        match nftables::commit(&mut locked(&self.rule_set).line, None, vec![(family, delete, 0)]) {
             Err(error) if !is_errno(&error, Errno::NOENT) => Err(error),
             _ => Ok(()),
         }
     }
 
     /// Whether the tables contain exactly the expected rules, in order.
-    pub(super) fn is_complete(&mut self) -> io::Result<bool> {
-        for at in 0..self.tables.len() {
-            let table = &self.tables[at];
+    pub(super) fn is_complete(&self) -> io::Result<bool> {
+        let line = &mut locked(&self.rule_set).line;
+        for table in &self.tables {
             let family = table.family;
             let mut wanted: Vec<_> =
                 table.rules.iter().map(|rule| (rule.chain.to_owned(), self.comment(rule))).collect();
             wanted.sort_by(|one, other| one.0.cmp(&other.0)); // stable sort: keeps the order within a chain
-            let mut found = match nftables::rules(&mut self.line, family, &self.name) {
+            let mut found = match nftables::rules(line, family, &self.name) {
                 Err(error) if is_errno(&error, Errno::NOENT) => return Ok(false),
                 found => found?,
             };
             found.retain(|(chain, _)| chain != DEADLINE);
             found.sort_by(|one, other| one.0.cmp(&other.0));
-            if found != wanted || nftables::is_dormant(&mut self.line, family, &self.name)? {
+            if found != wanted || nftables::is_dormant(line, family, &self.name)? {
                 return Ok(false);
             }
         }
         Ok(true)
-    }
-
-    fn read_generation(&mut self) -> io::Result<u32> {
-        let question = NfTablesMessage::GetGen(GenMessage { attributes: Vec::new() });
-        let answers = self.line.get(message(NetfilterProtoFamily::Unspec, question))?;
-        let attributes = answers.into_iter().flat_map(|answer| match answer.inner {
-            NetfilterMessageInner::NfTables(NfTablesMessage::NewGen(generation)) => generation.attributes,
-            _ => Vec::new(),
-        });
-        let mut generations = attributes.filter_map(|attribute| match attribute {
-            GenAttribute::Id(id) => Some(id),
-            _ => None,
-        });
-        generations
-            .next()
-            .ok_or_else(|| io::Error::other("the kernel reported no generation for its rule set"))
-    }
-
-    fn commit(&mut self, generation: Option<u32>, changes: Vec<Change>) -> io::Result<()> {
-        nftables::commit(&mut self.line, generation, changes)
     }
 
     /// A rule's name plus the address, so that rules for another address do not match.
@@ -323,9 +348,8 @@ impl Firewall {
     }
 }
 
-/// The kernel counts from one, and skips zero when it wraps.
-fn next_generation(generation: u32) -> u32 {
-    generation.checked_add(1).unwrap_or(1)
+fn locked(rule_set: &Mutex<RuleSet>) -> MutexGuard<'_, RuleSet> {
+    rule_set.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

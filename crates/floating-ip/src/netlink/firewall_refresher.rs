@@ -102,8 +102,8 @@ pub(super) fn take_over(place: &InterfaceBinding) -> io::Result<(AddressHandle, 
 
 /// Cleans up after an exited process: blocks the address, removes it, and verifies the removal.
 pub(super) fn clear(place: &InterfaceBinding) -> io::Result<()> {
-    let darkened = Firewall::open(&place.name, place.address, &place.interface)
-        .and_then(|mut firewall| firewall.block());
+    let darkened =
+        Firewall::open(&place.name, place.address, &place.interface).and_then(|firewall| firewall.block());
     // Remove the address even if blocking failed.
     AddressHandle::open(place.address, &place.interface)?.clear()?;
     darkened

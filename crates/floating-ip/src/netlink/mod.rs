@@ -6,8 +6,8 @@
 //!
 //! 1. An element in a packet filter set, with a sub-second timeout. It is refreshed many times a second
 //!    during the lease (milliseconds).
-//! 2. A wall-clock deadline in the next rule, written in the same transaction. It covers a stall between
-//!    checking the lease and writing the element (milliseconds).
+//! 2. A wall-clock deadline in the next rule, written with the element after each renewal. It covers a stall
+//!    between checking the lease and writing the element (milliseconds).
 //! 3. The lifetime of the address (seconds, or longer on an idle processor). It covers a flush of the packet filter.
 //!
 //! A blocked ("dark") address is not on the interface. The rules drop packets from and to it, ARP with it as
@@ -18,6 +18,7 @@
 
 mod address;
 mod announce;
+mod arp_listener;
 mod conflict;
 mod firewall;
 mod firewall_refresher;
@@ -29,6 +30,7 @@ mod listeners;
 mod nftables;
 mod preflight;
 mod route_message;
+mod rule_set;
 mod rules;
 mod socket;
 mod stale_sockets;

@@ -10,6 +10,7 @@ use netlink_packet_core::{
 use netlink_sys::{Socket, SocketAddr};
 use rustix::io::Errno;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 
 /// Alignment of messages, in bytes (`NLMSG_ALIGNTO` in `include/uapi/linux/netlink.h`).
 const ALIGNMENT: usize = 4;
@@ -128,6 +129,11 @@ impl NetlinkSocket {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Returns a number that identifies the calling thread's network namespace.
+pub(super) fn network_namespace() -> u64 {
+    std::fs::metadata("/proc/thread-self/ns/net").map_or(0, |file| file.ino())
 }
 
 /// Whether the error has this errno.

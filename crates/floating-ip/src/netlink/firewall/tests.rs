@@ -3,6 +3,8 @@
 use super::*;
 use crate::clock::{Lease, boot_now};
 use crate::netlink::layers::{Layer, Layers};
+use crate::netlink::socket::NetlinkSocket;
+use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io::Write as _;
@@ -22,7 +24,7 @@ fn ip(arguments: &str) -> bool {
 /// Runs `work` in a new namespace whose loopback interface has the address. Records the test as skipped if
 /// that is impossible.
 fn on_a_host(what: &str, work: impl FnOnce() + Send + 'static) {
-    let namespace = format!("twfw{}", std::process::id());
+    let namespace = format!("twfw{}-{}", std::process::id(), what.len());
     if !rustix::process::geteuid().is_root() || !ip(&format!("netns add {namespace}")) {
         let Some(path) = std::env::var_os("TWINSITE_LEFT_OUT") else { return };
         let mut file = File::options().create(true).append(true).open(path).unwrap();
@@ -74,5 +76,57 @@ fn the_deadline_blocks_a_late_unblock() {
         let without_deadline = Layers::only(&[Layer::Element, Layer::Lifetime]);
         assert_eq!(unblock(without_deadline, late), (true, false), "and what would be without the deadline");
         assert!(!passes(), "it ends dark");
+    });
+}
+
+fn a_window() -> Option<UnblockWindow> {
+    Layers::ALL.window(&Lease::new(Token::new(1, 1), boot_now() + Duration::from_secs(5)))
+}
+
+/// The transactions of one address do not make the others verify their rules. A change by another program does.
+#[test]
+fn addresses_share_the_generation_and_each_detects_a_foreign_change() {
+    on_a_host("addresses_share_the_generation_and_each_detects_a_foreign_change", || {
+        let establish =
+            |name, address: &str| Firewall::establish(name, address.parse().unwrap(), "lo").unwrap();
+        let (mut first, mut second) = (establish("first", ADDRESS), establish("second", "192.0.2.8"));
+        let period = first.verified;
+        for _ in 0..3 {
+            assert!(first.unblock(a_window).unwrap());
+            assert!(second.unblock(a_window).unwrap());
+            second.block().unwrap();
+            second.block().unwrap();
+            drop(establish("second", "192.0.2.8"));
+        }
+        assert_eq!((first.verified, second.verified), (period, period));
+
+        // Another program deletes the rules that lead to the gate, right after a block without an effect.
+        second.block().unwrap();
+        let chain = vec![RuleAttribute::Table(first.name.clone()), RuleAttribute::Chain("out".to_owned())];
+        let flush =
+            (NetfilterProtoFamily::Inet, NfTablesMessage::DeleteRule(RuleMessage { attributes: chain }), 0);
+        nftables::commit(&mut NetlinkSocket::open(NETLINK_NETFILTER).unwrap(), None, vec![flush]).unwrap();
+        assert!(second.unblock(a_window).unwrap(), "the rules of the second address are complete");
+        assert!(matches!(first.unblock(a_window), Err(UnblockError::Unprotected)));
+        assert!(establish("first", ADDRESS).is_complete().unwrap(), "incomplete tables are replaced");
+    });
+}
+
+/// A refresh within one lease keeps the deadline rule. The rule follows a renewal, a shorter lease and a block.
+#[test]
+fn the_deadline_rule_is_rewritten_only_when_it_changes() {
+    on_a_host("the_deadline_rule_is_rewritten_only_when_it_changes", || {
+        let mut firewall = Firewall::establish("public", ADDRESS.parse().unwrap(), "lo").unwrap();
+        let later = a_window().unwrap().deadline;
+        let unblock = |firewall: &mut Firewall, deadline| {
+            assert!(firewall.unblock(|| Some(UnblockWindow { timeout: None, deadline })).unwrap());
+            (locked(&firewall.rule_set).deadlines[&firewall.name] + DEADLINE_MARGIN, passes())
+        };
+        assert_eq!(unblock(&mut firewall, later), (later, true));
+        assert_eq!(unblock(&mut firewall, later - 1_000), (later, true));
+        assert_eq!(unblock(&mut firewall, 2 * DEADLINE_MARGIN), (2 * DEADLINE_MARGIN, false));
+        assert_eq!(unblock(&mut firewall, later), (later, true));
+        firewall.block().unwrap();
+        assert_eq!(unblock(&mut firewall, later + 1_000), (later + 1_000, true));
     });
 }
