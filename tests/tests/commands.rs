@@ -257,7 +257,9 @@ fn check_maintenance_commands(demo: &Demo) {
     assert!(demo.text(&["pause", "--for", "5m", "--reason", "a test"]).contains("paused"));
     assert!(demo.text(&["status"]).contains("a test"));
     demo.text(&["pause", "--for", "5m", "--reason", &format!("x\nOWNER\u{1b}[2J{}", "y".repeat(9_000))]);
-    let revision = demo.json(&["status"])["revision"].as_u64().unwrap();
+    let status = demo.json(&["status"]);
+    assert!(!status.to_string().contains(&"y".repeat(4_096)), "the stored reason is shortened");
+    let revision = status["revision"].as_u64().unwrap();
     let event = demo.first_line(&["watch", "--since", &(revision - 1).to_string()]);
     for text in [demo.text(&["status"]), demo.text(&["explain"]), event] {
         assert!(text.contains(r"x\nOWNER\u{1b}[2J") && !text.contains(&"y".repeat(256)), "{text}");

@@ -21,8 +21,10 @@ use twinsite_model::{NodeId, Proposal};
 
 /// Capacity of each input queue. Reports and renewals are rejected when it is full, and their senders retry.
 const INPUTS_MAX: usize = 1_024;
+/// Maximum number of reports and requests in one step. Renewals wait for the step to end.
+const ORDINARY_BATCH_MAX: usize = 16;
 /// Number of notices buffered for a slow subscriber.
-const NOTICES_MAX: usize = 64;
+const NOTICES_MAX: usize = 512;
 /// Timeout for the local state to catch up with a quorum round.
 const APPLY_MAX: Duration = Duration::from_secs(2);
 
@@ -68,6 +70,7 @@ impl ControllerHandle {
             supervisor: supervisor.clone(),
             renewals: BTreeMap::new(),
             operators: BTreeMap::new(),
+            inputs: Vec::new(),
             calls: 0,
             term: None,
             move_spans: MoveSpans::default(),
@@ -151,6 +154,8 @@ struct ControllerTask<M: NodeRuntime> {
     supervisor: Supervisor,
     renewals: BTreeMap<CallId, oneshot::Sender<RenewalAnswer>>,
     operators: BTreeMap<CallId, oneshot::Sender<Result<OperatorAnswer, OperatorRefusal>>>,
+    /// Inputs for the next step.
+    inputs: Vec<Input>,
     calls: u64,
     /// The term in which this node believes it is the leader.
     term: Option<u64>,
@@ -181,28 +186,36 @@ impl<M: NodeRuntime> ControllerTask<M> {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                Some(input) = done.recv() => self.step(input, &results),
+                Some(input) = done.recv() => {
+                    self.inputs.push(input);
+                    self.inputs.extend(std::iter::from_fn(|| done.try_recv().ok()).take(INPUTS_MAX));
+                }
                 changed = status.changed() => {
                     if changed.is_err() {
                         return;
                     }
                     self.set_leader_term(self.leader_term(&mut status), &results);
                 }
-                Some(message) = inboxes.urgent.recv() => self.receive(message, &results),
+                Some(message) = inboxes.urgent.recv() => {
+                    self.receive_all(message, &mut inboxes.urgent, INPUTS_MAX, &results);
+                }
                 change = changes.next() => {
-                    if change.is_err() {
+                    // One evaluation covers all changes, because it reads the newest state.
+                    let waiting = std::iter::from_fn(|| changes.next_waiting()).take(INPUTS_MAX);
+                    if std::iter::once(change).chain(waiting).any(|change| change.is_err()) {
                         changes = self.raft.subscribe().1;
                     }
                     self.set_leader_term(self.leader_term(&mut status), &results);
                     self.move_spans.follow(&self.raft.state());
-                    self.step(Input::Applied, &results);
+                    self.inputs.push(Input::Applied);
                 }
                 message = inboxes.ordinary.recv() => {
                     let Some(message) = message else { return };
-                    self.receive(message, &results);
+                    self.receive_all(message, &mut inboxes.ordinary, ORDINARY_BATCH_MAX, &results);
                 }
-                () = sleep => self.step(Input::Tick, &results),
+                () = sleep => self.inputs.push(Input::Tick),
             }
+            self.process_inputs(&results);
         }
     }
 
@@ -231,6 +244,19 @@ impl<M: NodeRuntime> ControllerTask<M> {
         }
     }
 
+    /// Receives a message, and up to `more` that wait behind it.
+    fn receive_all(
+        &mut self,
+        first: Message,
+        queue: &mut mpsc::Receiver<Message>,
+        more: usize,
+        results: &mpsc::Sender<Input>,
+    ) {
+        for message in std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()).take(more)) {
+            self.receive(message, results);
+        }
+    }
+
     fn receive(&mut self, message: Message, results: &mpsc::Sender<Input>) {
         let input = match message {
             Message::Input(input) => input,
@@ -244,9 +270,12 @@ impl<M: NodeRuntime> ControllerTask<M> {
                 self.operators.insert(call, answer);
                 Input::Operator { call, request }
             }
-            Message::View(look) => return look(&self.controller),
+            Message::View(look) => {
+                self.process_inputs(results);
+                return look(&self.controller);
+            }
         };
-        self.step(input, results);
+        self.inputs.push(input);
     }
 
     fn next_call(&mut self) -> CallId {
@@ -255,9 +284,17 @@ impl<M: NodeRuntime> ControllerTask<M> {
     }
 
     fn step(&mut self, input: Input, results: &mpsc::Sender<Input>) {
-        let state = self.raft.state();
+        self.inputs.push(input);
+        self.process_inputs(results);
+    }
+
+    fn process_inputs(&mut self, results: &mpsc::Sender<Input>) {
+        if self.inputs.is_empty() {
+            return;
+        }
+        let (state, inputs) = (self.raft.state(), std::mem::take(&mut self.inputs));
         let mut proposals = Vec::new();
-        for effect in self.controller.step(M::boot_now(), M::wall_now(), &state, input) {
+        for effect in self.controller.step_all(M::boot_now(), M::wall_now(), &state, inputs) {
             match effect {
                 ControllerEffect::Propose { ticket, term, proposal } => {
                     proposals.push((ticket, term, *proposal));
@@ -272,7 +309,7 @@ impl<M: NodeRuntime> ControllerTask<M> {
 
     fn perform(&mut self, effect: ControllerEffect, results: &mpsc::Sender<Input>) {
         match effect {
-            ControllerEffect::Propose { .. } => {} // `step` proposes all of one decision together
+            ControllerEffect::Propose { .. } => {} // `process_inputs` proposes all of one decision together
             ControllerEffect::StartRound { round } => self.start_round(round, results.clone()),
             ControllerEffect::AnswerRenewal { call, answer } => {
                 if let Some(waiting) = self.renewals.remove(&call) {

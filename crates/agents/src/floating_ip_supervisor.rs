@@ -4,6 +4,7 @@ use crate::controller_task::ControllerHandle;
 use crate::floating_ip_driver::{FloatingIpDeps, FloatingIpHandle, ServedPorts};
 use crate::lease_task::{AssignedDriver, FloatingIpDriver, LeaseIdentity, LeaseTask};
 use crate::machine::NodeRuntime;
+use crate::owner_watches::OwnerWatches;
 use crate::peers::PeerRpc;
 use crate::supervise::Supervisor;
 use std::collections::BTreeMap;
@@ -55,6 +56,8 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
 /// Manages the lease tasks of the floating IPs. A started task runs until this incarnation ends.
 pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
     appointed: BTreeMap<FloatingIpName, FloatingIpTask>,
+    /// Started with the first lease task.
+    owners: Option<OwnerWatches>,
     /// Join handles of the lease tasks.
     holding: Vec<M::JoinHandle<()>>,
     /// Aborts the lease tasks, without a release, when this supervisor is dropped.
@@ -113,7 +116,7 @@ impl<M: NodeRuntime> Default for FloatingIpSupervisor<M> {
     fn default() -> Self {
         let orphaned = CancellationToken::new();
         let orphans = orphaned.clone().drop_guard();
-        Self { appointed: BTreeMap::new(), holding: Vec::new(), orphaned, _orphans: orphans }
+        Self { appointed: BTreeMap::new(), owners: None, holding: Vec::new(), orphaned, _orphans: orphans }
     }
 }
 
@@ -188,6 +191,12 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         );
         all.lock().insert(ip.name.clone(), Arc::clone(&ip_driver));
         let held: AssignedDriver = Some(Arc::clone(&ip_driver) as Arc<dyn FloatingIpDriver>);
+        let owners = self.owners.get_or_insert_with(|| {
+            let owners = OwnerWatches::default();
+            let run = supervisor.transient("the watch of the owners", owners.clone().run(raft.clone()));
+            drop(M::spawn_urgent(self.orphaned.clone().run_until_cancelled_owned(run)));
+            owners
+        });
         let agent = self.appointed.entry(ip.name.clone()).or_insert_with(|| {
             let assigned_driver = watch::Sender::new(held.clone());
             let identity = LeaseIdentity { ip: ip.name.clone(), node: *me, incarnation: *incarnation };
@@ -202,7 +211,10 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             );
             let stop = CancellationToken::new();
             let span = tracing::debug_span!("lease", ip = %ip.name);
-            let run = supervisor.transient("a floating IP's agent", agent.run(stop.clone()).instrument(span));
+            let run = supervisor.transient(
+                "a floating IP's agent",
+                agent.run(owners.watch(&ip.name), stop.clone()).instrument(span),
+            );
             let orphaned = self.orphaned.clone();
             self.holding.push(M::spawn_urgent(async move {
                 let _orphaned = orphaned.run_until_cancelled(run).await;

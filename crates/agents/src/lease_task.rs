@@ -3,6 +3,7 @@
 
 use crate::controller_task::ControllerHandle;
 use crate::machine::NodeRuntime;
+use crate::owner_watches::OwnerWatch;
 use crate::peers::PeerRpc;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
@@ -37,19 +38,19 @@ pub type AssignedDriver = Option<Arc<dyn FloatingIpDriver>>;
 
 /// Identifies a lease: the address, the node and its incarnation.
 #[derive(Clone)]
-pub struct LeaseIdentity {
+pub(crate) struct LeaseIdentity {
     /// The address.
-    pub ip: FloatingIpName,
+    pub(crate) ip: FloatingIpName,
     /// This node.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
     /// This node's incarnation.
-    pub incarnation: Incarnation,
+    pub(crate) incarnation: Incarnation,
 }
 
 /// Runs the lease client of one address until the node stops and the address is released. There is one task
 /// per name and incarnation, even if the address is removed and added again. An incarnation must never renew
 /// a token that it has given up.
-pub struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
+pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
     identity: LeaseIdentity,
     raft: Consensus<M>,
     controller_task: ControllerHandle,
@@ -64,7 +65,7 @@ pub struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
 
 impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     /// Creates a task that does not hold the address yet.
-    pub fn new(
+    pub(crate) fn new(
         identity: LeaseIdentity,
         raft: Consensus<M>,
         controller_task: ControllerHandle,
@@ -85,20 +86,17 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     }
 
     /// Runs until `stop`, then releases the address gracefully.
-    pub async fn run(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, mut watch: OwnerWatch, stop: CancellationToken) {
         let LeaseIdentity { ip, node, incarnation } = self.identity.clone();
-        let mut holder = LeaseClient::new(ip.clone(), node, incarnation, self.timing);
+        let mut holder = LeaseClient::new(ip, node, incarnation, self.timing);
         let (results, mut inputs) = mpsc::channel(INPUTS_MAX);
         self.switch_driver();
         let mut changing = false;
-        let (state, mut changes) = self.raft.subscribe();
-        let owner = state.owner(&ip).cloned();
+        let owner = watch.owner.borrow_and_update().clone();
         self.step(&mut holder, LeaseClientInput::State { owner }, &results);
         let mut shutting_down = false;
         let mut shutdown_at = M::boot_now();
         let mut stopping = None;
-        let mut status = self.raft.status();
-        let mut leader = status.borrow_and_update().leader;
         loop {
             let now = M::boot_now();
             let wake = holder.next_wake();
@@ -126,19 +124,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     }
                     LeaseClientInput::LetGo
                 }
-                change = changes.next() => match change {
-                    Ok(change) => LeaseClientInput::State { owner: change.state.owner(&ip).cloned() },
-                    Err(_) => {
-                        let (state, again) = self.raft.subscribe();
-                        changes = again;
-                        LeaseClientInput::State { owner: state.owner(&ip).cloned() }
-                    }
-                },
-                Ok(()) = status.changed() => {
-                    let now = status.borrow_and_update().leader;
-                    let is_new = now.is_some() && now != leader;
-                    leader = now;
-                    if !is_new {
+                Ok(()) = watch.owner.changed() => LeaseClientInput::State { owner: watch.owner.borrow_and_update().clone() },
+                Ok(()) = watch.leader.changed() => {
+                    if watch.leader.borrow_and_update().is_none() {
                         continue;
                     }
                     LeaseClientInput::NewLeader

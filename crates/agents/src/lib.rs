@@ -19,6 +19,7 @@ mod machine;
 mod membership_reconciler;
 mod move_spans;
 mod notices;
+mod owner_watches;
 mod peer_requests;
 mod peers;
 mod ping;
@@ -44,7 +45,7 @@ pub use connections::{
 pub use controller_task::{ControllerBusy, ControllerHandle};
 pub use floating_ip_driver::{DataPlane, FloatingIpDeps, FloatingIpHandle, GuardianApi, ServedPorts};
 pub use floating_ip_supervisor::{FloatingIpHandles, NodeContext};
-pub use lease_task::{AssignedDriver, FloatingIpDriver, LeaseIdentity, LeaseTask};
+pub use lease_task::{AssignedDriver, FloatingIpDriver};
 pub use machine::{NodeRuntime, set_urgent_runtime, urgent_runtime};
 pub use membership_reconciler::{BootstrapInput, MembershipReconciler};
 pub use peer_requests::PeerRequestHandler;
@@ -58,7 +59,7 @@ pub use redis::{
     HeldPermit, LocalRedisStatus, PermitClient, PermitGrant, PermitHolder, PermitIssuer, RedisControl,
     RedisObservation, RedisRoleChange, RedisRoleReconciler, RedisRouteUpdate, renew_from_peers,
 };
-pub use release_notice::broadcast_release;
+pub use release_notice::broadcast_releases;
 pub use report::{ObservationChange, ProbeSource, Reporter};
 pub use routes::Routes;
 pub use supervise::{Supervisor, TaskFailure};

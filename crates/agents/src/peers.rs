@@ -1,5 +1,6 @@
 //! Client interface to the other nodes.
 
+use futures_util::future::try_join_all;
 use std::future::Future;
 use std::time::Duration;
 use twinsite_consensus::LogIndex;
@@ -71,4 +72,14 @@ pub trait PeerRpc: Clone + Send + Sync + 'static {
         release: &Release,
         timeout: Duration,
     ) -> impl Future<Output = Result<ReleaseAck, Self::Error>> + Send;
+
+    /// Notifies a node that several tokens were released, and returns a response for each.
+    fn release_all(
+        &self,
+        to: NodeId,
+        releases: &[Release],
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Vec<ReleaseAck>, Self::Error>> + Send {
+        try_join_all(releases.iter().map(move |release| self.release(to, release, timeout)))
+    }
 }

@@ -11,10 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use twinsite_consensus::StateChange;
+use twinsite_consensus::{StateChange, SubscriptionEnd};
 use twinsite_controller::election_order;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterSpec, Event, FloatingIpName, Incarnation, NodeId, Revision, State, Step, Token};
+
+/// Maximum number of waiting changes that are applied together.
+const BATCH_MAX: usize = 256;
 
 /// Callbacks through which the node follows the state, provides driver dependencies and drains addresses.
 pub trait NodeHooks: Send + 'static {
@@ -76,9 +79,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                change = changes.next() => match change {
-                    Ok(change) => self.apply_change(&change),
-                    Err(_) => {
+                change = changes.next() => {
+                    let waiting = std::iter::from_fn(|| changes.next_waiting()).take(BATCH_MAX);
+                    if self.apply_changes(std::iter::once(change).chain(waiting)).is_err() {
                         if raft.status().borrow().stopped.is_some() {
                             break;
                         }
@@ -86,7 +89,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                         changes = again;
                         self.begin(&state);
                     }
-                },
+                }
             }
         }
         self.ip_supervisor.end().await;
@@ -97,12 +100,27 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         self.reconcile(state, None);
     }
 
-    fn apply_change(&mut self, change: &StateChange) {
-        if change.skipped {
-            return self.begin(&change.state);
+    /// Publishes every change, and then applies only the last state.
+    fn apply_changes(
+        &mut self,
+        changes: impl Iterator<Item = Result<Arc<StateChange>, SubscriptionEnd>>,
+    ) -> Result<(), SubscriptionEnd> {
+        let (mut last, mut events) = (None, Vec::new());
+        for change in changes {
+            let change = change?;
+            if change.skipped {
+                (last, events) = (None, Vec::new());
+                self.begin(&change.state);
+            } else {
+                self.surroundings.publish(&change);
+                events.extend_from_slice(&change.events);
+                last = Some(change);
+            }
         }
-        self.surroundings.publish(change);
-        self.reconcile(&change.state, Some(&change.events));
+        if let Some(last) = last {
+            self.reconcile(&last.state, Some(&events));
+        }
+        Ok(())
     }
 
     /// Applies a state. `events` lists the changes, or is `None` if they are unknown.
@@ -233,7 +251,8 @@ mod tests {
                 operation,
                 ..FloatingIpState::default()
             };
-            let state = State { floating_ips: [(ip.clone(), entry)].into(), ..State::default() };
+            let state =
+                State { floating_ips: [(ip.clone(), entry)].into_iter().collect(), ..State::default() };
             token_to_drain(&state, &ip, me)
         };
         let planned = |steps: &[Step]| Some(moving(OperationKind::Switchover, steps));

@@ -1,4 +1,4 @@
-//! Broadcast with which a guardian reports that a token ended together with its node's process.
+//! Broadcast with which a guardian reports that tokens ended together with its node's process.
 
 use crate::machine::NodeRuntime;
 use crate::peers::PeerRpc;
@@ -13,24 +13,29 @@ const TELL_TIMEOUT: Duration = Duration::from_millis(500);
 const AGAIN_MIN: Duration = Duration::from_millis(10);
 const AGAIN_MAX: Duration = Duration::from_secs(1);
 
-/// Sends a release to every node repeatedly, until one of them knows a later token. Only the leader acts on
-/// it, and the leader may be changing. The guardian's own node is included, because it may have restarted. It
+/// Sends releases to every node repeatedly, until one node knows a later token for each. Only the leader acts on
+/// them, and the leader may be changing. The guardian's own node is included, because it may have restarted. It
 /// may then be the leader, or forward the release to a leader missing from the guardian's file.
 ///
 /// Nodes are contacted concurrently. An unresponsive one, such as a leader that died with the owner, does not
 /// delay the others.
-pub async fn broadcast_release<M: NodeRuntime, P: PeerRpc>(peers: P, release: Release) {
+pub async fn broadcast_releases<M: NodeRuntime, P: PeerRpc>(peers: P, releases: Vec<Release>) {
     let nodes = peers.all_nodes().into_iter();
     let mut senders: FuturesUnordered<_> =
-        nodes.map(|node| send_until_superseded::<M, P>(&peers, node, &release)).collect();
+        nodes.map(|node| send_until_superseded::<M, P>(&peers, node, releases.clone())).collect();
     senders.next().await;
 }
 
-async fn send_until_superseded<M: NodeRuntime, P: PeerRpc>(peers: &P, node: NodeId, release: &Release) {
+async fn send_until_superseded<M: NodeRuntime, P: PeerRpc>(
+    peers: &P,
+    node: NodeId,
+    mut releases: Vec<Release>,
+) {
     let mut pause = AGAIN_MIN;
     loop {
-        let noted = peers.release(node, release, TELL_TIMEOUT).await;
-        if noted.is_ok_and(|noted| noted.current.is_some_and(|current| current > release.token)) {
+        let mut noted = peers.release_all(node, &releases, TELL_TIMEOUT).await.into_iter().flatten();
+        releases.retain(|release| noted.next().is_none_or(|noted| noted.current <= Some(release.token)));
+        if releases.is_empty() {
             return;
         }
         M::sleep(pause).await;
@@ -116,7 +121,7 @@ mod tests {
             token: Token::new(1, 1),
             by: ReleaseSource::Guardian,
         };
-        let broadcast = broadcast_release::<TokioRuntime, _>(peers.clone(), release);
+        let broadcast = broadcast_releases::<TokioRuntime, _>(peers.clone(), vec![release]);
         tokio::time::timeout(TIMEOUT, broadcast).await.unwrap();
         assert_eq!(peers.next_leader_attempts.load(Ordering::Relaxed), 5, "until it knows a later token");
     }

@@ -1,5 +1,7 @@
 //! Sends this node's observations to the leader: periodically, and immediately after a change that a failover waits for.
 
+mod votes;
+
 use crate::controller_task::ControllerHandle;
 use crate::machine::NodeRuntime;
 use crate::peers::PeerRpc;
@@ -8,25 +10,34 @@ use crate::quorum::QuorumWatch;
 use crate::routes::Routes;
 use crate::timing::timing;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus};
 use twinsite_controller::report::report_interval;
-use twinsite_controller::{NodeReport, ProviderDigest};
-use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, State, Timing};
+use twinsite_controller::{NodeReport, ProviderDigest, UpstreamView};
+use twinsite_model::{BootTime, DisabledRule, DisabledRules, Format, NodeId, State, Timing, UpstreamName};
+use votes::{Recipient, VoteTracker};
 
-/// Every n-th report carries the full list of upstream health votes.
-const FULL_EVERY: u64 = 10;
-/// Pause after a full list, per health vote in it. Every changed vote triggers another list. Without the
-/// pause, the work on this node and on the leader would grow quadratically with the number of upstreams.
-const PAUSE_PER_OPINION: Duration = Duration::from_micros(50);
+/// Every n-th report repeats unchanged votes, and lists the rooms in use.
+const REPEAT_EVERY: u64 = 10;
+/// Pause after a report with votes, for each vote that this node has. Changes in that time share a report and a log entry.
+const PAUSE_PER_VOTE: Duration = Duration::from_micros(50);
+/// Pause after a report, for each further floating IP in it. A takeover changes them all, and would cause a report for each.
+const PAUSE_PER_ADDRESS: Duration = Duration::from_micros(500);
 
 /// Source of a node's observations.
 pub trait ProbeSource: Send + 'static {
-    /// Builds a report from the current observations. With `full`, it includes the health votes for all upstreams.
-    fn report(&self, state: &State, seq: u64, full: bool) -> NodeReport;
+    /// Builds a report from the current observations, without health votes.
+    fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport;
+
+    /// Returns the upstreams whose votes changed, or were withdrawn, since the last call.
+    fn take_changed_votes(&mut self, state: &State) -> Vec<UpstreamName>;
+
+    /// Returns the vote on an upstream, as of the last [`Self::take_changed_votes`].
+    fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView>;
 
     /// Completes when a change needs an immediate report.
     fn changed(&mut self) -> impl Future<Output = ObservationChange> + Send;
@@ -35,69 +46,23 @@ pub trait ProbeSource: Send + 'static {
 /// Kind of change in the observations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ObservationChange {
-    /// The health vote for an upstream. The leader needs the full list again.
+    /// The health vote for an upstream.
     Opinions,
     /// Anything else.
     Rest,
 }
 
-/// Tracks whether the leader has this node's health votes.
-///
-/// Every report carries all votes until the leader of the current term accepts one, because each term starts
-/// without votes. A report that is overtaken in transit is acknowledged but not used. That is harmless,
-/// because the newer report carried the votes too.
-#[derive(Clone, Default)]
-struct VoteTracker(Arc<Mutex<VoteVersions>>);
-
-#[derive(Default)]
-struct VoteVersions {
-    /// Incremented whenever a health vote changes.
-    version: u64,
-    /// The leader and term that accepted the votes, and the accepted version.
-    by: Option<((NodeId, u64), u64)>,
-}
-
-/// A list of health votes in flight.
+/// The changed votes in a report that awaits its acknowledgement.
 struct PendingVotes {
-    tracker: VoteTracker,
-    leader_term: Option<(NodeId, u64)>,
-    version: u64,
-}
-
-impl VoteTracker {
-    fn taken(&self) -> MutexGuard<'_, VoteVersions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn changed(&self) {
-        self.taken().version += 1;
-    }
-
-    fn needs_sending(&self, leader_term: Option<(NodeId, u64)>) -> bool {
-        let taken = self.taken();
-        if DisabledRules::for_thread().has(DisabledRule::OpinionsToldOnce) {
-            return taken.by.is_none_or(|(_, version)| version != taken.version);
-        }
-        leader_term.is_none_or(|leader_term| taken.by != Some((leader_term, taken.version)))
-    }
-
-    /// Returns a tracker for the votes that are about to be collected and sent.
-    fn sending(&self, leader_term: Option<(NodeId, u64)>) -> PendingVotes {
-        PendingVotes { tracker: self.clone(), leader_term, version: self.taken().version }
-    }
+    /// Number of the newest change that was acknowledged, shared with the reporter.
+    acknowledged: Arc<AtomicU64>,
+    /// Number of the newest change in the report.
+    through: u64,
 }
 
 impl PendingVotes {
     fn taken(self) {
-        if let Some(leader_term) = self.leader_term {
-            let mut taken = self.tracker.taken();
-            // An acknowledgement from an earlier term, or of an earlier version, may arrive late.
-            let rank = |by: ((NodeId, u64), u64)| (by.0.1, by.1);
-            let given = (leader_term, self.version);
-            if taken.by.is_none_or(|by| rank(by) <= rank(given)) {
-                taken.by = Some(given);
-            }
-        }
+        self.acknowledged.fetch_max(self.through, Ordering::Relaxed);
     }
 }
 
@@ -126,56 +91,92 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
     pub async fn run(mut self, stop: CancellationToken) {
         let mut status = self.raft.status();
         let mut seq = 0;
-        let tracker = VoteTracker::default();
-        let mut next_full = BootTime::default();
+        let (mut tracker, acknowledged) = (VoteTracker::default(), Arc::new(AtomicU64::new(0)));
+        let mut next_votes = BootTime::default();
+        let resends = !DisabledRules::for_thread().has(DisabledRule::OpinionsToldOnce);
         loop {
-            let timing = timing(&self.raft);
+            let (timing, state) = (timing(&self.raft), self.raft.state());
             seq += 1;
-            let (leader, leader_term) = {
+            let (leader, term) = {
                 let status = status.borrow_and_update();
-                (status.leader, status.leader.map(|leader| (leader, status.term)))
+                (status.leader, status.term)
             };
-            let is_due = tracker.needs_sending(leader_term)
-                || (seq % FULL_EVERY == 0
-                    && !DisabledRules::for_thread().has(DisabledRule::OpinionsToldOnce));
-            let full = is_due && M::boot_now() >= next_full;
-            // Take the version before collecting the votes, so that a change in between is sent again.
-            let sent = full.then(|| tracker.sending(leader_term));
-            let mut report = self.observations.report(&self.raft.state(), seq, full);
+            for upstream in self.observations.take_changed_votes(&state) {
+                let has_vote = self.observations.vote(&upstream).is_some();
+                tracker.changed(upstream, has_vote);
+            }
+            tracker.acknowledged(acknowledged.load(Ordering::Relaxed));
+            if let Some(leader) = leader.filter(|_| resends) {
+                tracker.set_recipient(Recipient { leader, term, generation: state.generation });
+            }
+            let repeats = seq % REPEAT_EVERY == 0;
+            let mut report = self.observations.report(&state, seq, repeats);
             *report.provider_requests = self.provider_statuses.requests::<M>();
-            if let Some(opinions) = &report.upstreams {
-                let count = u32::try_from(opinions.len()).unwrap_or(u32::MAX);
-                next_full = M::boot_now() + PAUSE_PER_OPINION.saturating_mul(count);
+            let (now, interval) = (M::boot_now(), report_interval(&timing));
+            let mut next = now + interval;
+            let mut through = 0;
+            if now < next_votes && tracker.has_pending() {
+                next = next.min(next_votes);
+            } else if now >= next_votes && leader.is_some() && (tracker.has_pending() || (repeats && resends))
+            {
+                through = self.add_votes(&mut report, &mut tracker, state.format, repeats && resends);
+                let pause = PAUSE_PER_VOTE.saturating_mul(u32::try_from(tracker.count()).unwrap_or(u32::MAX));
+                next_votes = now + if report.upstreams.is_some() { pause } else { pause.min(interval / 4) };
             }
-            self.send(leader, report, sent, &timing);
+            if !resends {
+                tracker.acknowledged(through);
+            }
+            let addresses = u32::try_from(report.floating_ips.len().saturating_sub(1)).unwrap_or(u32::MAX);
+            let earliest = now + PAUSE_PER_ADDRESS.saturating_mul(addresses).min(interval);
+            self.send(
+                leader,
+                report,
+                PendingVotes { acknowledged: Arc::clone(&acknowledged), through },
+                &timing,
+            );
             self.quorum.refresh(&self.raft, &timing);
-            let mut next = M::boot_now() + report_interval(&timing);
-            if is_due && !full {
-                next = next.min(next_full);
-            }
-            loop {
+            while M::boot_now() < next {
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => return,
                     changed = self.observations.changed() => match changed {
-                        ObservationChange::Opinions => {
-                            tracker.changed();
-                            next = next.min(next_full);
-                        }
-                        ObservationChange::Rest => break,
+                        ObservationChange::Opinions => next = next.min(next_votes.max(earliest)),
+                        ObservationChange::Rest => next = next.min(earliest),
                     },
                     () = leader_changes(&mut status, leader) => break,
                     () = M::sleep(next.since(M::boot_now())) => break,
-                }
-                if M::boot_now() >= next {
-                    break;
                 }
             }
         }
     }
 
-    /// Sends a report to the leader. `full` tracks the acknowledgement if the report carries all health votes.
-    fn send(&self, leader: Option<NodeId>, report: NodeReport, full: Option<PendingVotes>, timing: &Timing) {
+    /// Adds votes to a report, and returns the number of the newest change among them.
+    fn add_votes(
+        &self,
+        report: &mut NodeReport,
+        tracker: &mut VoteTracker,
+        format: Format,
+        repeats: bool,
+    ) -> u64 {
+        if format < Format::SCALE {
+            // The leader may be an older version, which ignores changes.
+            let all = tracker.select_all();
+            report.upstreams =
+                Some(all.upstreams.iter().filter_map(|name| self.observations.vote(name)).collect());
+            return all.through;
+        }
+        let selection = tracker.select_changes(repeats);
+        for upstream in selection.upstreams {
+            match self.observations.vote(&upstream) {
+                Some(vote) => report.vote_changes.votes.push(vote),
+                None => report.vote_changes.withdrawn.push(upstream),
+            }
+        }
+        selection.through
+    }
+
+    /// Sends a report to the leader.
+    fn send(&self, leader: Option<NodeId>, report: NodeReport, votes: PendingVotes, timing: &Timing) {
         let Some(leader) = leader else { return };
         let (routes, statuses, requested) =
             (self.routes.clone(), self.provider_statuses.clone(), M::boot_now());
@@ -184,8 +185,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             routes.update(requested, digest.routes);
         };
         if leader == self.me {
-            if let (Ok(()), Some(full)) = (self.controller_task.report(report), full) {
-                full.taken();
+            if self.controller_task.report(report).is_ok() {
+                votes.taken();
             }
             let (controller_task, raft) = (self.controller_task.clone(), self.raft.clone());
             drop(M::spawn(async move {
@@ -202,9 +203,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 quorum.record_quorum::<M>(age);
             }
             if heard.leads {
-                if let Some(full) = full {
-                    full.taken();
-                }
+                votes.taken();
                 adopt(heard.providers);
             }
         }));
@@ -214,35 +213,5 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
 async fn leader_changes(status: &mut watch::Receiver<RaftStatus>, from: Option<NodeId>) {
     if status.wait_for(|status| status.leader != from).await.is_err() {
         std::future::pending::<()>().await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn votes_are_resent_until_the_current_leader_has_them() {
-        let tracker = VoteTracker::default();
-        let (first, second) = (Some((NodeId(1), 5)), Some((NodeId(1), 6)));
-        assert!(tracker.needs_sending(first));
-        drop(tracker.sending(first));
-        assert!(tracker.needs_sending(first), "lost on its way");
-        tracker.sending(first).taken();
-        assert!(!tracker.needs_sending(first));
-
-        let late = tracker.sending(first);
-        tracker.changed();
-        late.taken();
-        assert!(tracker.needs_sending(first), "what was taken is older than the change");
-        tracker.sending(first).taken();
-        assert!(!tracker.needs_sending(first));
-
-        assert!(tracker.needs_sending(second), "the same node's new tenure knows nothing");
-        let late = tracker.sending(first);
-        tracker.sending(second).taken();
-        late.taken();
-        assert!(!tracker.needs_sending(second), "a late answer of the term before changes nothing");
-        assert!(tracker.needs_sending(None), "nobody leads");
     }
 }

@@ -5,7 +5,7 @@ use crate::decide::Announcement;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -15,6 +15,9 @@ use twinsite_model::UpstreamName;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between attempts to acquire the lock.
 const LOCK_RETRY: Duration = Duration::from_millis(2);
+
+/// Number of bytes that are read from a file. A longer one has no address, and is replaced.
+const READ_BYTES_MAX: u64 = 4_096;
 
 /// Why an announcement was not delivered.
 #[derive(Debug, thiserror::Error)]
@@ -155,8 +158,9 @@ fn lock(path: &Path) -> Result<Option<File>, AnnounceError> {
 }
 
 fn read(path: &Path) -> Result<Option<String>, AnnounceError> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(READ_BYTES_MAX).read_to_end(&mut bytes)) {
+        Ok(_) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(AnnounceError::File { what: "read", path: path.to_owned(), source }),
     }

@@ -58,9 +58,12 @@ impl RawCall {
     }
 }
 
+/// Maximum size of a request with a specification, in bytes. JSON inside JSON needs escapes.
+const SPEC_REQUEST_BYTES_MAX: usize = 2 * twinsite_model::spec::SPEC_TEXT_BYTES_MAX;
+
 /// Reads the body of a request to this path.
 pub(crate) async fn read_body(path: &str, body: Body) -> Result<Bytes, ApiError> {
-    let limit = if path.ends_with("Spec") { crate::MESSAGE_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    let limit = if path.ends_with("Spec") { SPEC_REQUEST_BYTES_MAX } else { REQUEST_BYTES_MAX };
     match Limited::new(body, limit).collect().await {
         Ok(body) => Ok(body.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => Err(ApiError::new(

@@ -73,6 +73,15 @@ fn invalid(field: &str, problem: impl Display) -> Status {
     ApiError::invalid_field(field, problem).into()
 }
 
+/// Maximum length of the reason for a change, in bytes. The state retains many of them.
+const REASON_BYTES_MAX: usize = 4_096;
+
+/// Shortens a reason to its limit. A pause must not fail because of its comment.
+fn shortened(mut reason: String) -> String {
+    reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+    reason
+}
+
 fn parsed<T: FromStr>(field: &str, text: &str) -> Result<T, Status>
 where
     T::Err: Display,

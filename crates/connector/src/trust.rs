@@ -100,8 +100,8 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
         return if roots.is_empty() { Err(TlsSetupError::NoAuthorities) } else { Ok(roots) };
     };
     let to_error = |problem: String| TlsSetupError::Authorities { path: path.to_owned(), problem };
-    let pem = std::fs::read(path).map_err(|error| to_error(error.to_string()))?;
-    for certificate in CertificateDer::pem_slice_iter(twinsite_text::without_byte_order_mark(&pem)) {
+    let pem = twinsite_text::read_pem(path).map_err(|error| to_error(error.to_string()))?;
+    for certificate in CertificateDer::pem_slice_iter(&pem) {
         let certificate =
             certificate.map_err(|error| to_error(format!("not PEM: {}", pem_problem(&error))))?;
         roots.add(certificate).map_err(|error| to_error(error.to_string()))?;

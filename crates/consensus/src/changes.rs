@@ -3,6 +3,7 @@
 use crate::error::RaftStopReason;
 use crate::status::LogIndex;
 use arc_swap::ArcSwap;
+use futures_util::FutureExt;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{broadcast, watch};
@@ -48,6 +49,11 @@ pub enum SubscriptionEnd {
 }
 
 impl StateSubscription {
+    /// Returns a change that is waiting, if any. After an error the subscription must be replaced.
+    pub fn next_waiting(&mut self) -> Option<Result<Arc<StateChange>, SubscriptionEnd>> {
+        self.next().now_or_never()
+    }
+
     /// Returns the next change. After an error the subscription must be replaced.
     pub async fn next(&mut self) -> Result<Arc<StateChange>, SubscriptionEnd> {
         loop {

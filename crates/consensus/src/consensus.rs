@@ -103,7 +103,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let others = members.iter().filter(|(member, _)| *member != node.0);
         let peers =
             others.map(|(member, address)| urgent.peer(*member, address, RaftTrafficClass::Urgent)).collect();
-        let raft = Raft::build(node.0, config, network, log, machine).await.map_err(|fatal| {
+        let raft = Raft::build(node.0, config, network, log.clone(), machine).await.map_err(|fatal| {
             published.stopped().unwrap_or_else(|| RaftStopReason::Internal(fatal.to_string()))
         })?;
 
@@ -123,6 +123,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         drop(RT::spawn(consensus.clone().begin(peers)));
         drop(RT::spawn(consensus.clone().follow_status()));
         drop(RT::spawn(consensus.clone().run_election_timer()));
+        drop(RT::spawn(consensus.clone().limit_log(log)));
         Ok(consensus)
     }
 

@@ -16,6 +16,7 @@ mod error;
 pub mod grpc;
 mod identity;
 mod inbound;
+mod log_limit;
 mod log_store;
 mod members;
 mod network;

@@ -31,6 +31,8 @@ struct Log {
     committed: Option<LogId>,
     purged: Option<LogId>,
     entries: BTreeMap<u64, Entry>,
+    /// Size of all entries.
+    bytes: usize,
 }
 
 impl LogStore {
@@ -45,6 +47,11 @@ impl LogStore {
             what: format!("the log: {error}"),
         })?;
         Ok(Self { log: Arc::new(Mutex::new(log)), disk, published })
+    }
+
+    /// Returns the size of all entries, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.log().bytes
     }
 
     fn log(&self) -> MutexGuard<'_, Log> {
@@ -81,9 +88,19 @@ impl Log {
             if entry.log_id.index != *index {
                 return Err(WireError::Malformed);
             }
-            log.entries.insert(*index, entry);
+            log.insert(entry);
         }
         Ok(log)
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        self.bytes += wire::entry_size(&entry);
+        self.bytes -= self.entries.insert(entry.log_id.index, entry).as_ref().map_or(0, wire::entry_size);
+    }
+
+    fn remove(&mut self, indices: impl RangeBounds<u64>) {
+        let removed = self.entries.extract_if(indices, |_, _| true);
+        self.bytes -= removed.map(|(_, entry)| wire::entry_size(&entry)).sum::<usize>();
     }
 
     fn last(&self) -> Option<LogId> {
@@ -165,7 +182,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
             for entry in entries {
                 let index = entry.log_id.index;
                 batch.push(DiskWrite::Entry { index, bytes: wire::encode(&wire::from_entry(&entry)) });
-                log.entries.insert(index, entry);
+                log.insert(entry);
             }
         }
         let published = Arc::clone(&self.published);
@@ -178,7 +195,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let first_gone = last.map_or(0, |last| last.index + 1);
-        self.log().entries.split_off(&first_gone);
+        self.log().remove(first_gone..);
         self.write(vec![DiskWrite::TruncateFrom(first_gone)]).await
     }
 
@@ -186,7 +203,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
         {
             let mut log = self.log();
             log.purged = log.purged.max(Some(through));
-            log.entries = log.entries.split_off(&(through.index + 1));
+            log.remove(..=through.index);
         }
         let purged = wire::encode(&wire::from_log_id(&through));
         self.write(vec![DiskWrite::PurgeThrough(through.index), DiskWrite::Purged(purged)]).await

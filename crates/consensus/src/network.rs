@@ -22,6 +22,8 @@ use twinsite_model::NodeId;
 
 /// Maximum bytes of entries in one message, unless a single entry is larger.
 const APPEND_BYTES: usize = 1 << 20;
+/// Time that each byte of entries adds to the timeout. Otherwise a large specification never crosses a slow link.
+const TIME_PER_BYTE: Duration = Duration::from_micros(4);
 
 /// Creates a [`Peer`] for each peer and traffic class.
 pub(crate) struct Network<RT, T> {
@@ -166,9 +168,6 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         request: AppendEntriesRequest<Types<RT>>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types<RT>>, RPCError<Types<RT>>> {
-        // Use the full timeout. A quarter less would cut the supported distance between sites by a quarter
-        // (`Timing::round_trip_max`).
-        let ttl = option.hard_ttl();
         let mut bytes = 0;
         let fitting: Vec<_> = request
             .entries
@@ -179,6 +178,10 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
                 is_first || bytes <= APPEND_BYTES
             })
             .collect();
+        // Use the full timeout. A quarter less would cut the supported distance between sites by a quarter
+        // (`Timing::round_trip_max`).
+        let sent: usize = fitting.iter().map(|entry| wire::entry_size(entry)).sum();
+        let ttl = option.hard_ttl() + TIME_PER_BYTE * u32::try_from(sent).unwrap_or(u32::MAX);
         let is_whole = fitting.len() == request.entries.len();
         let last_sent = fitting.last().map(|entry| entry.log_id);
         let append = pb::Append {

@@ -44,7 +44,7 @@ pub struct RaftOptions {
     pub snapshot_after: u64,
     /// Number of entries kept in the log after a snapshot, so that a slightly lagging peer needs no snapshot.
     pub keep_after_snapshot: u64,
-    /// Number of changes buffered for a slow subscriber. Each may hold a copy of the state.
+    /// Number of changes buffered for a slow subscriber. A takeover of 100 floating IPs has about a thousand.
     pub subscription_capacity: usize,
 }
 
@@ -63,7 +63,7 @@ impl RaftOptions {
             proposals_max: 1_024,
             snapshot_after: 1_000,
             keep_after_snapshot: 200,
-            subscription_capacity: 64,
+            subscription_capacity: 2_048,
         }
     }
 

@@ -91,10 +91,7 @@ fn invalid_announcements(view: &View<'_>) -> usize {
     let reports = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
     let invalid = reports.flat_map(|report| &report.unannounced).filter(|(_, text)| text.is_some());
     let invalid: BTreeSet<_> = invalid.map(|(upstream, _)| upstream).collect();
-    invalid
-        .iter()
-        .filter_map(|upstream| view.state.expected_announcement(view.index.upstream_site(upstream)?))
-        .count()
+    invalid.iter().filter_map(|upstream| view.index.expected_announcement(upstream)).count()
 }
 
 /// A specification applied within this time before an owner's failure is its likely cause.

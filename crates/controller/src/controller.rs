@@ -54,6 +54,19 @@ pub(crate) enum EvaluationScope {
     Everything,
 }
 
+impl EvaluationScope {
+    fn union(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Nothing, scope) | (scope, Self::Nothing) => scope,
+            (Self::Addresses(mut these), Self::Addresses(those)) => {
+                these.extend(those);
+                Self::Addresses(these)
+            }
+            (Self::Everything, _) | (_, Self::Everything) => Self::Everything,
+        }
+    }
+}
+
 impl Controller {
     /// Creates the controller of this node.
     pub fn new(me: NodeId) -> Self {
@@ -80,29 +93,48 @@ impl Controller {
         state: &State,
         input: Input,
     ) -> Vec<ControllerEffect> {
+        self.step_all(now, wall, state, vec![input])
+    }
+
+    /// Processes inputs in order, and evaluates once after the last. A takeover of many addresses completes many
+    /// proposals together.
+    pub fn step_all(
+        &mut self,
+        now: BootTime,
+        wall: WallTime,
+        state: &State,
+        inputs: Vec<Input>,
+    ) -> Vec<ControllerEffect> {
         let mut effects = Vec::new();
         self.sync_with_state(now, state);
         let wall = self.wall(now, wall);
+        let mut affected = EvaluationScope::Nothing;
+        for input in inputs {
+            self.follow_leadership(now, &input, &mut effects);
+            self.begin_leader_term(state);
+            if let Some(leader_term) = &mut self.leader_term {
+                leader_term.observe_state(now, state);
+                leader_term.note_revision(now, state, &self.timing);
+            }
+            affected = affected.union(self.apply_input(now, wall, state, input, &mut effects));
+        }
+        self.decide(now, wall, state, &affected, &mut effects);
+        effects
+    }
+
+    fn follow_leadership(&mut self, now: BootTime, input: &Input, effects: &mut Vec<ControllerEffect>) {
         match input {
             Input::BecameLeader { term } => {
-                assert!(self.leading.is_none_or(|(known, _)| known < term), "terms only grow");
-                self.end_leader_term(&mut effects);
-                self.leading = Some((term, now));
+                assert!(self.leading.is_none_or(|(known, _)| known < *term), "terms only grow");
+                self.end_leader_term(effects);
+                self.leading = Some((*term, now));
             }
             Input::LostLeadership => {
-                self.end_leader_term(&mut effects);
+                self.end_leader_term(effects);
                 self.leading = None;
             }
             _ => {}
         }
-        self.begin_leader_term(state);
-        if let Some(leader_term) = &mut self.leader_term {
-            leader_term.observe_state(now, state);
-            leader_term.note_revision(now, state, &self.timing);
-        }
-        let affected = self.apply_input(now, wall, state, input, &mut effects);
-        self.decide(now, wall, state, &affected, &mut effects);
-        effects
     }
 
     /// Returns the deadline for the next [`Input::Tick`], unless another input comes first.
@@ -254,6 +286,7 @@ impl Controller {
         self.timing = spec.timing();
         if let Some(leader_term) = &mut self.leader_term {
             leader_term.lease_manager.extend_wait(state.lease_bound());
+            leader_term.opinions.retain_nodes(|node| self.index.node(spec, node).is_some());
             leader_term.opinions.count_all_again();
         }
     }

@@ -39,7 +39,7 @@ pub(crate) fn explain(
 
 fn explain_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> OwnerExplanation {
     let running = view.operation(&ip.name);
-    let mut operations = running.into_iter().chain(view.state.history.iter().rev());
+    let mut operations = running.into_iter().chain(view.state.history.iter().rev().map(AsRef::as_ref));
     let made_by =
         operations.find(|operation| operation.ip == ip.name && operation.token == Some(owner.token));
     let node = view.node(owner.node);

@@ -1,8 +1,11 @@
-//! Lookup tables, rebuilt once per specification and revision, so that no decision scans everything.
+//! Lookup tables, so that no decision scans everything. They are rebuilt for a specification, and updated for a revision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use twinsite_model::shared_map::changed_keys;
 use twinsite_model::spec::NodeSpec;
-use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, Revision, SiteName, State, UpstreamName, Verdict};
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, SiteName, State, UpstreamName, Verdict, WallTime};
 
 /// Number of a site's upstreams in each health state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -11,6 +14,8 @@ pub(crate) struct SiteHealth {
     /// Healthy and not draining.
     pub(crate) healthy: u32,
     pub(crate) unhealthy: u32,
+    /// Time of the newest verdict.
+    pub(crate) changed: WallTime,
 }
 
 impl SiteHealth {
@@ -18,19 +23,37 @@ impl SiteHealth {
     pub(crate) fn all_bad(self) -> bool {
         self.upstreams > 0 && self.unhealthy == self.upstreams
     }
+
+    /// Returns the counter of a verdict, if it has one.
+    fn counter(&mut self, verdict: Verdict) -> Option<&mut u32> {
+        match verdict {
+            Verdict::Healthy => Some(&mut self.healthy),
+            Verdict::Unhealthy => Some(&mut self.unhealthy),
+            Verdict::Draining | Verdict::Unknown => None,
+        }
+    }
+
+    /// Counts the verdict on an upstream.
+    fn add(&mut self, state: &State, upstream: &UpstreamName) {
+        if let Some(counter) = self.counter(state.verdict(upstream)) {
+            *counter += 1;
+        }
+        self.changed =
+            state.verdicts.get(upstream).map_or(self.changed, |record| record.since.max(self.changed));
+    }
 }
 
 /// Lookups over one specification, and counts over one revision.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Index {
-    spec_revision: Revision,
-    revision: Revision,
+    /// The state of the last refresh.
+    state: Arc<State>,
     nodes: BTreeMap<NodeId, usize>,
     ips: BTreeMap<FloatingIpName, usize>,
-    upstream_sites: BTreeMap<UpstreamName, SiteName>,
-    verdicts: BTreeMap<UpstreamName, Verdict>,
+    upstream_sites: Arc<BTreeMap<UpstreamName, SiteName>>,
     health: BTreeMap<SiteName, SiteHealth>,
     owned: BTreeMap<SiteName, u32>,
+    announcements: BTreeMap<SiteName, IpAddr>,
 }
 
 /// Changes found by a refresh.
@@ -47,47 +70,53 @@ impl Index {
     pub(crate) fn refresh(&mut self, state: &State) -> Changes {
         let mut changes = Changes::default();
         let Some(spec) = &state.spec else { return changes };
-        let changed = self.spec_revision != state.spec_changed();
-        if changed {
-            self.spec_revision = state.spec_changed();
-            self.nodes = spec.nodes.iter().enumerate().map(|(place, node)| (node.id, place)).collect();
-            self.ips =
-                spec.floating_ips.iter().enumerate().map(|(place, ip)| (ip.name.clone(), place)).collect();
-            let sites = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), upstream.site.clone()));
-            self.upstream_sites = sites.collect();
-            self.verdicts = self.upstream_sites.keys().map(|name| (name.clone(), Verdict::Unknown)).collect();
+        changes.spec = self.state.spec_changed() != state.spec_changed();
+        if !changes.spec && self.state.revision == state.revision {
+            return changes;
         }
-        changes.spec = changed;
-        if changed || self.revision != state.revision {
-            self.revision = state.revision;
-            changes.verdicts = self.compare_verdicts(state);
-            self.count(spec, state);
+        let before = std::mem::replace(&mut self.state, Arc::new(state.clone()));
+        if changes.spec {
+            self.rebuild(spec, state);
+        } else {
+            changes.verdicts = self.count_verdicts(&before, state);
+        }
+        if changes.spec || !before.floating_ips.ptr_eq(&state.floating_ips) {
+            self.count_owners(spec, state);
         }
         changes
     }
 
-    fn compare_verdicts(&mut self, state: &State) -> Vec<UpstreamName> {
-        let mut changed = Vec::new();
-        for (upstream, known) in &mut self.verdicts {
-            let health = state.verdicts.get(upstream).map_or(Verdict::Unknown, |record| record.health);
-            if std::mem::replace(known, health) != health {
-                changed.push(upstream.clone());
-            }
-        }
-        changed
-    }
-
-    fn count(&mut self, spec: &ClusterSpec, state: &State) {
+    fn rebuild(&mut self, spec: &ClusterSpec, state: &State) {
+        self.nodes = spec.nodes.iter().enumerate().map(|(place, node)| (node.id, place)).collect();
+        self.ips = spec.floating_ips.iter().enumerate().map(|(place, ip)| (ip.name.clone(), place)).collect();
+        let sites = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), upstream.site.clone()));
+        self.upstream_sites = Arc::new(sites.collect());
         self.health = spec.sites.iter().map(|site| (site.name.clone(), SiteHealth::default())).collect();
-        for (upstream, site) in &self.upstream_sites {
+        for (upstream, site) in self.upstream_sites.iter() {
             let Some(health) = self.health.get_mut(site) else { continue };
             health.upstreams += 1;
-            match state.verdict(upstream) {
-                Verdict::Healthy => health.healthy += 1,
-                Verdict::Unhealthy => health.unhealthy += 1,
-                Verdict::Draining | Verdict::Unknown => {}
-            }
+            health.add(state, upstream);
         }
+    }
+
+    /// Updates the counts for the upstreams whose verdict or drain changed, and returns those upstreams.
+    fn count_verdicts(&mut self, before: &State, state: &State) -> Vec<UpstreamName> {
+        let drains = changed_keys(&before.drains, &state.drains);
+        let changed: BTreeSet<_> = changed_keys(&before.verdicts, &state.verdicts).chain(drains).collect();
+        for upstream in &changed {
+            let site = self.upstream_sites.get(*upstream);
+            let Some(health) = site.and_then(|site| self.health.get_mut(site)) else { continue };
+            if let Some(counter) = health.counter(before.verdict(upstream)) {
+                *counter -= 1;
+            }
+            health.add(state, upstream);
+        }
+        changed.into_iter().cloned().collect()
+    }
+
+    fn count_owners(&mut self, spec: &ClusterSpec, state: &State) {
+        let expected = |site: &SiteName| Some((site.clone(), state.expected_announcement(site)?));
+        self.announcements = spec.sites.iter().filter_map(|site| expected(&site.name)).collect();
         self.owned.clear();
         for ip in &spec.floating_ips {
             let place = state.owner(&ip.name).and_then(|owner| self.nodes.get(&owner.node));
@@ -110,6 +139,11 @@ impl Index {
     /// Returns the site of an upstream.
     pub(crate) fn upstream_site(&self, name: &UpstreamName) -> Option<&SiteName> {
         self.upstream_sites.get(name)
+    }
+
+    /// Returns the address that an upstream should announce.
+    pub(crate) fn expected_announcement(&self, upstream: &UpstreamName) -> Option<IpAddr> {
+        self.announcements.get(self.upstream_site(upstream)?).copied()
     }
 
     /// Returns the upstream counts of a site.

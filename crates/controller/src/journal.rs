@@ -395,7 +395,7 @@ pub(crate) fn misannounced(view: &View<'_>) -> Vec<String> {
     // Each node of a site reports the same instance.
     let mut listed = std::collections::BTreeSet::new();
     let wrong = announced.filter_map(|seen| {
-        let expected = view.state.expected_announcement(view.index.upstream_site(&seen.upstream)?)?;
+        let expected = view.index.expected_announcement(&seen.upstream)?;
         (expected != seen.address && listed.insert(&seen.upstream))
             .then(|| format!("{} to announce {expected} (it announces {})", seen.upstream, seen.address))
     });

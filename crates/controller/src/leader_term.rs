@@ -7,9 +7,11 @@ use crate::report::{NodeReport, RedisServerView, report_freshness, report_interv
 use crate::verdicts::HealthVotes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use twinsite_model::shared_map::changed_keys;
+use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
     BootTime, FloatingIpName, Incarnation, NodeId, OperationId, ProviderCallId, RedisIncarnation, Revision,
-    RoomKey, State, Step, Timing, Token, WallTime,
+    RoomKey, SharedMap, State, Step, Timing, Token, WallTime,
 };
 
 /// Initial and maximum back-off before a proposal on the same subject is retried.
@@ -37,6 +39,8 @@ pub(crate) struct LeaderTerm {
     settling: Vec<(Revision, FloatingIpName, ProposalId)>,
     /// Revocations with an unknown outcome, each with the first proposal whose outcome settles it.
     unknown: Vec<(FloatingIpName, ProposalId, ProposalId)>,
+    /// The floating IPs of the last observed state.
+    floating_ips: SharedMap<FloatingIpName, FloatingIpState>,
     owners: BTreeMap<FloatingIpName, (Token, BootTime)>,
     steps: BTreeMap<FloatingIpName, (OperationId, Step, BootTime)>,
     /// Provider call state of each address, and the time of its last change. The state is the latest call ID
@@ -169,6 +173,7 @@ impl LeaderTerm {
             retries: BTreeMap::new(),
             settling: Vec::new(),
             unknown: Vec::new(),
+            floating_ips: SharedMap::new(),
             owners: BTreeMap::new(),
             steps: BTreeMap::new(),
             provider_calls: BTreeMap::new(),
@@ -202,13 +207,14 @@ impl LeaderTerm {
         mut report: NodeReport,
     ) -> ReportChange {
         let known = self.reports.get(&report.node);
-        if let Some((_, known)) = known
-            && (known.incarnation, known.seq) >= (report.incarnation, report.seq)
+        if known.is_none_or(|(_, known)| known.incarnation <= report.incarnation) {
+            self.opinions.take(now, &report);
+        }
+        if known.is_some_and(|(_, known)| (known.incarnation, known.seq) >= (report.incarnation, report.seq))
         {
             return ReportChange::None;
         }
-        self.opinions.take(now, &report);
-        report.upstreams = None; // The list is stored only once, as votes.
+        (report.upstreams, *report.vote_changes) = Default::default(); // They are stored only once, as votes.
         self.rooms_in_use.extend(std::mem::take(&mut report.rooms_in_use));
         let same = known.is_some_and(|(at, known)| {
             now < *at + report_freshness(timing)
@@ -292,7 +298,9 @@ impl LeaderTerm {
         if redis != self.redis.0 {
             self.redis = (redis, now);
         }
-        for (ip, entry) in &state.floating_ips {
+        let before = std::mem::replace(&mut self.floating_ips, state.floating_ips.clone());
+        for ip in changed_keys(&before, &state.floating_ips) {
+            let Some(entry) = state.floating_ips.get(ip) else { continue };
             if let Some(owner) = &entry.owner
                 && self.owners.get(ip).is_none_or(|(token, _)| *token != owner.token)
             {

@@ -61,7 +61,7 @@ pub use report::CertificateView;
 pub use report::{
     AnnouncedView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport, OutsideView,
     ProviderDigest, ProviderView, RedisRole, RedisServerView, RedisView, RoutingView, StoreView,
-    UpstreamView,
+    UpstreamView, VoteChanges,
 };
 pub use rule_result::RuleResult;
 pub use verdicts::ProbeEvidence;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use twinsite_model::spec::{Failback, FloatingIpSpec, NodeSpec};
 use twinsite_model::{
     BootTime, Command, DisabledRule, DisabledRules, FailedOwners, Incarnation, NodeId, OperationKind, Owner,
-    Reason, SafetyRule, SiteName, Step, StepRecord, StepResult, Verdict,
+    Reason, SafetyRule, SiteName, Step, StepRecord, StepResult,
 };
 
 /// Time for which non-urgent moves are suppressed after an operator aborted a move.
@@ -293,11 +293,8 @@ fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cau
     if !long_ago(owner.since) {
         return None;
     }
-    let mut upstreams = view.spec.upstreams.iter().filter(|upstream| upstream.site == *preferred);
-    let well = upstreams.all(|upstream| {
-        view.state.verdict(&upstream.name) == Verdict::Healthy
-            && view.state.verdicts.get(&upstream.name).is_some_and(|record| long_ago(record.since))
-    });
+    let health = view.health(preferred);
+    let well = health.healthy == health.upstreams && long_ago(health.changed);
     let mut nodes = view.spec.nodes.iter().filter(|node| node.site == *preferred && node.kind.may_own());
     let node_well = nodes.any(|node| {
         rules::unfit(view, ip, node).is_none()

@@ -58,15 +58,6 @@ fn silent_observers(
     served: &FloatingIpView,
 ) -> Option<Vec<String>> {
     let is_routed = ip.provider.is_routed();
-    let moves = view.state.history.iter().filter(|operation| operation.ip == ip.name);
-    let ended = moves.filter_map(|operation| Some((operation.reason, operation.ended?)));
-    let was_reached = ended.clone().any(|(_, (_, outcome))| outcome == Outcome::Verified);
-    let moved_lately = ended
-        .clone()
-        .any(|(reason, (at, _))| reason == Reason::Unreachable && view.wall().since(at) < ROUTED_PAUSE);
-    if !was_reached || (is_routed && moved_lately) {
-        return None;
-    }
     let owner_site = view.site_of(owner.node);
     let mut silent = Vec::new();
     for node in view.spec.nodes.iter().filter(|node| node.id != owner.node && can_probe(view, ip, node)) {
@@ -83,7 +74,17 @@ fn silent_observers(
     }
     let voters = view.spec.nodes.iter().filter(|node| node.kind.votes()).count();
     let needed = if is_routed { 1 } else { voters / 2 + 1 };
-    (silent.len() >= needed).then_some(silent)
+    (silent.len() >= needed && silence_counts(view, ip)).then_some(silent)
+}
+
+/// Whether the address was reached before. A routed one must also not have moved for its silence lately.
+fn silence_counts(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
+    let moves = view.state.history.iter().filter(|operation| operation.ip == ip.name);
+    let mut ended = moves.filter_map(|operation| Some((operation.reason, operation.ended?)));
+    let was_reached = ended.clone().any(|(_, (_, outcome))| outcome == Outcome::Verified);
+    let moved_lately =
+        ended.any(|(reason, (at, _))| reason == Reason::Unreachable && view.wall().since(at) < ROUTED_PAUSE);
+    was_reached && !(ip.provider.is_routed() && moved_lately)
 }
 
 /// Whether clients still arrive at this port of the owner, or at any port if none is given.

@@ -3,6 +3,7 @@
 use crate::leader_term::Subject;
 use crate::report::{AnnouncedView, NodeReport};
 use crate::view::View;
+use std::collections::BTreeMap;
 use twinsite_model::Command;
 
 /// Returns the commands that record one node's report.
@@ -43,14 +44,18 @@ fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)>
     };
     let differing = report.announced.iter().filter(differs);
     let known = differing.filter(|seen| view.index.upstream_site(&seen.upstream).is_some());
-    let news: Vec<_> = known
-        .filter(|seen| {
-            let reports = view.leader_term.reports().filter_map(|(_, other)| view.fresh_report(other.node));
-            let mut others = reports.flat_map(|other| &other.announced);
-            others.all(|other| other.upstream != seen.upstream || other.address == seen.address)
-        })
-        .map(|seen| (seen.upstream.clone(), seen.address, seen.token))
-        .collect();
+    let mut agreed: BTreeMap<_, _> = known.map(|seen| (&seen.upstream, seen)).collect();
+    if agreed.is_empty() {
+        return None;
+    }
+    let reports = view.leader_term.reports().filter_map(|(_, other)| view.fresh_report(other.node));
+    for other in reports.flat_map(|other| &other.announced) {
+        if agreed.get(&other.upstream).is_some_and(|seen| seen.address != other.address) {
+            agreed.remove(&other.upstream);
+        }
+    }
+    let news: Vec<_> =
+        agreed.into_values().map(|seen| (seen.upstream.clone(), seen.address, seen.token)).collect();
     (!news.is_empty())
         .then_some((Subject::Announced, Command::RecordAnnounced { by: report.node, announced: news }))
 }

@@ -52,9 +52,10 @@ pub struct NodeReport {
     pub store: StoreView,
     /// The other nodes that this node reaches, according to its own probes or the traffic between them.
     pub peers_heard: BTreeSet<NodeId>,
-    /// The node's health votes for upstreams, with rise and fall applied. `None` means unchanged since the
-    /// last list. At least every tenth report, and the first to each leader, carries the full list.
+    /// All of the node's health votes; `None` leaves them unchanged. Nodes send it before [`Format::SCALE`].
     pub upstreams: Option<Vec<UpstreamView>>,
+    /// The node's health votes that the leader has not acknowledged, and some repeated ones.
+    pub vote_changes: Box<VoteChanges>,
     /// Observations of floating IPs. Addresses without observations are omitted.
     pub floating_ips: BTreeMap<FloatingIpName, FloatingIpView>,
     /// Announcements read back from the meeting instances of the node's site.
@@ -144,6 +145,15 @@ pub struct UpstreamView {
     pub detail: String,
     /// Time since that probe.
     pub age: Duration,
+}
+
+/// A part of a node's health votes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct VoteChanges {
+    /// Votes that replace the node's earlier ones.
+    pub votes: Vec<UpstreamView>,
+    /// Upstreams on which the node no longer votes.
+    pub withdrawn: Vec<UpstreamName>,
 }
 
 /// Whether a node reaches the session store.
@@ -322,6 +332,7 @@ impl NodeReport {
             store: StoreView::Embedded,
             peers_heard: BTreeSet::new(),
             upstreams: None,
+            vote_changes: Box::default(),
             floating_ips: BTreeMap::new(),
             announced: Vec::new(),
             unannounced: BTreeMap::new(),

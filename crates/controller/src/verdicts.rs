@@ -8,14 +8,17 @@ use crate::report::{DETAIL_LENGTH_MAX, NodeReport, UpstreamView};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::state::EVIDENCE_MAX;
-use twinsite_model::{BootTime, NewVerdict, NodeId, UpstreamName, Verdict};
+use twinsite_model::{BootTime, Incarnation, NewVerdict, NodeId, UpstreamName, Verdict};
+
+/// Maximum number of verdicts in one command. With the longest evidence, they fill half of a log entry.
+const VERDICTS_MAX: usize = 256;
 
 /// The observers' health votes, and the upstreams that need a recount.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HealthVotes {
     votes: BTreeMap<UpstreamName, BTreeMap<NodeId, Vote>>,
-    /// The upstreams that each observer has voted on, so that an omitted vote can be withdrawn.
-    voted: BTreeMap<NodeId, BTreeSet<UpstreamName>>,
+    /// Incarnation and sequence number of each observer's newest report with votes.
+    sources: BTreeMap<NodeId, (Incarnation, u64)>,
     changed: BTreeSet<UpstreamName>,
     /// The observers of the last count.
     observers: BTreeSet<NodeId>,
@@ -40,22 +43,56 @@ pub struct ProbeEvidence {
 }
 
 impl HealthVotes {
-    /// Stores the votes of a report.
+    /// Stores the votes of a report, unless a newer report had votes. That report repeated all unacknowledged ones.
     pub(crate) fn take(&mut self, received: BootTime, report: &NodeReport) {
-        let Some(views) = &report.upstreams else { return };
-        let before = self.voted.remove(&report.node).unwrap_or_default();
-        let now: BTreeSet<_> = views.iter().map(|view| view.upstream.clone()).collect();
-        for withdrawn in before.difference(&now) {
-            if let Some(votes) = self.votes.get_mut(withdrawn) {
-                votes.remove(&report.node);
-            }
-            self.changed.insert(withdrawn.clone());
+        let (node, changes) = (report.node, &report.vote_changes);
+        let known = self.sources.get(&node).copied();
+        let is_restarted = known.is_some_and(|(incarnation, _)| incarnation < report.incarnation);
+        let has_votes =
+            report.upstreams.is_some() || !changes.votes.is_empty() || !changes.withdrawn.is_empty();
+        if !(has_votes || is_restarted) || known >= Some((report.incarnation, report.seq)) {
+            return;
         }
-        for view in views {
+        self.sources.insert(node, (report.incarnation, report.seq));
+        let all = report.upstreams.iter().flatten();
+        if is_restarted || report.upstreams.is_some() {
+            self.withdraw_others(node, &all.clone().map(|view| &view.upstream).collect());
+        }
+        for upstream in &changes.withdrawn {
+            self.withdraw(node, upstream);
+        }
+        for view in all.chain(&changes.votes) {
             self.work += 1;
-            self.vote(received, report.node, view);
+            self.vote(received, node, view);
         }
-        self.voted.insert(report.node, now);
+    }
+
+    /// Drops the votes of nodes that are no longer members.
+    pub(crate) fn retain_nodes(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        let removed: Vec<_> = self.sources.extract_if(.., |node, _| !is_member(*node)).collect();
+        for (node, _) in removed {
+            self.withdraw_others(node, &BTreeSet::new());
+        }
+    }
+
+    /// Withdraws all votes of a node, except those on the `kept` upstreams.
+    fn withdraw_others(&mut self, node: NodeId, kept: &BTreeSet<&UpstreamName>) {
+        let voted = self
+            .votes
+            .iter()
+            .filter(|(upstream, votes)| votes.contains_key(&node) && !kept.contains(upstream));
+        let withdrawn: Vec<_> = voted.map(|(upstream, _)| upstream.clone()).collect();
+        for upstream in &withdrawn {
+            self.withdraw(node, upstream);
+        }
+    }
+
+    fn withdraw(&mut self, node: NodeId, upstream: &UpstreamName) {
+        let Some(votes) = self.votes.get_mut(upstream) else { return };
+        votes.remove(&node);
+        if votes.is_empty() {
+            self.votes.remove(upstream);
+        }
     }
 
     fn vote(&mut self, received: BootTime, node: NodeId, view: &UpstreamView) {
@@ -80,25 +117,22 @@ impl HealthVotes {
     }
 
     /// Returns the verdicts that differ from `known`, counting only `observers`. `name` supplies node names
-    /// for the evidence.
+    /// for the evidence. Verdicts beyond the limit of one command stay for the next call.
     pub(crate) fn due(
         &mut self,
         observers: &BTreeSet<NodeId>,
         known: impl Fn(&UpstreamName) -> Option<Verdict>,
         name: impl Fn(NodeId) -> String,
     ) -> Vec<NewVerdict> {
-        let changed = std::mem::take(&mut self.changed);
-        let mut due = Vec::new();
-        if *observers == self.observers {
-            for upstream in &changed {
-                due.extend(self.differing(observers, upstream, &known, &name));
-            }
-        } else {
+        if *observers != self.observers {
             self.observers.clone_from(observers);
-            let all: Vec<_> = self.votes.keys().cloned().collect();
-            for upstream in &all {
-                due.extend(self.differing(observers, upstream, &known, &name));
-            }
+            self.changed = self.votes.keys().cloned().collect();
+        }
+        let mut due = Vec::new();
+        while due.len() < VERDICTS_MAX
+            && let Some(upstream) = self.changed.pop_first()
+        {
+            due.extend(self.differing(observers, &upstream, &known, &name));
         }
         due
     }
@@ -170,7 +204,7 @@ fn verdict(observers: usize, good: usize, bad: usize) -> Option<Verdict> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use twinsite_model::Incarnation;
+    use crate::report::VoteChanges;
 
     const NOW: BootTime = BootTime(Duration::from_secs(100));
 
@@ -187,6 +221,14 @@ mod tests {
         };
         let upstreams = Some(views.iter().map(view).collect());
         NodeReport { upstreams, ..NodeReport::empty(NodeId(node), Incarnation(1), 1) }
+    }
+
+    /// Returns a report of node 1 with only these changes.
+    fn changes(seq: u64, views: &[(&str, bool)], withdrawn: &[&str]) -> NodeReport {
+        let votes = report(1, views).upstreams.unwrap();
+        let vote_changes =
+            Box::new(VoteChanges { votes, withdrawn: withdrawn.iter().copied().map(upstream).collect() });
+        NodeReport { vote_changes, ..NodeReport::empty(NodeId(1), Incarnation(1), seq) }
     }
 
     fn due(opinions: &mut HealthVotes, nodes: &[u64], known: Verdict) -> Vec<(UpstreamName, Verdict)> {
@@ -237,27 +279,60 @@ mod tests {
     fn a_missing_list_keeps_votes_and_an_omission_withdraws() {
         let mut opinions = HealthVotes::default();
         opinions.take(NOW, &report(1, &[("m1", true)]));
-        let silent = NodeReport { upstreams: None, ..report(1, &[]) };
-        opinions.take(NOW, &silent);
+        opinions.take(NOW, &changes(2, &[], &[]));
         assert_eq!(due(&mut opinions, &[1], Verdict::Unknown).len(), 1);
-        opinions.take(NOW, &report(1, &[]));
-        assert_eq!(due(&mut opinions, &[1], Verdict::Unknown), []);
+        opinions.take(NOW, &NodeReport { seq: 3, ..report(1, &[]) });
+        assert!(opinions.votes.is_empty());
+    }
+
+    #[test]
+    fn votes_of_an_overtaken_report_count_unless_newer_ones_arrived() {
+        let mut opinions = HealthVotes::default();
+        opinions.take(NOW, &changes(2, &[], &[]));
+        opinions.take(NOW, &changes(1, &[("m1", true)], &[]));
+        assert_eq!(due(&mut opinions, &[1], Verdict::Unknown), [(upstream("m1"), Verdict::Healthy)]);
+        opinions.take(NOW, &changes(4, &[("m1", true)], &[]));
+        opinions.take(NOW, &changes(3, &[("m1", false)], &[]));
+        assert_eq!(due(&mut opinions, &[1], Verdict::Healthy), []);
+    }
+
+    #[test]
+    fn a_withdrawal_a_restart_and_a_removal_leave_no_votes() {
+        let restarted = NodeReport::empty(NodeId(1), Incarnation(2), 1);
+        let ends: [&dyn Fn(&mut HealthVotes); 3] = [
+            &|opinions| opinions.take(NOW, &changes(2, &[], &["m1"])),
+            &|opinions| opinions.take(NOW, &restarted),
+            &|opinions| opinions.retain_nodes(|_| false),
+        ];
+        for end in ends {
+            let mut opinions = HealthVotes::default();
+            opinions.take(NOW, &changes(1, &[("m1", true)], &[]));
+            end(&mut opinions);
+            assert!(opinions.votes.is_empty());
+        }
+    }
+
+    #[test]
+    fn many_verdicts_are_proposed_in_bounded_commands() {
+        let names: Vec<_> = (0..600).map(|n| format!("m{n}")).collect();
+        let mut opinions = HealthVotes::default();
+        opinions.take(NOW, &report(1, &names.iter().map(|name| (name.as_str(), true)).collect::<Vec<_>>()));
+        assert_eq!([(); 4].map(|()| due(&mut opinions, &[1], Verdict::Unknown).len()), [256, 256, 88, 0]);
     }
 
     #[test]
     fn a_changed_vote_recounts_only_its_upstream() {
         let names: Vec<_> = (0..1_000).map(|n| format!("m{n}")).collect();
-        let mut views: Vec<_> = names.iter().map(|name| (name.as_str(), true)).collect();
+        let views: Vec<_> = names.iter().map(|name| (name.as_str(), true)).collect();
         let mut opinions = HealthVotes::default();
         for node in 1..=5 {
             opinions.take(NOW, &report(node, &views));
         }
         due(&mut opinions, &[1, 2, 3, 4, 5], Verdict::Healthy);
-        views[7].1 = false;
-        let changed = report(1, &views);
+        let changed = changes(2, &[("m7", false)], &[]);
         let before = opinions.work;
         opinions.take(NOW, &changed);
         due(&mut opinions, &[1, 2, 3, 4, 5], Verdict::Healthy);
-        assert_eq!(opinions.work - before, 1_000 + 5, "the report once, and the votes of one upstream");
+        assert_eq!(opinions.work - before, 1 + 5, "the changed vote, and the votes of one upstream");
     }
 }

@@ -3,20 +3,25 @@
 use crate::check::{Checker, Failure, FailureKind};
 use crate::rise_fall::RiseFallCounter;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_connector::{ConnectTarget, Connector};
-use twinsite_model::UpstreamName;
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{HealthSpec, ProbeOverrides, UpstreamSpec};
+use twinsite_model::{SharedMap, UpstreamName};
 
 /// While the status is unknown or in doubt, probes run this many times faster.
 const DOUBT_FACTOR: u32 = 4;
 /// Maximum length of a published detail, in bytes.
 const DETAIL_BYTES_MAX: usize = 160;
+/// Maximum number of concurrent probes. Each takes a descriptor from the proxy's clients.
+const CONCURRENT_MAX: usize = 1_024;
+/// Longest time between the first probes of two new upstreams. A few upstreams thus get their status immediately.
+const SPACING_MAX: Duration = Duration::from_millis(5);
 
 /// An upstream to probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,19 +57,27 @@ pub struct HealthStatus {
 }
 
 /// The health status of each upstream. An upstream is absent until it has been probed often enough.
-pub type HealthStatuses = Arc<BTreeMap<UpstreamName, HealthStatus>>;
+pub type HealthStatuses = SharedMap<UpstreamName, HealthStatus>;
 
 /// Probes every upstream until dropped.
 pub struct UpstreamProbes {
     connector: Arc<Connector>,
     seed: u64,
-    opinions: watch::Sender<HealthStatuses>,
+    shared: Arc<ProberState>,
     running: Mutex<BTreeMap<UpstreamName, ProbeHandle>>,
+}
+
+/// State that all probes share.
+struct ProberState {
+    opinions: watch::Sender<HealthStatuses>,
+    /// Number of targets.
+    targets: AtomicUsize,
+    slots: Semaphore,
 }
 
 struct ProbeHandle {
     target: UpstreamTarget,
-    health: HealthSpec,
+    health: Arc<HealthSpec>,
     suspect: Arc<Notify>,
     _stop: DropGuard,
 }
@@ -72,64 +85,62 @@ struct ProbeHandle {
 impl UpstreamProbes {
     /// Creates the prober, with no targets yet. `seed` gives each node its own jitter.
     pub fn start(dial: DialMap, seed: u64) -> Self {
+        let shared = ProberState {
+            opinions: watch::Sender::default(),
+            targets: AtomicUsize::new(0),
+            slots: Semaphore::new(CONCURRENT_MAX),
+        };
         Self {
             connector: Arc::new(Connector::new(dial)),
             seed,
-            opinions: watch::Sender::default(),
+            shared: Arc::new(shared),
             running: Mutex::default(),
         }
     }
 
     /// Replaces the targets. An unchanged target keeps its running probe. If only the settings of its probe
-    /// change, it keeps its status until the new probe contradicts that.
+    /// change, it keeps its status until the new probe contradicts that. New probes start in the order of the
+    /// targets, spread over the interval.
     pub fn configure(&self, health: &HealthSpec, targets: Vec<UpstreamTarget>) {
         let mut running = self.running();
-        let wanted: BTreeMap<_, _> =
-            targets.into_iter().map(|target| (target.name.clone(), target)).collect();
-        let stays = |name: &UpstreamName, probe: &ProbeHandle| {
-            wanted.get(name) == Some(&probe.target) && probe.health == *health
-        };
-        let has_status = |name: &UpstreamName| {
-            wanted.get(name).zip(running.get(name)).is_some_and(|(new, old)| new.target == old.target.target)
-        };
-        self.opinions.send_if_modified(|opinions| {
-            let outdated = opinions.keys().any(|name| !has_status(name));
-            if outdated {
-                Arc::make_mut(opinions).retain(|name, _| has_status(name));
-            }
-            outdated
+        let wanted: BTreeMap<_, _> = targets.iter().map(|target| (&target.name, target)).collect();
+        let mut outdated = Vec::new();
+        running.retain(|name, probe| {
+            let new = wanted.get(name).filter(|new| new.target == probe.target.target);
+            outdated.extend(new.is_none().then(|| name.clone()));
+            new.is_some_and(|new| **new == probe.target) && *probe.health == *health
         });
-        running.retain(|name, probe| stays(name, probe));
-        for (name, target) in wanted {
-            if running.contains_key(&name) {
-                continue;
-            }
-            let stop = CancellationToken::new();
-            let suspect = Arc::new(Notify::new());
+        self.shared.opinions.send_if_modified(|opinions| {
+            outdated.iter().filter_map(|name| opinions.remove(name)).count() > 0
+        });
+        self.shared.targets.store(targets.len(), Ordering::Relaxed);
+        let (health, interval) = (Arc::new(health.clone()), health.interval_for(targets.len()));
+        let new: Vec<_> = targets.into_iter().filter(|target| !running.contains_key(&target.name)).collect();
+        let spacing = interval.div_f64(new.len().max(1) as f64).min(SPACING_MAX);
+        let mut first = Instant::now();
+        for target in new {
+            let (stop, suspect) = (CancellationToken::new(), Arc::new(Notify::new()));
+            let settings = health.probe_with(&target.overrides);
             let probe = Probe {
-                name: name.clone(),
-                checker: Checker::new(
-                    Arc::clone(&self.connector),
-                    target.target.clone(),
-                    health.probe_with(&target.overrides),
-                    health,
-                ),
-                health: health.clone(),
-                opinions: self.opinions.clone(),
+                name: target.name.clone(),
+                checker: Checker::new(Arc::clone(&self.connector), target.target.clone(), settings, &health),
+                health: Arc::clone(&health),
+                shared: Arc::clone(&self.shared),
                 suspect: Arc::clone(&suspect),
-                random: fastrand::Rng::with_seed(self.seed ^ name_number(&name)),
+                random: fastrand::Rng::with_seed(self.seed ^ name_number(&target.name)),
+                stop: stop.clone(),
             };
-            tokio::spawn(probe.run(stop.clone()));
-            running.insert(
-                name,
-                ProbeHandle { target, health: health.clone(), suspect, _stop: stop.drop_guard() },
-            );
+            tokio::spawn(stop.clone().run_until_cancelled_owned(probe.run(first)));
+            first += spacing;
+            let handle =
+                ProbeHandle { target, health: Arc::clone(&health), suspect, _stop: stop.drop_guard() };
+            running.insert(handle.target.name.clone(), handle);
         }
     }
 
     /// Subscribes to the health status of each upstream.
     pub fn opinions(&self) -> watch::Receiver<HealthStatuses> {
-        self.opinions.subscribe()
+        self.shared.opinions.subscribe()
     }
 
     /// Brings the next probe forward, because a real request to this upstream failed.
@@ -151,36 +162,37 @@ fn name_number(name: &UpstreamName) -> u64 {
 struct Probe {
     name: UpstreamName,
     checker: Checker,
-    health: HealthSpec,
-    opinions: watch::Sender<HealthStatuses>,
+    health: Arc<HealthSpec>,
+    shared: Arc<ProberState>,
     suspect: Arc<Notify>,
     random: fastrand::Rng,
+    stop: CancellationToken,
 }
 
 impl Probe {
-    async fn run(mut self, stop: CancellationToken) {
-        let known = self.opinions.borrow().get(&self.name).map(|status| status.healthy);
+    async fn run(mut self, first: Instant) {
+        let known = self.shared.opinions.borrow().get(&self.name).map(|status| status.healthy);
         let mut judge = RiseFallCounter::starting_at(known);
+        sleep_until(first).await;
         let (mut responded_at, mut gone_streak) = (Instant::now(), 0_u32);
         loop {
             let began = Instant::now();
-            let outcome = tokio::select! {
-                () = stop.cancelled() => return,
-                outcome = self.checker.check() => outcome,
-            };
+            let slot = self.shared.slots.acquire().await;
+            // Boxed, so that a waiting probe does not keep the memory of a connection.
+            let outcome = Box::pin(self.checker.check()).await;
+            drop(slot);
             let (probed_at, failure) = (Instant::now(), outcome.as_ref().err().map(|failure| failure.kind));
             gone_streak = if failure == Some(FailureKind::Gone) { gone_streak.saturating_add(1) } else { 0 };
             if failure.is_none_or(|kind| kind == FailureKind::Sick) {
                 responded_at = probed_at;
             }
             let changed = judge.record(outcome.is_ok(), self.health.rise, self.health.fall);
-            if let Some(healthy) = judge.healthy().filter(|_| !stop.is_cancelled()) {
+            if let Some(healthy) = judge.healthy() {
                 let (gone, detail) = (gone_streak >= self.health.fall, detail(healthy, &outcome));
                 self.publish(HealthStatus { healthy, gone, detail, probed_at, responded_at }, changed);
             }
             let pause = self.pause(judge.in_doubt()).saturating_sub(began.elapsed());
             tokio::select! {
-                () = stop.cancelled() => return,
                 () = sleep(pause) => {}
                 () = self.after_suspicion() => {}
             }
@@ -189,13 +201,17 @@ impl Probe {
 
     /// Waits for a reported failure. A minimum pause limits the probe rate, however many requests fail.
     async fn after_suspicion(&self) {
-        let least = self.health.interval.0 / DOUBT_FACTOR / 2;
-        sleep(least).await;
+        let earliest = Instant::now() + self.interval() / DOUBT_FACTOR / 2;
         self.suspect.notified().await;
+        sleep_until(earliest).await;
+    }
+
+    fn interval(&self) -> Duration {
+        self.health.interval_for(self.shared.targets.load(Ordering::Relaxed))
     }
 
     fn pause(&mut self, in_doubt: bool) -> Duration {
-        let interval = self.health.interval.0;
+        let interval = self.interval();
         let base = if in_doubt { interval / DOUBT_FACTOR } else { interval };
         base.mul_f64(0.9 + 0.2 * self.random.f64())
     }
@@ -208,14 +224,15 @@ impl Probe {
             } else {
                 tracing::warn!(upstream = %self.name, detail = %opinion.detail, "upstream fails its probes");
             }
-            metrics::gauge!("twinsite_upstream_probe_healthy", "upstream" => self.name.to_string())
-                .set(f64::from(u8::from(opinion.healthy)));
         }
-        self.opinions.send_if_modified(|opinions| {
+        self.shared.opinions.send_if_modified(|opinions| {
+            if self.stop.is_cancelled() {
+                return false; // its status may have been removed already
+            }
             let known = opinions.get(&self.name);
             let differs =
                 known.is_none_or(|known| (known.gone, &known.detail) != (opinion.gone, &opinion.detail));
-            Arc::make_mut(opinions).insert(self.name.clone(), opinion);
+            opinions.insert(self.name.clone(), opinion);
             changed || differs
         });
     }

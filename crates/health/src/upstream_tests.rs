@@ -300,3 +300,19 @@ proptest::proptest! {
         }
     }
 }
+
+#[tokio::test]
+async fn first_probes_are_spread_over_the_interval() {
+    use twinsite_model::spec::HumanDuration;
+    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let target =
+        |number| UpstreamTarget { name: format!("m{number:03}").parse().unwrap(), ..target(&closed) };
+    let health =
+        HealthSpec { interval: HumanDuration(Duration::from_secs(1)), fall: 1, ..HealthSpec::default() };
+    let (probes, began) = (UpstreamProbes::start(DialMap::default(), 1), Instant::now());
+    probes.configure(&health, (0..500).map(target).collect());
+    let statuses = probes.opinions().wait_for(|statuses| statuses.len() == 500).await.unwrap().clone();
+    for (status, place) in statuses.values().zip(0..) {
+        assert!(status.probed_at >= began + Duration::from_millis(2) * place, "probe {place} was early");
+    }
+}

@@ -38,7 +38,7 @@ fn give_to_owner_of(directory: &Path, file: &fs::File) -> io::Result<()> {
 
 /// Returns the file's content; `None` if the file does not exist.
 pub fn read(directory: &Path, name: &str) -> Result<Option<String>, ChecksumFileError> {
-    let bytes = match fs::read(directory.join(name)) {
+    let bytes = match twinsite_text::read_bytes(&directory.join(name), crate::config::FILE_BYTES_MAX) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error.into()),

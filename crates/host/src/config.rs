@@ -1,6 +1,7 @@
 //! `node.toml`: the local configuration of one host. All other settings are replicated by the cluster.
 
 mod providers;
+mod sizes;
 
 pub use crate::config::providers::ProvidersConfig;
 
@@ -295,6 +296,9 @@ pub fn load(path: &Path) -> Result<HostConfig, FileError> {
         );
         contradiction("node", problem)
     })?;
+    if let Some((key, problem)) = sizes::oversized(&node) {
+        return Err(contradiction(key, problem));
+    }
     for name in node.interfaces.keys() {
         let known = spec.floating_ips.iter().find(|ip| ip.name == *name);
         if known.is_none_or(|ip| ip.provider == ProviderKind::Loopback) {

@@ -5,9 +5,9 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io};
 use twinsite_api::{ApiError, ClientTls, ErrorReason};
 use twinsite_consensus::grpc::{PeerTls, TlsError};
 use twinsite_model::{ClusterName, NodeId, Principal};
@@ -63,9 +63,8 @@ impl TlsCredentials {
     /// Reads the three files.
     pub fn load(tls: &TlsConfig) -> Result<Self, CredentialsError> {
         let read = |path: &Path| {
-            let pem =
-                fs::read(path).map_err(|source| CredentialsError::Read { path: path.to_owned(), source });
-            pem.map(|pem| twinsite_text::without_byte_order_mark(&pem).to_vec())
+            twinsite_text::read_pem(path)
+                .map_err(|source| CredentialsError::Read { path: path.to_owned(), source })
         };
         Self { ca: read(&tls.ca)?, cert: read(&tls.cert)?, key: read(&tls.key)? }.checked(tls)
     }

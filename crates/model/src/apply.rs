@@ -4,6 +4,7 @@
 mod acme;
 mod automation;
 mod drills;
+mod history;
 mod members;
 mod operations;
 mod provider_calls;
@@ -20,10 +21,10 @@ pub use members::id_in_use;
 use crate::command::{Command, Proposal};
 use crate::event::Event;
 use crate::ids::{OperationId, Revision, UpstreamName};
-use crate::spec::ClusterSpec;
 use crate::state::{AHEAD_MAX, Drain, NodeIncarnation, Pause, Pin, State};
 pub use refusal::Refusal;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,6 +86,11 @@ impl State {
 
     fn applied(&self, events: Vec<Event>, result: Result<Effect, Refusal>) -> ApplyResult {
         ApplyResult { revision: self.revision, events, result }
+    }
+
+    /// Returns the names of the upstreams in force.
+    fn upstream_names(&mut self) -> Result<Arc<BTreeSet<UpstreamName>>, Refusal> {
+        Ok(self.upstream_index.names(self.spec.as_ref().ok_or(Refusal::NoSpec)?))
     }
 
     fn carry_out(&mut self, revision: Revision, proposal: &Proposal) -> HandlerResult {
@@ -161,11 +167,6 @@ impl State {
             }
         }
     }
-}
-
-/// Returns the upstream names as a set, so that one lookup per upstream does not take quadratic time.
-fn upstream_names(spec: &ClusterSpec) -> BTreeSet<&UpstreamName> {
-    spec.upstreams.iter().map(|upstream| &upstream.name).collect()
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use crate::provider_call::{ProviderCall, ProviderCallOutcome};
 use crate::redis::RedisState;
 use crate::request::RequestId;
 use crate::samples;
+use crate::shared_map::change_all;
 use crate::spec::{ClusterSpec, HumanDuration, NodeSpec};
 use crate::state::{
     AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,
@@ -530,17 +531,17 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             },
             nodes: tables.0,
             retired_nodes: tables.1,
-            verdicts: tables.2,
-            drains: tables.3,
-            floating_ips: tables.4,
+            verdicts: tables.2.into(),
+            drains: tables.3.into(),
+            floating_ips: tables.4.into(),
             moves: Epoch(numbers[4]),
             pause: rest.0,
             automatic_failovers: rest.1,
             lost_lives: rest.5.5.1,
-            history: rest.2,
-            announced: tables.5,
-            sessions: EmbeddedSessions { token: rest.3.0, pins: rest.3.1 },
-            requests: rest.4.into_iter().map(|(id, revision)| (id, Revision(revision))).collect(),
+            history: rest.2.into_iter().map(Arc::new).collect(),
+            announced: tables.5.into(),
+            sessions: EmbeddedSessions { token: rest.3.0, pins: rest.3.1.into() },
+            requests: Arc::new(rest.4.into_iter().map(|(id, revision)| (id, Revision(revision))).collect()),
             drill: rest.5.0,
             drills: rest.5.1,
             ticket_keys: rest.5.2,
@@ -555,16 +556,14 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
 /// Removes the data that the state's format does not support.
 fn in_its_format(mut state: State) -> State {
     if state.format < Format::PROVIDER_CALLS {
-        for ip in state.floating_ips.values_mut() {
-            (ip.last_call, ip.call) = (ProviderCallId(0), None);
-        }
+        change_all(&mut state.floating_ips, |ip| (ip.last_call, ip.call) = (ProviderCallId(0), None));
     }
     if state.format < Format::DRILLS {
         state.drill = None;
         state.drills.clear();
     }
     if state.format < Format::PLACES {
-        state.sessions.pins.values_mut().for_each(|pin| pin.placed = None);
+        change_all(&mut state.sessions.pins, |pin| pin.placed = None);
     }
     if state.format < Format::EDGE {
         state.ticket_keys.clear();
@@ -577,7 +576,7 @@ fn in_its_format(mut state: State) -> State {
         state.pending_spec = None;
         state.spec_settled = Revision(0);
         state.lost_lives.clear();
-        state.floating_ips.values_mut().for_each(|ip| ip.failed_owners = FailedOwners::default());
+        change_all(&mut state.floating_ips, |ip| ip.failed_owners = FailedOwners::default());
         state.withdrawn_certificates.clear();
     }
     state

@@ -168,7 +168,7 @@ mod tests {
 
     /// A move whose steps end at these times.
     fn moved(kind: OperationKind, fence: Fence, ends: &[(Step, u64, u64)]) -> Operation {
-        let mut operation = samples::rich_state().history[1].clone();
+        let mut operation = Operation::clone(&samples::rich_state().history[1]);
         (operation.kind, operation.reason, operation.fence) = (kind, Reason::OwnerReleased, Some(fence));
         let record = |(step, started, finished): &(Step, u64, u64)| StepRecord {
             step: *step,
@@ -194,7 +194,7 @@ mod tests {
 
     fn stats_of(history: impl IntoIterator<Item = Operation>) -> FailoverStats {
         let mut state = samples::rich_state();
-        state.history = history.into_iter().collect();
+        state.history = history.into_iter().map(std::sync::Arc::new).collect();
         FailoverStats::of(&state)
     }
 

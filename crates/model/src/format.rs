@@ -30,6 +30,9 @@ impl Format {
     pub const WEB: Self = Self(11);
     /// Binds a request id to its call, and adds the revisions of objects and response bodies of several lines.
     pub const API: Self = Self(12);
+    /// Keeps the last moves of every address and the last specification of any size, and allows more than 100 nodes.
+    /// Reports carry only changed votes.
+    pub const SCALE: Self = Self(13);
     /// The newest format that this program reads and writes.
-    pub const NEWEST: Self = Self::API;
+    pub const NEWEST: Self = Self::SCALE;
 }

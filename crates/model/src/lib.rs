@@ -27,11 +27,13 @@ pub mod rendezvous;
 mod request;
 mod request_log;
 mod schema;
+pub mod shared_map;
 pub mod spec;
 pub mod state;
 pub mod ticket_keys;
 pub mod time;
 pub mod timing;
+mod upstream_index;
 
 pub use apply::Refusal;
 pub use apply::{ApplyResult, DrillBlock, Effect};
@@ -60,11 +62,13 @@ pub use redis::{
 };
 pub use request::{CallDigest, Precondition, RequestId, StateObject};
 pub use request_log::{RequestLog, RequestSlot};
+pub use shared_map::SharedMap;
 pub use spec::ClusterSpec;
 pub use state::{EarlierSpec, Pin, State, Verdict};
 pub use ticket_keys::{TicketKey, TicketSecret};
 pub use time::{BootTime, WallTime};
 pub use timing::{LeaseBound, Profile, Timing};
+pub use upstream_index::UpstreamIndex;
 
 #[cfg(test)]
 mod arbitrary;

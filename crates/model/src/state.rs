@@ -14,17 +14,21 @@ use crate::owner::Owner;
 use crate::provider_call::ProviderCall;
 use crate::redis::RedisState;
 use crate::request::{RequestId, StateObject};
+use crate::shared_map::SharedMap;
 use crate::spec::{AnnounceMode, ClusterSpec, FloatingIpSpec, ResolvedAddresses, UpstreamSpec};
 use crate::ticket_keys::TicketKey;
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
+use crate::upstream_index::UpstreamIndex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of finished operations that the state retains.
+/// Number of finished operations that the state retains, unless [`HISTORY_PER_ADDRESS`] needs more.
 pub const HISTORY_MAX: usize = 64;
+/// Number of its newest finished operations that each floating IP retains.
+pub const HISTORY_PER_ADDRESS: usize = 4;
 /// Number of request ids that the state retains to recognise retries.
 pub const REQUESTS_MAX: usize = 1_024;
 /// Maximum number of pins in the embedded session store.
@@ -32,13 +36,14 @@ pub const EMBEDDED_PINS_MAX: usize = 10_000;
 /// How far ahead a pause or the deadline of a drain may lie.
 pub const AHEAD_MAX: Duration = Duration::from_hours(30 * 24);
 /// Maximum number and total JSON size of earlier specifications. They are bounded because every snapshot includes them.
+/// The newest one stays at any size, so that a rollback is always possible.
 pub const EARLIER_SPECS_MAX: usize = 20;
 /// See [`EARLIER_SPECS_MAX`].
 pub const EARLIER_SPECS_BYTES_MAX: usize = 1_000_000;
 /// Maximum number of evidence lines per verdict or decision.
 pub const EVIDENCE_MAX: usize = 16;
 
-/// The replicated state.
+/// The replicated state. A copy shares all large parts with the original.
 #[derive(Debug, Clone, PartialEq)]
 pub struct State {
     /// The log index of the last command that changed anything.
@@ -80,11 +85,11 @@ pub struct State {
     /// Ids of removed nodes, which must never be reused.
     pub retired_nodes: BTreeSet<NodeId>,
     /// The agreed health of each upstream.
-    pub verdicts: BTreeMap<UpstreamName, VerdictRecord>,
+    pub verdicts: SharedMap<UpstreamName, VerdictRecord>,
     /// Upstreams that an operator is draining.
-    pub drains: BTreeMap<UpstreamName, Drain>,
+    pub drains: SharedMap<UpstreamName, Drain>,
     /// The owner and the running operation of each floating IP.
-    pub floating_ips: BTreeMap<FloatingIpName, FloatingIpState>,
+    pub floating_ips: SharedMap<FloatingIpName, FloatingIpState>,
     /// Changes of owner so far, over all floating IPs: the epoch of [`State::session_token`].
     pub moves: Epoch,
     /// Whether automatic moves are paused, and until when.
@@ -94,15 +99,15 @@ pub struct State {
     /// The newest incarnation of each node whose loss the breaker has counted.
     pub lost_lives: BTreeMap<NodeId, LostIncarnation>,
     /// Finished operations.
-    pub history: VecDeque<Operation>,
+    pub history: VecDeque<Arc<Operation>>,
     /// The address that each upstream was last observed to announce.
-    pub announced: BTreeMap<UpstreamName, AnnouncedRecord>,
+    pub announced: SharedMap<UpstreamName, AnnouncedRecord>,
     /// Session placement of the `embedded` store.
     pub sessions: EmbeddedSessions,
     /// Outcomes of recent requests, oldest first.
-    pub requests: VecDeque<(RequestId, Revision)>,
+    pub requests: Arc<VecDeque<(RequestId, Revision)>>,
     /// The revision at which each floating IP and upstream last changed. Read it through [`State::revision_of`].
-    pub object_revisions: BTreeMap<StateObject, Revision>,
+    pub object_revisions: SharedMap<StateObject, Revision>,
     /// The drill that runs on this cluster.
     pub drill: Option<RunningDrill>,
     /// Finished drills.
@@ -117,6 +122,8 @@ pub struct State {
     pub withdrawn_certificates: BTreeMap<CertificateSerial, Withdrawal>,
     /// The state of automatic HTTPS.
     pub acme: AcmeState,
+    /// A cache for commands about upstreams.
+    pub upstream_index: UpstreamIndex,
 }
 
 /// A specification that was in force.
@@ -263,7 +270,7 @@ pub struct EmbeddedSessions {
     /// The highest token seen in an accepted write.
     pub token: Token,
     /// The rooms.
-    pub pins: BTreeMap<RoomKey, Pin>,
+    pub pins: SharedMap<RoomKey, Pin>,
 }
 
 impl Default for State {
@@ -282,18 +289,18 @@ impl Default for State {
             longest: LeaseBound::default(),
             nodes: BTreeMap::new(),
             retired_nodes: BTreeSet::new(),
-            verdicts: BTreeMap::new(),
-            drains: BTreeMap::new(),
-            floating_ips: BTreeMap::new(),
+            verdicts: SharedMap::new(),
+            drains: SharedMap::new(),
+            floating_ips: SharedMap::new(),
             moves: Epoch(0),
             pause: None,
             automatic_failovers: VecDeque::new(),
             lost_lives: BTreeMap::new(),
             history: VecDeque::new(),
-            announced: BTreeMap::new(),
+            announced: SharedMap::new(),
             sessions: EmbeddedSessions::default(),
-            requests: VecDeque::new(),
-            object_revisions: BTreeMap::new(),
+            requests: Arc::default(),
+            object_revisions: SharedMap::new(),
             drill: None,
             drills: VecDeque::new(),
             ticket_keys: VecDeque::new(),
@@ -301,6 +308,7 @@ impl Default for State {
             redis: RedisState::default(),
             withdrawn_certificates: BTreeMap::new(),
             acme: AcmeState::default(),
+            upstream_index: UpstreamIndex::default(),
         }
     }
 }
@@ -401,7 +409,7 @@ impl State {
     /// The operation with this id, running or finished.
     pub fn operation(&self, id: OperationId) -> Option<&Operation> {
         let running = self.floating_ips.values().filter_map(|ip| ip.operation.as_ref());
-        running.chain(&self.history).find(|operation| operation.id == id)
+        running.chain(self.history.iter().map(Arc::as_ref)).find(|operation| operation.id == id)
     }
 
     /// Whether the breaker has counted the loss of this owner already, with another address that it held.
@@ -413,7 +421,11 @@ impl State {
 
     /// The finished move that gave an owner its token, if the history still has it.
     pub fn move_to(&self, ip: &FloatingIpName, owner: &Owner) -> Option<&Operation> {
-        self.history.iter().rev().find(|made| made.token == Some(owner.token) && made.ip == *ip)
+        self.history
+            .iter()
+            .rev()
+            .map(Arc::as_ref)
+            .find(|made| made.token == Some(owner.token) && made.ip == *ip)
     }
 
     /// Whether the owner was verified to serve the address, or has held it long enough to count as a success.

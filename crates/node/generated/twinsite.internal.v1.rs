@@ -58,6 +58,12 @@ pub struct ReportRequest {
     pub site_reachable: bool,
     #[prost(message, optional, tag = "43")]
     pub provider_requests: ::core::option::Option<ProviderRequests>,
+    /// Since format 13, in place of `upstreams`: votes that replace the node's earlier ones.
+    #[prost(message, repeated, tag = "44")]
+    pub changed_upstreams: ::prost::alloc::vec::Vec<ReportedUpstream>,
+    /// Since format 13: upstreams on which the node no longer votes.
+    #[prost(string, repeated, tag = "45")]
+    pub withdrawn_upstreams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Recent requests of all nodes to providers. Copies merge by keeping the larger value of each entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -302,7 +308,7 @@ pub struct RenewResponse {
     #[prost(enumeration = "RenewRefusal", tag = "3")]
     pub refusal: i32,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReleaseRequest {
     #[prost(string, tag = "1")]
     pub ip: ::prost::alloc::string::String,
@@ -314,8 +320,18 @@ pub struct ReleaseRequest {
     pub token: ::core::option::Option<Token>,
     #[prost(bool, tag = "5")]
     pub by_guardian: bool,
+    /// Further releases of the same node, incarnation and source.
+    #[prost(message, repeated, tag = "6")]
+    pub more: ::prost::alloc::vec::Vec<ReleasedToken>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleasedToken {
+    #[prost(string, tag = "1")]
+    pub ip: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub token: ::core::option::Option<Token>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReleaseResponse {
     /// Whether the responding node is the leader. Only the leader processes a release.
     #[prost(bool, tag = "1")]
@@ -323,6 +339,9 @@ pub struct ReleaseResponse {
     /// The address's token in the state. If it is newer than the released one, no further action is needed.
     #[prost(message, optional, tag = "2")]
     pub current: ::core::option::Option<Token>,
+    /// A response for each entry of `more`. An older node ignores those entries, and sends none.
+    #[prost(message, repeated, tag = "3")]
+    pub more: ::prost::alloc::vec::Vec<ReleaseResponse>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexRequest {}

@@ -9,8 +9,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::{PeerRpc as _, broadcast_release};
+use twinsite_agents::{PeerRpc as _, broadcast_releases};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Release, ReleaseSource};
 use twinsite_floating_ip::guardian::{self, EndedToken, GuardianConfig, ReleaseObserver};
@@ -19,11 +20,15 @@ use twinsite_host::telemetry::LogFormat;
 use twinsite_host::{config, service_manager, telemetry};
 use twinsite_machine::raise_thread_priority;
 use twinsite_model::NodeId;
+use twinsite_model::spec::validate::FLOATING_IPS_MAX;
 
 /// Timeout for a ping to one node.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval of the pings that keep connections open, so that a release needs no handshake.
 const WARM_EVERY: Duration = Duration::from_secs(1);
+
+/// Pause after the start of a broadcast. Addresses that become free meanwhile share the next one.
+const GATHER: Duration = Duration::from_millis(10);
 
 /// Runs the guardian until it receives a termination signal.
 pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
@@ -48,7 +53,9 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         tokio::spawn(credentials.follow_files(stop.clone()).boxed());
         tokio::spawn(service_manager::send_watchdog_pings().boxed());
         tokio::spawn(keep_warm(peers.clone(), stop.clone()).boxed());
-        let releases = Arc::new(ReleaseBroadcaster { me: loaded.me.id, peers });
+        let (queue, queued) = mpsc::unbounded_channel();
+        tokio::spawn(broadcast_queued(peers, queued).boxed());
+        let releases = Arc::new(ReleaseBroadcaster { me: loaded.me.id, queue });
         guardian::run(&GuardianConfig { data }, releases, stop).await?;
         Ok(())
     })
@@ -57,7 +64,8 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
 /// Broadcasts releases to the cluster.
 struct ReleaseBroadcaster {
     me: NodeId,
-    peers: PeerClient,
+    /// Bounded by the number of addresses that the node held.
+    queue: mpsc::UnboundedSender<Release>,
 }
 
 impl ReleaseObserver for ReleaseBroadcaster {
@@ -74,7 +82,17 @@ impl ReleaseObserver for ReleaseBroadcaster {
             by: ReleaseSource::Guardian,
         };
         tracing::warn!(ip = %release.ip, token = %release.token, "node process has ended; broadcasting release");
-        tokio::spawn(broadcast_release::<TokioRuntime, _>(self.peers.clone(), release).boxed());
+        drop(self.queue.send(release)); // fails only during process shutdown
+    }
+}
+
+async fn broadcast_queued(peers: PeerClient, mut queued: mpsc::UnboundedReceiver<Release>) {
+    let mut releases = Vec::new();
+    while queued.recv_many(&mut releases, FLOATING_IPS_MAX).await > 0 {
+        tokio::spawn(
+            broadcast_releases::<TokioRuntime, _>(peers.clone(), std::mem::take(&mut releases)).boxed(),
+        );
+        tokio::time::sleep(GATHER).await;
     }
 }
 

@@ -92,7 +92,10 @@ pub(crate) fn secret(path: &Path) -> Result<String, DeliveryError> {
     };
     let text = read().map_err(|error| to_error(error.to_string()))?;
     let secret = text.trim_start_matches('\u{feff}').trim();
-    if secret.is_empty() || text.len() as u64 > SECRET_BYTES_MAX || secret.contains(char::is_whitespace) {
+    if text.len() as u64 > SECRET_BYTES_MAX {
+        return Err(to_error(format!("the file is larger than the limit of {SECRET_BYTES_MAX} bytes")));
+    }
+    if secret.is_empty() || secret.contains(char::is_whitespace) {
         return Err(to_error("the file must contain exactly one URL or secret, on one line".to_owned()));
     }
     Ok(secret.to_owned())

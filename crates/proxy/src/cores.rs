@@ -48,10 +48,6 @@ impl Cores {
         (Self(handles.into()), receivers)
     }
 
-    pub(crate) fn count(&self) -> usize {
-        self.0.len()
-    }
-
     /// Returns the core with the fewest connections.
     pub(crate) fn least_busy(&self) -> Option<&CoreHandle> {
         self.0.iter().min_by_key(|core| core.load())

@@ -83,5 +83,4 @@ pub use loss::Reachability;
 pub use options::ProxyOptions;
 pub use proxy::Proxy;
 pub use rooms::{RoomDirectory, RoomPlacementError};
-pub use table::RoutingTable;
 pub use tls::{CertificateFinding, CertificateState, CertificatesState, check_certificates};

@@ -34,7 +34,7 @@ impl<'t> RoomLookup<'_, 't> {
     }
 
     async fn stays_at(&self, upstream: &Upstream) -> bool {
-        if RoutingTable::keeps_rooms(self.route, upstream) {
+        if self.table.keeps_rooms(self.route, upstream) {
             return true;
         }
         if upstream.load.is_lost() {

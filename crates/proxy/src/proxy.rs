@@ -1,6 +1,7 @@
 //! The proxy of a node: its cores, its table, its connections.
 
 mod floating;
+mod publication;
 mod shutdown;
 mod statistics;
 
@@ -14,15 +15,14 @@ use crate::group::Group;
 use crate::last_clients::LastClients;
 use crate::listeners::listeners;
 use crate::live_rooms::{LiveRooms, RoomTunnels};
-use crate::loss::Reachability;
 use crate::options::ProxyOptions;
-use crate::request_stats::StatsRegistry;
 use crate::rooms::RoomDirectory;
 use crate::sticky::SidTable;
-use crate::table::{RoutingTable, SharedTable};
+use crate::table::{RoutingTable, TableStats};
 use crate::tls::{CertificatesState, Tls};
 use crate::worker::{self, WorkerConfig};
 use arc_swap::ArcSwap;
+use publication::ReviewQueue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -44,7 +44,8 @@ pub struct Proxy {
 }
 
 struct Inner {
-    table: Arc<SharedTable>,
+    table: Arc<ArcSwap<RoutingTable>>,
+    reviews: Mutex<ReviewQueue>,
     cores: Cores,
     own: Arc<Group>,
     floating: Mutex<FloatingGroups>,
@@ -53,8 +54,7 @@ struct Inner {
     live: Arc<LiveRooms>,
     sids: Arc<SidTable>,
     tls: Arc<Tls>,
-    routes: StatsRegistry,
-    upstreams: StatsRegistry,
+    stats: TableStats,
     connections: Arc<ConnectionTracker>,
     clients: LastClients,
     /// Handles to all cores' listeners at the node's own addresses, kept until shutdown.
@@ -75,7 +75,7 @@ struct FloatingGroups {
 }
 
 impl Proxy {
-    /// Starts the threads and listeners. No request is routed until a table is published.
+    /// Starts the threads and listeners. No request is routed until a state is published.
     pub fn start(options: ProxyOptions, rooms: Arc<dyn RoomDirectory>) -> Result<Self, ProxyError> {
         let count = options.cores.max(1);
         let of = |addresses: &[SocketAddr], scheme| {
@@ -91,10 +91,7 @@ impl Proxy {
         };
         let access_log = options.access_log.as_ref().map(open).transpose()?;
         let options = Arc::new(options);
-        let table = Arc::new(SharedTable {
-            table: Arc::new(ArcSwap::from_pointee(RoutingTable::empty())),
-            loads: Mutex::default(),
-        });
+        let table = Arc::new(ArcSwap::from_pointee(RoutingTable::empty()));
         let (failures, _) = broadcast::channel(FAILURES_KEPT);
         let (own, live) = (Group::new(None), Arc::new(LiveRooms::default()));
         let sids = Arc::<SidTable>::default();
@@ -139,8 +136,8 @@ impl Proxy {
             live,
             sids,
             tls,
-            routes: StatsRegistry::default(),
-            upstreams: StatsRegistry::default(),
+            reviews: Mutex::default(),
+            stats: TableStats { cores: count, ..TableStats::default() },
             connections,
             clients: LastClients::default(),
             address_listeners,
@@ -149,53 +146,6 @@ impl Proxy {
             stop,
         };
         Ok(Self { inner: Arc::new(inner) })
-    }
-
-    /// Activates a table. Closes the tunnels to upstreams that are given up, so that their clients reconnect
-    /// and rejoin their rooms.
-    pub fn publish(&self, mut table: RoutingTable) {
-        self.inner.tls.follow(&table);
-        let mut loads = self.inner.table.loads.lock().unwrap_or_else(PoisonError::into_inner);
-        for upstream in &mut table.upstreams {
-            upstream.load = Arc::clone(loads.entry(upstream.name.clone()).or_default());
-            upstream.tally = self.inner.upstreams.of(upstream.name.as_str(), self.inner.cores.count());
-            upstream.load.apply_verdict(upstream.verdict, table.health.slow_start.0);
-        }
-        for route in &mut table.routes {
-            route.tally = self.inner.routes.of(route.name.as_str(), self.inner.cores.count());
-        }
-        self.inner.routes.keep(|name| table.routes.iter().any(|route| route.name.as_str() == name));
-        self.inner
-            .upstreams
-            .keep(|name| table.upstreams.iter().any(|upstream| upstream.name.as_str() == name));
-        let mut given_up: Vec<_> = table
-            .upstreams
-            .iter()
-            .enumerate()
-            .map(|(index, upstream)| (Arc::clone(&upstream.load), table.gives_up(index)))
-            .collect();
-        let known: BTreeSet<_> = table.upstreams.iter().map(|upstream| &upstream.name).collect();
-        let removed = loads.extract_if(.., |name, _| !known.contains(name));
-        given_up.extend(removed.map(|(_, load)| (load, true)));
-        self.inner.table.table.store(Arc::new(table));
-        for (load, is_given_up) in given_up {
-            load.set_given_up(is_given_up);
-        }
-    }
-
-    /// Checks the unhealthy upstreams against this node's probe results, and closes the tunnels to those that are gone or hung.
-    /// Call it several times a second.
-    pub fn review_upstreams(&self, probes: impl Fn(&UpstreamName) -> Option<Reachability>) {
-        let _no_publish = self.inner.table.loads.lock().unwrap_or_else(PoisonError::into_inner);
-        let table = self.inner.table.table.load();
-        for index in &table.unhealthy {
-            let upstream = &table.upstreams[*index];
-            let was_lost = upstream.load.is_lost();
-            upstream.load.loss.review(probes(&upstream.name));
-            if upstream.load.is_lost() != was_lost {
-                upstream.load.set_given_up(table.gives_up(*index));
-            }
-        }
     }
 
     /// The upstream to which this node carries a room's tunnels, or a Socket.IO session.

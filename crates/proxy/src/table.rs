@@ -1,4 +1,9 @@
-//! The routing table: all data that requests need, computed once per change of the replicated state.
+//! The routing table: all data that requests need, derived from the replicated state.
+
+mod tiers;
+mod update;
+
+pub(crate) use update::{TableStats, TableUpdate};
 
 use crate::admission::LogThrottle;
 use crate::edits::Edits;
@@ -11,11 +16,11 @@ use crate::room_name::RoomSelector;
 use crate::route_options::FailureRule;
 use crate::route_patterns::{HostPattern, PathPattern};
 use crate::tls::{CertificateSources, Challenges};
-use arc_swap::ArcSwap;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tiers::UpstreamSet;
 use tokio::sync::watch;
 use twinsite_connector::ConnectTarget;
 use twinsite_model::spec::{
@@ -23,29 +28,33 @@ use twinsite_model::spec::{
     RewriteSpec, RouteSpec, Scheme, Sticky, Template,
 };
 use twinsite_model::{
-    FloatingIpName, RouteName, SiteName, State, TicketSecret, UpstreamName, Verdict, rendezvous,
+    FloatingIpName, RouteName, SharedMap, SiteName, State, TicketSecret, UpstreamName, Verdict,
 };
 
-/// Immutable once published.
-#[derive(Debug)]
-pub struct RoutingTable {
-    pub(crate) routes: Vec<Route>,
-    pub(crate) upstreams: Vec<Upstream>,
-    index: BTreeMap<UpstreamName, usize>,
-    by_id: BTreeMap<u64, usize>,
+/// Immutable once published. A copy shares all large parts.
+#[derive(Debug, Clone)]
+pub(crate) struct RoutingTable {
+    /// The state that the table is derived from.
+    state: Arc<State>,
+    pub(crate) routes: Arc<[Route]>,
+    pub(crate) upstreams: Arc<[Upstream]>,
+    index: Arc<BTreeMap<UpstreamName, usize>>,
+    by_id: Arc<BTreeMap<u64, usize>>,
+    /// The distinct sets of upstreams that routes use.
+    sets: Vec<Arc<UpstreamSet>>,
     /// Indices of the unhealthy upstreams.
-    pub(crate) unhealthy: Vec<usize>,
+    pub(crate) unhealthy: SharedMap<usize, ()>,
     pub(crate) limits: ProxySpec,
     pub(crate) health: HealthSpec,
     /// The shortest body idle timeout of any route.
     pub(crate) silence_min: Duration,
     /// The site preference of each floating IP. Requests at a node's own addresses use that of the first floating IP.
-    site_orders: BTreeMap<FloatingIpName, Vec<SiteName>>,
+    site_orders: Arc<BTreeMap<FloatingIpName, Vec<SiteName>>>,
     default_order: Vec<SiteName>,
     /// The TLS ports of each floating IP.
-    tls_ports: BTreeMap<FloatingIpName, Vec<u16>>,
-    pub(crate) certificates: CertificateSources,
-    pub(crate) challenges: Challenges,
+    tls_ports: Arc<BTreeMap<FloatingIpName, Vec<u16>>>,
+    pub(crate) certificates: Arc<CertificateSources>,
+    pub(crate) challenges: Arc<Challenges>,
     /// The secrets from which TLS ticket keys are derived, newest first.
     pub(crate) ticket_secrets: Vec<TicketSecret>,
 }
@@ -53,12 +62,16 @@ pub struct RoutingTable {
 /// One upstream, as the proxy sees it.
 #[derive(Debug, Clone)]
 pub(crate) struct Upstream {
+    /// Position in [`RoutingTable::upstreams`].
+    pub(crate) index: usize,
     pub(crate) name: UpstreamName,
+    site: SiteName,
     /// Hash of the name, for cookies. It is the same on all nodes.
     pub(crate) id: u64,
     pub(crate) target: Arc<ConnectTarget>,
     pub(crate) weight: u32,
-    pub(crate) verdict: Verdict,
+    /// The sets that contain it.
+    sets: Vec<usize>,
     pub(crate) load: Arc<UpstreamLoad>,
     pub(crate) tally: Arc<RequestStats>,
 }
@@ -142,7 +155,7 @@ impl Drop for UpstreamGuard {
     }
 }
 
-/// A route with its upstreams, grouped by verdict and site.
+/// A route.
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) name: RouteName,
@@ -175,10 +188,8 @@ pub(crate) struct Route {
     pub(crate) response_timeout: Duration,
     pub(crate) body_idle_timeout: Duration,
     pub(crate) tunnel_idle_timeout: Duration,
-    /// Indices into [`RoutingTable::upstreams`].
-    members: BTreeSet<usize>,
-    /// The same indices, by verdict and site.
-    by_verdict: BTreeMap<Verdict, BTreeMap<SiteName, Vec<usize>>>,
+    /// Its upstreams, as an index into the table's sets.
+    set: usize,
 }
 
 /// A response that a route produces without an upstream.
@@ -189,70 +200,24 @@ pub(crate) enum DirectResponse {
 }
 
 impl RoutingTable {
-    /// Builds the table from the replicated state.
-    pub fn build(state: &State) -> Self {
-        let Some(spec) = &state.spec else { return Self::empty() };
-        let upstreams: Vec<Upstream> = spec
-            .upstreams
-            .iter()
-            .map(|upstream| Upstream {
-                name: upstream.name.clone(),
-                id: rendezvous::score(upstream.name.as_str(), spec.cluster.as_str().as_bytes()),
-                target: Arc::new(ConnectTarget::of(upstream)),
-                weight: upstream.weight,
-                verdict: state.verdict(&upstream.name),
-                load: Arc::default(),
-                tally: Arc::new(RequestStats::new(0)), // replaced on publication
-            })
-            .collect();
-        let index: BTreeMap<UpstreamName, usize> =
-            upstreams.iter().enumerate().map(|(index, upstream)| (upstream.name.clone(), index)).collect();
-        let sites: Vec<&SiteName> = spec.upstreams.iter().map(|upstream| &upstream.site).collect();
-        let routes: Vec<Route> =
-            spec.routes.iter().map(|route| Route::build(route, &upstreams, &index, &sites)).collect();
-        let site_orders =
-            spec.floating_ips.iter().map(|ip| (ip.name.clone(), state.site_preference(Some(ip)))).collect();
-        let default_order = state.site_preference(spec.floating_ips.first());
-        let limits = spec.proxy.clone();
-        let silences = routes.iter().map(|route| route.body_idle_timeout);
-        let silence_min = silences.min().unwrap_or(limits.keep_alive_timeout.0);
-        let tls_ports = spec.floating_ips.iter().map(|ip| (ip.name.clone(), ip.tls_ports.clone())).collect();
-        Self {
-            by_id: upstreams.iter().enumerate().map(|(index, upstream)| (upstream.id, index)).collect(),
-            unhealthy: (0..upstreams.len())
-                .filter(|index| upstreams[*index].verdict == Verdict::Unhealthy)
-                .collect(),
-            routes,
-            upstreams,
-            index,
-            limits,
-            health: spec.health.clone(),
-            silence_min,
-            site_orders,
-            default_order,
-            tls_ports,
-            certificates: CertificateSources::of(state),
-            challenges: Challenges::of(state),
-            ticket_secrets: state.ticket_keys.iter().rev().map(|key| key.secret.clone()).collect(),
-        }
-    }
-
     /// Returns a table without routes, for use before there is a specification.
     pub(crate) fn empty() -> Self {
         Self {
-            routes: Vec::new(),
-            upstreams: Vec::new(),
-            index: BTreeMap::new(),
-            by_id: BTreeMap::new(),
-            unhealthy: Vec::new(),
+            state: Arc::default(),
+            routes: Arc::default(),
+            upstreams: Arc::default(),
+            index: Arc::default(),
+            by_id: Arc::default(),
+            sets: Vec::new(),
+            unhealthy: SharedMap::new(),
             limits: ProxySpec::default(),
             health: HealthSpec::default(),
             silence_min: ProxySpec::default().keep_alive_timeout.0,
-            site_orders: BTreeMap::new(),
+            site_orders: Arc::default(),
             default_order: Vec::new(),
-            tls_ports: BTreeMap::new(),
-            certificates: CertificateSources::default(),
-            challenges: Challenges::default(),
+            tls_ports: Arc::default(),
+            certificates: Arc::default(),
+            challenges: Arc::default(),
             ticket_secrets: Vec::new(),
         }
     }
@@ -282,28 +247,34 @@ impl RoutingTable {
         ip.and_then(|ip| self.site_orders.get(ip)).unwrap_or(&self.default_order)
     }
 
+    /// The upstream of that name.
+    pub(crate) fn upstream(&self, name: &UpstreamName) -> Option<&Upstream> {
+        Some(&self.upstreams[*self.index.get(name)?])
+    }
+
     /// The upstream of that name, if the route may use it.
     pub(crate) fn of_route(&self, route: &Route, name: &UpstreamName) -> Option<&Upstream> {
-        let index = self.index.get(name)?;
-        route.members.contains(index).then(|| &self.upstreams[*index])
+        self.upstream(name).filter(|upstream| self.sets[route.set].contains(upstream.index))
     }
 
     /// The upstream with this id, if the route may use it.
     pub(crate) fn of_route_by_id(&self, route: &Route, id: u64) -> Option<&Upstream> {
-        let index = self.by_id.get(&id)?;
-        route.members.contains(index).then(|| &self.upstreams[*index])
+        let index = *self.by_id.get(&id)?;
+        self.sets[route.set].contains(index).then(|| &self.upstreams[index])
     }
 
     /// Whether a room stays at the upstream even without tunnels.
-    pub(crate) fn keeps_rooms(route: &Route, upstream: &Upstream) -> bool {
-        upstream.verdict != Verdict::Unhealthy || route.is_all_bad()
+    pub(crate) fn keeps_rooms(&self, route: &Route, upstream: &Upstream) -> bool {
+        self.set_keeps_rooms(route.set, upstream)
     }
 
-    /// Whether the tunnels to the upstream at this index must close: it is lost, and each of its routes has an alternative.
-    pub(crate) fn gives_up(&self, index: usize) -> bool {
-        let upstream = &self.upstreams[index];
-        let mut routes = self.routes.iter().filter(|route| route.members.contains(&index));
-        upstream.load.is_lost() && !routes.any(|route| Self::keeps_rooms(route, upstream))
+    fn set_keeps_rooms(&self, set: usize, upstream: &Upstream) -> bool {
+        !self.unhealthy.contains_key(&upstream.index) || self.sets[set].is_all_bad()
+    }
+
+    /// Whether the tunnels to an upstream must close: it is lost, and each of its routes has an alternative.
+    pub(crate) fn gives_up(&self, upstream: &Upstream) -> bool {
+        upstream.load.is_lost() && !upstream.sets.iter().any(|set| self.set_keeps_rooms(*set, upstream))
     }
 
     /// Returns the groups of upstreams to try, best first: healthy ones site by site, then unknown ones, then
@@ -318,40 +289,21 @@ impl RoutingTable {
     ) -> impl Iterator<Item = &'a [usize]> {
         const ORDER: [Verdict; 4] =
             [Verdict::Healthy, Verdict::Unknown, Verdict::Draining, Verdict::Unhealthy];
-        let verdicts =
-            ORDER.into_iter().filter(|verdict| *verdict != Verdict::Unhealthy || route.is_all_bad());
+        let set = &*self.sets[route.set];
+        let verdicts = ORDER.into_iter().filter(|verdict| *verdict != Verdict::Unhealthy || set.is_all_bad());
         let sites = self.site_order(ip);
         verdicts.flat_map(move |verdict| {
-            let by_site = route.by_verdict.get(&verdict);
-            sites.iter().filter_map(move |site| by_site?.get(site).map(Vec::as_slice))
+            let by_site = set.with_verdict(verdict);
+            sites.iter().filter_map(move |site| by_site?.get(site).map(|tier| tier.as_slice()))
         })
     }
 }
 
 impl Route {
-    fn build(
-        spec: &RouteSpec,
-        upstreams: &[Upstream],
-        index: &BTreeMap<UpstreamName, usize>,
-        sites: &[&SiteName],
-    ) -> Self {
-        let indices: Vec<usize> = if spec.upstreams.is_empty() {
-            (0..upstreams.len()).collect()
-        } else {
-            spec.upstreams.iter().filter_map(|name| index.get(name).copied()).collect()
-        };
-        let mut weights = indices.iter().map(|index| upstreams[*index].weight);
-        let first = weights.next();
-        let is_uneven = weights.any(|weight| Some(weight) != first);
-        let mut by_verdict: BTreeMap<Verdict, BTreeMap<SiteName, Vec<usize>>> = BTreeMap::new();
-        let members = indices.iter().copied().collect();
-        for index in indices {
-            let by_site = by_verdict.entry(upstreams[index].verdict).or_default();
-            by_site.entry(sites[index].clone()).or_default().push(index);
-        }
+    fn new(spec: &RouteSpec, set: usize, is_uneven: bool, tally: Arc<RequestStats>) -> Self {
         Self {
             name: spec.name.clone(),
-            tally: Arc::new(RequestStats::new(0)), // replaced on publication
+            tally,
             hosts: spec.hosts.iter().map(|host| HostPattern::new(host)).collect(),
             path: PathPattern::new(&spec.path, spec.normalize_path),
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
@@ -373,18 +325,13 @@ impl Route {
             response_timeout: spec.response_timeout.0,
             body_idle_timeout: spec.body_idle_timeout.0,
             tunnel_idle_timeout: spec.tunnel_idle_timeout.0,
-            members,
-            by_verdict,
+            set,
         }
     }
 
     fn is_for(&self, host: &str, path: &str, facts: &MatchInput<'_>) -> bool {
         let host_matches = self.hosts.is_empty() || self.hosts.iter().any(|pattern| pattern.matches(host));
         host_matches && self.path.matches(path, || facts.folded_path())
-    }
-
-    fn is_all_bad(&self) -> bool {
-        self.by_verdict.keys().all(|verdict| *verdict == Verdict::Unhealthy)
     }
 }
 
@@ -397,10 +344,4 @@ impl DirectResponse {
         let redirect = spec.redirect.clone().map(Self::Redirect);
         redirect.or_else(|| spec.respond.clone().map(Self::Respond))
     }
-}
-
-/// The current routing table, and the upstream state that outlives it.
-pub(crate) struct SharedTable {
-    pub(crate) table: Arc<ArcSwap<RoutingTable>>,
-    pub(crate) loads: Mutex<BTreeMap<UpstreamName, Arc<UpstreamLoad>>>,
 }

@@ -14,8 +14,9 @@ use crate::pool::Pool;
 use crate::retries::RetryBudget;
 use crate::rooms::RoomDirectory;
 use crate::sticky::SidTable;
-use crate::table::SharedTable;
+use crate::table::RoutingTable;
 use crate::tls::Tls;
+use arc_swap::ArcSwap;
 use arc_swap::cache::Cache;
 use http::HeaderValue;
 use rustix::process::{getpriority_process, setpriority_process};
@@ -43,7 +44,7 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct WorkerConfig {
     pub(crate) options: Arc<ProxyOptions>,
     pub(crate) rooms: Arc<dyn RoomDirectory>,
-    pub(crate) table: Arc<SharedTable>,
+    pub(crate) table: Arc<ArcSwap<RoutingTable>>,
     pub(crate) failures: broadcast::Sender<UpstreamName>,
     pub(crate) live: Arc<LiveRooms>,
     pub(crate) sids: Arc<SidTable>,
@@ -122,7 +123,7 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         sids,
         tls,
         admission,
-        table: RefCell::new(Cache::new(Arc::clone(&table.table))),
+        table: RefCell::new(Cache::new(table)),
         failures,
         answers: [class("1xx"), class("2xx"), class("3xx"), class("4xx"), class("5xx")],
         options,

@@ -372,11 +372,10 @@ impl PinTable {
 
     /// Marks an upstream as lost. Pins that point to it must be confirmed again before their next use.
     pub(crate) fn upstream_lost(&self, upstream: &UpstreamName) {
-        let mut lost = self.lost.write().unwrap_or_else(PoisonError::into_inner);
-        let now = self.runtime.now();
-        lost.insert(upstream.clone(), now);
-        // Drop records older than the TTL: pins last confirmed before then have left memory.
-        lost.retain(|_, at| now.since(*at) <= self.limits.ttl);
+        self.lost
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(upstream.clone(), self.runtime.now());
     }
 
     /// Takes all pins that were used since the last call.
@@ -431,6 +430,11 @@ impl PinTable {
     /// Removes rooms that were unused for their TTL.
     pub(crate) fn sweep(&self) {
         let now = self.runtime.now();
+        // Drop losses older than the TTL: pins last confirmed before then leave memory now.
+        self.lost
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|_, at| now.since(*at) <= self.limits.ttl);
         for shard in &self.shards {
             let Shard { rooms, dirty, unspread } = &mut *lock(shard);
             let over = rooms.iter().filter(|(_, entry)| !self.alive(entry, now)).map(|(room, _)| *room);

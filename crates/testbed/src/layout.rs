@@ -1,7 +1,7 @@
 //! The placement and addresses of a cluster on one machine.
 //!
 //! On loopback addresses, a cluster has one block `127.P.0.0/16`. The floating address is `127.P.0.10`. Site
-//! number `s` uses `127.P.s.0/24`: node N at `.N`, meeting instance N at `.(10+N)`, and Redis at the last
+//! number `s` uses `127.P.s.0/24`: node N at `.N`, meeting instance N at `.(10+N)`, edge node N at `.(100+N)`, and Redis at the last
 //! site's `.9`. Site `a` reaches site `b` through the WAN relay at `127.P.(10a+b).0/24`, and the floating
 //! address at `127.P.(10a).10`. Clients use `127.(P+128).0.0/16`.
 //!
@@ -69,6 +69,8 @@ pub enum Family {
 pub struct ClusterShape {
     /// Proxy nodes at each of the two sites, 1 to 8.
     pub nodes_per_site: u8,
+    /// Edge nodes at the first site, up to 120.
+    pub edge_nodes: u8,
     /// Meeting instances at each of the two sites, up to 8.
     pub instances_per_site: u8,
     /// Which address the meeting instances announce.
@@ -91,6 +93,7 @@ impl Default for ClusterShape {
     fn default() -> Self {
         Self {
             nodes_per_site: 2,
+            edge_nodes: 0,
             instances_per_site: 3,
             announce: AnnounceMode::Floating,
             disk_mib: None,
@@ -248,6 +251,16 @@ impl Layout {
                     beside: shape.managed_redis.then(|| name(&format!("{site}-{host}"))),
                 });
             }
+        }
+        for n in 0..shape.edge_nodes.min(120) {
+            let site = &sites[0];
+            nodes.push(NodeLayout {
+                id: NodeId(nodes.len() as u64 + 1),
+                name: name(&format!("{site}-edge-{}", n + 1)),
+                site: site.clone(),
+                kind: NodeKind::Edge,
+                ip: address(1, 101 + n),
+            });
         }
         Self {
             ground,

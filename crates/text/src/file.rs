@@ -1,29 +1,42 @@
 //! Reads text files.
 
 use crate::diagnostic::{Diagnostic, FileError};
-use crate::encoding::decode;
+use crate::encoding::{decode, without_byte_order_mark};
 use crate::toml_input::parse_toml;
 use serde::de::DeserializeOwned;
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::Path;
 
-/// Reads a text file. Stops one byte after the limit, because pipes and devices have no size.
+/// Maximum size of a file with certificates or a key, in bytes.
+pub const PEM_BYTES_MAX: usize = 1 << 20;
+
+/// Reads a file. Stops one byte after the limit, because pipes and devices have no size.
+pub fn read_bytes(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > bytes_max {
+        let message = format!("the file is larger than the limit of {bytes_max} bytes");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(bytes)
+}
+
+/// Reads a file with certificates or a key, without its byte order mark.
+pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
+    read_bytes(path, PEM_BYTES_MAX).map(|pem| without_byte_order_mark(&pem).to_vec())
+}
+
+/// Reads a text file.
 pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, FileError> {
     let failed = |diagnostic| FileError::new(path.display(), diagnostic);
-    let mut bytes = Vec::new();
-    if let Err(error) =
-        File::open(path).and_then(|file| file.take(bytes_max as u64 + 1).read_to_end(&mut bytes))
-    {
-        let message = format!("{error}; check that the path is right and that this user may read it");
-        return Err(failed(Diagnostic::new(message)));
-    }
-    if bytes.len() > bytes_max {
-        let message = format!(
-            "the file is larger than the limit of {bytes_max} bytes; check the path, or shorten the file"
-        );
-        return Err(failed(Diagnostic::new(message)));
-    }
+    let bytes = read_bytes(path, bytes_max).map_err(|error| {
+        let remedy = match error.kind() {
+            io::ErrorKind::FileTooLarge => "check the path, or shorten the file",
+            _ => "check that the path is right and that this user may read it",
+        };
+        failed(Diagnostic::new(format!("{error}; {remedy}")))
+    })?;
     decode(&bytes).map_err(failed)
 }
 
@@ -41,5 +54,6 @@ mod tests {
         let error = read_text(Path::new("/dev/zero"), 100).unwrap_err().to_string();
         assert!(error.starts_with("/dev/zero: the file is larger than the limit of 100 bytes"), "{error}");
         assert_eq!(read_text(Path::new("/dev/null"), 0).unwrap(), "");
+        assert_eq!(read_pem(Path::new("/dev/zero")).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
     }
 }

@@ -17,5 +17,5 @@ mod toml_input;
 pub use diagnostic::{Diagnostic, FileError, TextPosition, first_lines};
 pub use encoding::without_byte_order_mark;
 pub use escape::{one_line, shell_path};
-pub use file::{read_text, read_toml};
+pub use file::{PEM_BYTES_MAX, read_bytes, read_pem, read_text, read_toml};
 pub use toml_input::{KeyPositions, parse_toml};

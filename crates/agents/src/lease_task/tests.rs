@@ -73,7 +73,9 @@ impl LeaseFixture {
             assigned_driver.subscribe(),
             Timing::of(Profile::Lan),
         );
-        tokio::spawn(agent.run(stop.clone()));
+        let owners = crate::owner_watches::OwnerWatches::default();
+        tokio::spawn(owners.clone().run(lead.raft.clone()));
+        tokio::spawn(agent.run(owners.watch(&lead.ip()), stop.clone()));
         lead.commit_spec().await;
         Self { lead, assigned_driver, stop }
     }

@@ -22,7 +22,8 @@ impl MaintenanceService for Service {
                 "a pause of 0 ms has no effect; omit it for the default, or call Resume",
             ));
         }
-        let revision = self.0.backend.pause(&caller, given, duration, request.reason).await?;
+        let revision =
+            self.0.backend.pause(&caller, given, duration, super::shortened(request.reason)).await?;
         Ok(Response::new(v1::PauseResponse { revision: revision.0 }))
     }
 
@@ -60,8 +61,11 @@ impl MaintenanceService for Service {
         request: Request<v1::SwitchRedisRequest>,
     ) -> Result<Response<v1::SwitchRedisResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
-        let revision =
-            self.0.backend.switch_redis(&caller, given, NodeId(request.to), request.reason).await?;
+        let revision = self
+            .0
+            .backend
+            .switch_redis(&caller, given, NodeId(request.to), super::shortened(request.reason))
+            .await?;
         Ok(Response::new(v1::SwitchRedisResponse { revision: revision.0 }))
     }
 

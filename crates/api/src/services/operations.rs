@@ -105,7 +105,7 @@ impl OperationService for Service {
     async fn abort(&self, request: Request<v1::AbortRequest>) -> Result<Response<v1::AbortResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
         let ip = floating_ip(&self.0.backend.local_state(), &request.floating_ip)?;
-        let revision = self.0.backend.abort(&caller, given, ip, request.reason).await?;
+        let revision = self.0.backend.abort(&caller, given, ip, super::shortened(request.reason)).await?;
         Ok(Response::new(v1::AbortResponse { revision: revision.0 }))
     }
 
@@ -163,7 +163,8 @@ impl OperationService for Service {
         let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
         let running = state.floating_ips.values().filter_map(|ip| ip.operation.as_ref());
         let v1::ListOperationsRequest { page_size, after, .. } = request.into_inner();
-        let (operations, next) = page(state.history.iter().chain(running), |it| it.id.0, page_size, after);
+        let (operations, next) =
+            page(state.history.iter().map(AsRef::as_ref).chain(running), |it| it.id.0, page_size, after);
         Ok(Response::new(v1::ListOperationsResponse {
             next,
             operations: operations.into_iter().map(|operation| operation_to_pb(&state, operation)).collect(),

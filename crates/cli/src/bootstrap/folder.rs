@@ -224,7 +224,7 @@ impl ClusterFolder {
         folder(&self.root)?;
         // Leave a file with the same values untouched, to keep its comments.
         let says = |text: &str| spec::from_toml(text).ok();
-        let present = fs::read_to_string(self.spec_file()).ok().as_deref().and_then(says);
+        let present = read(&self.spec_file()).ok().as_deref().and_then(says);
         if present.is_none() || present != says(spec) {
             write(&self.spec_file(), spec, PLAIN)?;
         }
@@ -447,7 +447,9 @@ pub(super) fn folder(path: &Path) -> Result<(), ClusterFolderError> {
 }
 
 pub(super) fn read(path: &Path) -> Result<String, ClusterFolderError> {
-    fs::read_to_string(path).map_err(|source| ClusterFolderError::File { path: path.to_owned(), source })
+    let bytes = twinsite_text::read_bytes(path, twinsite_host::config::FILE_BYTES_MAX);
+    let text = bytes.and_then(|bytes| String::from_utf8(bytes).map_err(io::Error::other));
+    text.map_err(|source| ClusterFolderError::File { path: path.to_owned(), source })
 }
 
 pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), ClusterFolderError> {

@@ -215,6 +215,9 @@ fn print(
 /// The real environment variables and files of this process.
 struct ProcessEnvironment;
 
+/// Maximum number of files that one `import` may match.
+const IMPORTED_FILES_MAX: usize = 1_000;
+
 impl SourceEnvironment for ProcessEnvironment {
     fn variable(&self, name: &str) -> Option<String> {
         std::env::var(name).ok()
@@ -223,7 +226,14 @@ impl SourceEnvironment for ProcessEnvironment {
     fn files(&self, pattern: &str, from: &str) -> Result<Vec<(String, String)>, String> {
         let path = Path::new(from).parent().unwrap_or_else(|| Path::new("")).join(pattern);
         let mut files = Vec::new();
-        for path in matching(&path)? {
+        let paths = matching(&path)?;
+        if paths.len() > IMPORTED_FILES_MAX {
+            return Err(format!(
+                "it matches {} files, and at most {IMPORTED_FILES_MAX} are read; use a narrower pattern",
+                paths.len()
+            ));
+        }
+        for path in paths {
             let text = read_text(&path, BYTES_MAX).map_err(|error| error.to_string())?;
             files.push((path.display().to_string(), text));
         }

@@ -210,3 +210,23 @@ async fn a_decision_of_an_earlier_term_is_refused_even_by_the_same_leader() {
     assert!(matches!(late, Err(ProposeError::NotLeader { .. })), "{late:?}");
     assert!(!super::harness::has_applied(&leader, "late"));
 }
+
+/// Twenty entries are far fewer than a snapshot needs, but together they exceed the size limit of the log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_of_large_entries_is_replaced_by_a_snapshot() {
+    let mut cluster = Cluster::start_with(3, |options| options.snapshot_after = 1_000).await;
+    let absent = cluster.others(cluster.leader().await.node().0)[0];
+    cluster.stop(absent).await;
+    for number in 0..20 {
+        let mut large = proposal(&format!("large-{number}"));
+        let reason = "x".repeat(crate::log_limit::LOG_BYTES_MAX / 16);
+        large.command = twinsite_model::Command::Pause { until: large.at.plus(DEADLINE), reason };
+        while let Err(error) = cluster.leader().await.propose(&large).await {
+            assert!(error.retryable(), "{error}");
+        }
+    }
+    for node in cluster.nodes.values() {
+        wait_for(node, "a purged log", |status| status.purged.is_some_and(|index| index.0 >= 16)).await;
+    }
+    wait_for_request(&cluster.boot(absent).await, "large-19").await;
+}

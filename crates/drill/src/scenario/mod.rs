@@ -134,6 +134,7 @@ impl Topology {
     /// The shape of the cluster.
     pub fn shape(&self) -> layout::ClusterShape {
         layout::ClusterShape {
+            edge_nodes: 0,
             nodes_per_site: self.nodes_per_site,
             instances_per_site: self.instances_per_site,
             announce: self.announce,

@@ -37,6 +37,9 @@ const FOUND_AGAIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// A recorded process that has not reported by then counts as hung. It may hold an address that the earlier
 /// guardian never recorded.
 const HEARD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between records of extended leases, for each further held address. A record has all addresses, and each is renewed
+/// several times a second. An outdated deadline is earlier, so a later guardian only acts sooner.
+const RECORD_PAUSE_PER_ADDRESS: Duration = Duration::from_millis(1);
 /// Timeout for the `Hello` frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -214,7 +217,9 @@ async fn guard(stream: UnixStream, keeper: GuardianContext) -> io::Result<()> {
     keeper.record.put(ProcessRecord { incarnation, pid, started, held: watched.held() });
     line.acknowledge()?;
     tracing::info!(%incarnation, "a node is guarded");
-    Watch { incarnation, speaker, process, line: Some(line), watched, keeper }.run().await;
+    Watch { incarnation, speaker, process, line: Some(line), watched, keeper, next_record: Instant::now() }
+        .run()
+        .await;
     Ok(())
 }
 
@@ -229,7 +234,9 @@ async fn resume(life: ProcessRecord, speaker: Registration, keeper: GuardianCont
     };
     tracing::info!(%incarnation, held = held.len(), "a node is guarded again");
     let watched = WatchedProcess::recorded(held, boot_now(), FOUND_AGAIN_TIMEOUT, HEARD_TIMEOUT);
-    Watch { incarnation, speaker, process, line: None, watched, keeper }.run().await;
+    Watch { incarnation, speaker, process, line: None, watched, keeper, next_record: Instant::now() }
+        .run()
+        .await;
     Ok(())
 }
 
@@ -242,6 +249,8 @@ struct Watch {
     line: Option<FrameReader>,
     watched: WatchedProcess,
     keeper: GuardianContext,
+    /// Earliest time at which an extended lease is recorded.
+    next_record: Instant,
 }
 
 impl Watch {
@@ -288,13 +297,22 @@ impl Watch {
     fn take(&mut self, frame: Frame) {
         self.watched.alive(boot_now());
         match frame {
-            Frame::Holding { holding, until, slack } => self.watched.holding(holding, until, slack),
+            Frame::Holding { holding, until, slack } => {
+                let is_extension = self.watched.has(&holding);
+                self.watched.holding(holding, until, slack);
+                if is_extension && Instant::now() < self.next_record {
+                    return;
+                }
+            }
             Frame::Released { ip, token } => self.watched.released(&ip, token),
             Frame::Complete => self.watched.complete(),
             Frame::Alive | Frame::Hello { .. } => return,
         }
         let (incarnation, pid, started) = (self.incarnation, self.process.pid, self.process.started);
-        self.keeper.record.put(ProcessRecord { incarnation, pid, started, held: self.watched.held() });
+        let held = self.watched.held();
+        let further = u32::try_from(held.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        self.next_record = Instant::now() + RECORD_PAUSE_PER_ADDRESS * further;
+        self.keeper.record.put(ProcessRecord { incarnation, pid, started, held });
     }
 }
 

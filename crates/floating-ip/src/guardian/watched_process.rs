@@ -61,6 +61,11 @@ impl WatchedProcess {
         self.alive_at = now;
     }
 
+    /// Whether the process is known to hold exactly this address.
+    pub(super) fn has(&self, holding: &HeldAddress) -> bool {
+        self.held.get(&holding.ip).is_some_and(|held| held.holding == *holding)
+    }
+
     /// Records that an address is held until `until`. For the same token, only a later deadline counts.
     pub(super) fn holding(&mut self, holding: HeldAddress, until: BootTime, slack: Duration) {
         if let Some(reported) = &mut self.reported {

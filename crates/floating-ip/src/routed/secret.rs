@@ -36,7 +36,7 @@ impl SecretFile {
         let read =
             file.take(BYTES_MAX + 1).read_to_string(&mut text).await.map_err(|error| with_path(&error))?;
         if read as u64 > BYTES_MAX {
-            return Err(with_path(&"too long for a secret"));
+            return Err(with_path(&format!("too long for a secret; the limit is {BYTES_MAX} bytes")));
         }
         let secret = text.trim_start_matches('\u{feff}').trim();
         let is_one = !secret.is_empty() && secret.bytes().all(|byte| byte.is_ascii_graphic());

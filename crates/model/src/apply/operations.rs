@@ -10,7 +10,7 @@ use crate::format::Format;
 use crate::ids::{Epoch, FloatingIpName, Incarnation, NodeId, OperationId, Revision, Token};
 use crate::operation::{Fence, Operation, OperationKind, Outcome, Reason, Step, StepRecord, StepResult};
 use crate::owner::Owner;
-use crate::state::{EVIDENCE_MAX, FloatingIpState, HISTORY_MAX, State};
+use crate::state::{EVIDENCE_MAX, FloatingIpState, State};
 use crate::time::WallTime;
 
 /// Maximum number of automatic failover start times retained, regardless of the window.
@@ -306,10 +306,7 @@ impl State {
         };
         operation.ended = Some((now, outcome));
         let id = operation.id;
-        if self.history.len() >= HISTORY_MAX {
-            self.history.pop_front();
-        }
-        self.history.push_back(operation);
+        self.remember_operation(operation);
         vec![Event::OperationEnded { ip: ip.clone(), operation: id, outcome }]
     }
 }

@@ -7,6 +7,7 @@ use crate::event::Event;
 use crate::format::Format;
 use crate::ids::Revision;
 use crate::request::{Precondition, RequestId, StateObject};
+use crate::shared_map::SharedMap;
 use crate::spec::ClusterSpec;
 use crate::state::{REQUESTS_MAX, State};
 use std::collections::BTreeMap;
@@ -60,11 +61,12 @@ impl State {
     }
 
     pub(super) fn remember_request(&mut self, request: RequestId) {
-        if self.requests.len() >= REQUESTS_MAX {
-            self.requests.pop_front();
+        let requests = Arc::make_mut(&mut self.requests);
+        if requests.len() >= REQUESTS_MAX {
+            requests.pop_front();
         }
         let digest = request.digest.filter(|_| self.format >= Format::API);
-        self.requests.push_back((request.with_digest(digest), self.revision));
+        requests.push_back((request.with_digest(digest), self.revision));
     }
 
     /// Sets the revision of each object that the last command changed. `former` is the specification before it.
@@ -92,7 +94,7 @@ impl State {
         &self,
         former: Option<&ClusterSpec>,
         spec: &ClusterSpec,
-    ) -> BTreeMap<StateObject, Revision> {
+    ) -> SharedMap<StateObject, Revision> {
         let entry = |object: StateObject, is_unchanged: bool| {
             let revision = if is_unchanged { self.revision_of(&object) } else { self.revision };
             (object, revision)

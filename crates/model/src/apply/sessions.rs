@@ -6,6 +6,7 @@ use crate::disabled_rules::{DisabledRule, DisabledRules};
 use crate::event::Event;
 use crate::format::Format;
 use crate::ids::{Revision, RoomKey, Token, UpstreamName};
+use crate::shared_map::retain;
 use crate::state::{EMBEDDED_PINS_MAX, Pin, State};
 use crate::time::WallTime;
 
@@ -31,7 +32,7 @@ impl State {
         replace: Option<&UpstreamName>,
         token: Token,
     ) -> HandlerResult {
-        if self.spec.as_ref().ok_or(Refusal::NoSpec)?.upstream(upstream).is_none() {
+        if !self.upstream_names()?.contains(upstream) {
             return Err(Refusal::UnknownUpstream(upstream.clone()));
         }
         self.admit_session_token(token)?;
@@ -69,7 +70,7 @@ impl State {
 
     pub(super) fn expire_rooms(&mut self, before: WallTime) -> (Effect, Vec<Event>) {
         let count = self.sessions.pins.len();
-        self.sessions.pins.retain(|_, pin| pin.touched >= before);
+        retain(&mut self.sessions.pins, |_, pin| pin.touched >= before);
         let gone = (count - self.sessions.pins.len()) as u32;
         if gone == 0 {
             (Effect::Unchanged, Vec::new())

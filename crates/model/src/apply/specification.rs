@@ -1,14 +1,15 @@
 //! Changes to the specification, and the rules that keep them safe on a running cluster.
 
+use super::HandlerResult;
 use super::refusal::Refusal;
-use super::{HandlerResult, upstream_names};
 use crate::apply::Effect;
 use crate::event::Event;
 use crate::failures::FailedOwners;
 use crate::format::Format;
 use crate::ids::{FloatingIpName, NodeId, Revision};
 use crate::redis::RedisState;
-use crate::spec::{ClusterSpec, FloatingIpSpec, NodeSpec, to_json, validate};
+use crate::shared_map::retain;
+use crate::spec::{ClusterSpec, FloatingIpSpec, NODES_BEFORE_SCALE, NodeSpec, to_json, validate};
 use crate::state::{EARLIER_SPECS_BYTES_MAX, EARLIER_SPECS_MAX, EarlierSpec, State};
 use crate::ticket_keys::{self, TicketKey, TicketSecret};
 use crate::time::WallTime;
@@ -70,7 +71,10 @@ impl State {
         });
         let bytes = |earlier: &EarlierSpec| to_json(&*earlier.spec).len();
         let mut sum: usize = self.earlier_specs.iter().map(bytes).sum();
-        while self.earlier_specs.len() > EARLIER_SPECS_MAX || sum > EARLIER_SPECS_BYTES_MAX {
+        let kept_min = usize::from(self.format >= Format::SCALE);
+        while self.earlier_specs.len() > EARLIER_SPECS_MAX
+            || (sum > EARLIER_SPECS_BYTES_MAX && self.earlier_specs.len() > kept_min)
+        {
             let Some(oldest) = self.earlier_specs.pop_front() else { return };
             sum -= bytes(&oldest);
         }
@@ -89,32 +93,37 @@ impl State {
 
     /// Puts a specification in force, except for changes to addresses that a node may still serve.
     fn adopt_spec(&mut self, revision: Revision, wanted: Arc<ClusterSpec>) {
-        let in_force = self.in_force_now(&wanted);
-        self.pending_spec = in_force.is_some().then(|| Arc::clone(&wanted));
-        self.install_spec(in_force.map_or(wanted, Arc::new));
+        let addresses = self.addresses_in_force(&wanted);
+        self.install_with_addresses(wanted, addresses);
         self.spec_revision = revision;
     }
 
     /// Puts more of a pending specification in force, once a fence allows it.
     pub(super) fn settle_spec(&mut self, revision: Revision) {
         let Some(wanted) = self.pending_spec.clone() else { return };
-        let in_force = self.in_force_now(&wanted);
-        if in_force.as_ref() == self.spec_as_written().map(Arc::as_ref) {
+        let addresses = self.addresses_in_force(&wanted);
+        // The specification in force differs from the pending one only in its floating IPs.
+        if addresses.as_ref() == self.spec_as_written().map(|spec| &spec.floating_ips) {
             return;
         }
-        if in_force.is_none() {
-            self.pending_spec = None;
-        }
-        self.install_spec(in_force.map_or(wanted, Arc::new));
+        self.install_with_addresses(wanted, addresses);
         self.spec_settled = revision;
     }
 
-    /// Returns the part of a specification that can take effect now; `None` if all of it can.
+    /// Installs a specification. With other floating IPs than its own, it stays pending.
+    fn install_with_addresses(&mut self, wanted: Arc<ClusterSpec>, addresses: Option<Vec<FloatingIpSpec>>) {
+        let in_force =
+            addresses.map(|floating_ips| ClusterSpec { floating_ips, ..ClusterSpec::clone(&wanted) });
+        self.pending_spec = in_force.is_some().then(|| Arc::clone(&wanted));
+        self.install_spec(in_force.map_or(wanted, Arc::new));
+    }
+
+    /// Returns the floating IPs that can be in force now; `None` if they are those of the specification.
     ///
     /// An address that may be held keeps its old settings until its last token is fenced. A new address waits
     /// while it may be held under another name, because its own entry has no owner and would be assigned
     /// immediately.
-    fn in_force_now(&self, wanted: &ClusterSpec) -> Option<ClusterSpec> {
+    fn addresses_in_force(&self, wanted: &ClusterSpec) -> Option<Vec<FloatingIpSpec>> {
         let known = self.spec.as_ref().filter(|_| self.format >= Format::AVAILABILITY)?;
         let held: Vec<_> =
             self.floating_ips.iter().filter(|(_, ip)| ip.may_be_held()).map(|(name, _)| name).collect();
@@ -131,8 +140,7 @@ impl State {
             let comes = known.floating_ip(&ip.name).is_none_or(|old| !same_address_and_provider(old, ip));
             comes && (unnamed || kept.iter().any(|old| old.address == ip.address))
         };
-        let mut spec = wanted.clone();
-        spec.floating_ips = wanted
+        let mut addresses: Vec<_> = wanted
             .floating_ips
             .iter()
             .filter_map(|ip| match kept.iter().find(|old| old.name == ip.name) {
@@ -141,14 +149,16 @@ impl State {
             })
             .collect();
         let left_out = kept.into_iter().filter(|old| wanted.floating_ip(&old.name).is_none());
-        spec.floating_ips.extend(left_out.cloned());
-        (spec != *wanted).then_some(spec)
+        addresses.extend(left_out.cloned());
+        (addresses != wanted.floating_ips).then_some(addresses)
     }
 
     /// Makes every node a candidate again for every address.
     pub(super) fn forget_failed_owners(&mut self) {
-        for ip in self.floating_ips.values_mut() {
-            ip.failed_owners = FailedOwners::default();
+        for (name, _) in
+            self.floating_ips.clone().iter().filter(|(_, ip)| ip.failed_owners != FailedOwners::default())
+        {
+            self.floating_ips[name].failed_owners = FailedOwners::default();
         }
     }
 
@@ -165,13 +175,13 @@ impl State {
             })
         });
         let spec = self.set_spec(written);
-        let upstreams = upstream_names(&spec);
-        self.verdicts.retain(|name, _| upstreams.contains(name));
-        self.drains.retain(|name, _| upstreams.contains(name));
-        self.announced.retain(|name, _| upstreams.contains(name));
+        let upstreams = self.upstream_index.names(&spec);
+        retain(&mut self.verdicts, |name, _| upstreams.contains(name));
+        retain(&mut self.drains, |name, _| upstreams.contains(name));
+        retain(&mut self.announced, |name, _| upstreams.contains(name));
         self.nodes.retain(|id, _| spec.node(*id).is_some());
         self.lost_lives.retain(|id, _| spec.node(*id).is_some());
-        self.sessions.pins.retain(|_, pin| upstreams.contains(&pin.upstream));
+        retain(&mut self.sessions.pins, |_, pin| upstreams.contains(&pin.upstream));
         for ip in &spec.floating_ips {
             // Entries are never deleted, so that a name keeps its epoch if it is removed and added again.
             self.floating_ips.entry(ip.name.clone()).or_default();
@@ -222,6 +232,9 @@ impl State {
             None => spec.nodes.push(node.clone()),
         }
         keeps_its_vote(&known, node)?;
+        if self.format < Format::SCALE && spec.nodes.len() > known.nodes.len().max(NODES_BEFORE_SCALE) {
+            return Err(Refusal::FormatTooNew(Format::SCALE));
+        }
         usable(&known, &spec)?;
         self.adopt_spec(revision, Arc::new(spec));
         Ok((Effect::Done, vec![Event::NodePut(node.id)]))

@@ -1,7 +1,7 @@
 //! Commands about upstreams: verdicts, drains, resolved and announced addresses.
 
 use super::refusal::Refusal;
-use super::{Effect, HandlerResult, upstream_names};
+use super::{Effect, HandlerResult};
 use crate::command::NewVerdict;
 use crate::event::Event;
 use crate::format::Format;
@@ -39,8 +39,7 @@ impl State {
     }
 
     pub(super) fn set_verdicts(&mut self, now: WallTime, verdicts: &[NewVerdict]) -> HandlerResult {
-        let spec = self.spec.clone().ok_or(Refusal::NoSpec)?;
-        let named = upstream_names(&spec);
+        let named = self.upstream_names()?;
         let mut events = Vec::new();
         for new in verdicts {
             if !named.contains(&new.upstream) {
@@ -62,8 +61,7 @@ impl State {
     }
 
     pub(super) fn set_drain(&mut self, upstream: &UpstreamName, drain: Option<Drain>) -> HandlerResult {
-        let spec = self.spec.as_ref().ok_or(Refusal::NoSpec)?;
-        if spec.upstream(upstream).is_none() {
+        if !self.upstream_names()?.contains(upstream) {
             return Err(Refusal::UnknownUpstream(upstream.clone()));
         }
         let deadline = |drain: &Drain| drain.deadline;
@@ -90,8 +88,7 @@ impl State {
         by: NodeId,
         announced: &[(UpstreamName, IpAddr, Token)],
     ) -> (Effect, Vec<Event>) {
-        let Some(spec) = self.spec.clone() else { return (Effect::Unchanged, Vec::new()) };
-        let named = upstream_names(&spec);
+        let Ok(named) = self.upstream_names() else { return (Effect::Unchanged, Vec::new()) };
         let mut events = Vec::new();
         for (upstream, address, token) in announced {
             let known = self.announced.get(upstream);

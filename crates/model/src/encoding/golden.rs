@@ -35,7 +35,7 @@ fn every_command_is_written_and_read_as_in_the_golden_files() {
     }
 }
 
-fn states() -> [(&'static str, State); 13] {
+fn states() -> [(&'static str, State); 14] {
     [
         ("state", samples::rich_state()),
         ("state-empty", State::default()),
@@ -50,6 +50,7 @@ fn states() -> [(&'static str, State); 13] {
         ("state-withdrawn", samples::state_with_withdrawn_certificate()),
         ("state-acme", samples::state_with_acme()),
         ("state-object-revisions", samples::state_with_object_revisions()),
+        ("state-scale", samples::state_of_format_13()),
     ]
 }
 

@@ -18,7 +18,9 @@ use crate::state::{
 use crate::ticket_keys::TicketKey;
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
-use std::collections::BTreeMap;
+use crate::upstream_index::UpstreamIndex;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 pub(super) fn write(state: &State) -> wire::Snapshot {
     wire::Snapshot {
@@ -36,7 +38,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         moves: state.moves.0,
         pause: state.pause.as_ref().map(write_pause),
         automatic_failovers_ms: state.automatic_failovers.iter().map(|at| at.0).collect(),
-        history: state.history.iter().map(operation::write).collect(),
+        history: state.history.iter().map(|ended| operation::write(ended)).collect(),
         announced: state.announced.iter().map(write_announced).collect(),
         sessions_token: Some(write_token(state.sessions.token)),
         pins: state.sessions.pins.iter().map(write_pin).collect(),
@@ -114,7 +116,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         ));
     }
     let written = state.spec.as_ref().map(spec::read).transpose()?;
-    let pins = table(state.pins, "pins", read_pin)?;
+    let pins = table(state.pins, "pins", read_pin)?.into();
     let sessions = EmbeddedSessions { token: required_token(state.sessions_token)?, pins };
     let retired = state.retired_nodes.into_iter().map(NodeId);
     let requests = state.requests.into_iter();
@@ -137,20 +139,25 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         retired_nodes: table(retired.collect(), "retired_nodes", |node| Ok((node, ())))?
             .into_keys()
             .collect(),
-        verdicts: table(state.verdicts, "verdicts", read_verdict)?,
-        drains: table(state.drains, "drains", read_drain)?,
-        floating_ips: table(state.floating_ips, "floating_ips", read_floating_ip)?,
+        verdicts: table(state.verdicts, "verdicts", read_verdict)?.into(),
+        drains: table(state.drains, "drains", read_drain)?.into(),
+        floating_ips: table(state.floating_ips, "floating_ips", read_floating_ip)?.into(),
         moves: Epoch(state.moves),
         pause: state.pause.map(read_pause),
         automatic_failovers: state.automatic_failovers_ms.into_iter().map(WallTime).collect(),
         lost_lives: table(state.lost_lives, "lost_lives", |lost| Ok(read_lost_incarnation(lost)))?,
-        history: state.history.into_iter().map(operation::read).collect::<Result<_, _>>()?,
-        announced: table(state.announced, "announced", read_announced)?,
+        history: state
+            .history
+            .into_iter()
+            .map(|ended| operation::read(ended).map(Arc::new))
+            .collect::<Result<_, _>>()?,
+        announced: table(state.announced, "announced", read_announced)?.into(),
         sessions,
         requests: requests
             .map(|it| Ok((request::read_id(it.id, &it.digest)?, Revision(it.revision))))
-            .collect::<Result<_, DecodeError>>()?,
-        object_revisions: table(state.object_revisions, "object_revisions", request::read_revision)?,
+            .collect::<Result<VecDeque<_>, DecodeError>>()?
+            .into(),
+        object_revisions: table(state.object_revisions, "object_revisions", request::read_revision)?.into(),
         drill: state.drill.map(drill::read),
         drills: state.drills.into_iter().map(drill::read_record).collect::<Result<_, _>>()?,
         ticket_keys: state.ticket_keys.into_iter().map(read_ticket_key).collect::<Result<_, _>>()?,
@@ -162,6 +169,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             certificate::read,
         )?,
         acme: acme::read(&state.acme_json)?,
+        upstream_index: UpstreamIndex::default(),
     };
     if let Some(written) = written {
         read.set_spec(written);

@@ -7,6 +7,7 @@ use crate::ids::Revision;
 use crate::request::{CallDigest, Precondition, RequestId, StateObject};
 use crate::state::State;
 use crate::time::WallTime;
+use std::sync::Arc;
 
 fn request() -> RequestId {
     RequestId::new("4d1e").unwrap().with_digest(Some(CallDigest::of("admin anna", "Resume", b"")))
@@ -29,7 +30,12 @@ pub(crate) fn conditional_proposal() -> Proposal {
 }
 
 pub(crate) fn state_with_object_revisions() -> State {
-    let mut state = State { format: Format::API, object_revisions: objects().into(), ..state_with_acme() };
-    state.requests.push_back((request(), Revision(41)));
+    let mut state =
+        State { format: Format::API, object_revisions: objects().into_iter().collect(), ..state_with_acme() };
+    Arc::make_mut(&mut state.requests).push_back((request(), Revision(41)));
     state
+}
+
+pub(crate) fn state_of_format_13() -> State {
+    State { format: Format::SCALE, ..state_with_object_revisions() }
 }

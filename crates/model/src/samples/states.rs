@@ -5,6 +5,7 @@ use crate::certificates::Withdrawal;
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
+use crate::ids::FloatingIpName;
 use crate::ids::{
     DrillId, Epoch, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision, RoomKey, Token,
 };
@@ -17,6 +18,7 @@ use crate::redis::{
     RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
 };
 use crate::request::RequestId;
+use crate::shared_map::{SharedMap, change_all};
 use crate::spec::ProviderKind;
 use crate::state::{
     AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,
@@ -112,10 +114,10 @@ pub(crate) fn rich_state() -> State {
         longest: LeaseBound::default(),
         nodes: BTreeMap::from([(NodeId(1), life)]),
         retired_nodes: BTreeSet::from([NodeId(9), NodeId(10)]),
-        verdicts: BTreeMap::from([(upstream("gra-meet-1"), verdict)]),
-        drains: BTreeMap::from([(upstream("gra-meet-2"), drain)]),
-        floating_ips: BTreeMap::from([
-            ("public".parse().unwrap(), moving),
+        verdicts: SharedMap::from_iter([(upstream("gra-meet-1"), verdict)]),
+        drains: SharedMap::from_iter([(upstream("gra-meet-2"), drain)]),
+        floating_ips: SharedMap::from_iter([
+            ("public".parse::<FloatingIpName>().unwrap(), moving),
             ("second".parse().unwrap(), FloatingIpState::default()),
         ]),
         moves: Epoch(12),
@@ -128,15 +130,15 @@ pub(crate) fn rich_state() -> State {
         automatic_failovers: VecDeque::from([WallTime(1_799_999_000_000), WallTime(1_799_999_500_000)]),
         lost_lives: BTreeMap::new(),
         history: VecDeque::from([
-            operation(30, Some(Outcome::Aborted)),
-            operation(35, Some(Outcome::Verified)),
+            Arc::new(operation(30, Some(Outcome::Aborted))),
+            Arc::new(operation(35, Some(Outcome::Verified))),
         ]),
-        announced: BTreeMap::from([(upstream("gra-meet-1"), announced)]),
+        announced: SharedMap::from_iter([(upstream("gra-meet-1"), announced)]),
         sessions: EmbeddedSessions {
             token: Token::new(2, 12),
-            pins: BTreeMap::from([(RoomKey([1; 16]), pin.clone()), (RoomKey([2; 16]), pin)]),
+            pins: SharedMap::from_iter([(RoomKey([1; 16]), pin.clone()), (RoomKey([2; 16]), pin)]),
         },
-        requests: VecDeque::from([(RequestId::new("4d1c").unwrap(), Revision(40))]),
+        requests: Arc::new(VecDeque::from([(RequestId::new("4d1c").unwrap(), Revision(40))])),
         drill: None,
         drills: VecDeque::new(),
         ticket_keys: VecDeque::new(),
@@ -195,10 +197,10 @@ pub(crate) fn state_with_pending_spec() -> State {
     state.spec_settled = Revision(40);
     let at = WallTime(1_800_000_000_700);
     state.lost_lives.insert(NodeId(1), LostIncarnation { incarnation: Incarnation(11), at });
-    for ip in state.floating_ips.values_mut() {
+    change_all(&mut state.floating_ips, |ip| {
         let lives = BTreeMap::from([(NodeId(1), Incarnation(11))]);
         ip.failed_owners = FailedOwners { lives, rounds: 1, last: at };
-    }
+    });
     state
 }
 
@@ -241,9 +243,7 @@ pub(crate) fn state_with_media() -> State {
 /// A state whose rooms record their placement revision, in the first format that has it.
 pub(crate) fn state_with_places() -> State {
     let mut state = State { format: Format::PLACES, ..rich_state() };
-    for pin in state.sessions.pins.values_mut() {
-        pin.placed = Some(Revision(41));
-    }
+    change_all(&mut state.sessions.pins, |pin| pin.placed = Some(Revision(41)));
     state
 }
 
@@ -280,7 +280,7 @@ pub(crate) fn state_with_provider_call() -> State {
     let mut spec = spec();
     spec.floating_ips[0].provider = ProviderKind::Ovh;
     state.spec = Some(Arc::new(spec));
-    if let Some(ip) = state.floating_ips.get_mut(&"public".parse().unwrap()) {
+    if let Some(ip) = state.floating_ips.get_mut(&"public".parse::<FloatingIpName>().unwrap()) {
         ip.last_call = ProviderCallId(3);
         ip.call = Some(ProviderCall {
             id: ProviderCallId(3),
@@ -301,7 +301,7 @@ pub(crate) fn state_with_longer_lease() -> State {
     let mut state = rich_state();
     state.longest = LeaseBound { lease: Duration::from_secs(3), wait: Duration::from_millis(3_107) };
     if let Some(last) = state.history.back_mut() {
-        last.reason = Reason::OwnerStopped;
+        Arc::make_mut(last).reason = Reason::OwnerStopped;
     }
     state
 }

@@ -2,6 +2,7 @@
 
 use super::{ClusterSpec, to_json};
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// One difference.
@@ -69,20 +70,25 @@ fn are_named(values: &[Value]) -> bool {
     values.iter().all(|value| name(value).is_some())
 }
 
+/// Returns the first item with each name.
+fn by_name(list: &[Value]) -> BTreeMap<Option<&str>, &Value> {
+    list.iter().rev().map(|value| (name(value), value)).collect()
+}
+
 fn compare_named(key: &str, before: &[Value], after: &[Value], found: &mut Vec<Change>) {
-    let in_list = |list: &[Value], wanted: &Value| list.iter().position(|value| name(value) == name(wanted));
+    let (old_items, new_items) = (by_name(before), by_name(after));
     let label = |value: &Value| format!("{key} ({})", name(value).unwrap_or_default());
     for value in before {
-        compare(&label(value), Some(value), in_list(after, value).map(|at| &after[at]), found);
+        compare(&label(value), Some(value), new_items.get(&name(value)).copied(), found);
     }
-    for value in after.iter().filter(|value| in_list(before, value).is_none()) {
+    for value in after.iter().filter(|value| !old_items.contains_key(&name(value))) {
         compare(&label(value), None, Some(value), found);
     }
-    let order = |list: &[Value], other: &[Value]| -> Vec<String> {
-        let both = list.iter().filter(|value| in_list(other, value).is_some());
+    let order = |list: &[Value], other: &BTreeMap<Option<&str>, &Value>| -> Vec<String> {
+        let both = list.iter().filter(|value| other.contains_key(&name(value)));
         both.filter_map(name).map(str::to_owned).collect()
     };
-    let (former, new) = (order(before, after), order(after, before));
+    let (former, new) = (order(before, &new_items), order(after, &old_items));
     if former != new {
         let order = |names: Vec<String>| Some(names.join(", "));
         found.push(Change { key: format!("{key}: order"), before: order(former), after: order(new) });

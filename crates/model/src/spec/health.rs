@@ -135,7 +135,15 @@ fn is_eject_for_default(duration: &HumanDuration) -> bool {
     *duration == EJECT_FOR
 }
 
+/// Maximum number of periodic probes that a node sends in a second.
+pub const PROBES_PER_SECOND_MAX: u32 = 1_000;
+
 impl HealthSpec {
+    /// Returns the interval between the probes of each of this many upstreams. It exceeds `interval` if that needs too many probes.
+    pub fn interval_for(&self, upstreams: usize) -> Duration {
+        self.interval.0.max(Duration::from_secs(upstreams as u64) / PROBES_PER_SECOND_MAX)
+    }
+
     /// The probe of an upstream with these overrides.
     pub fn probe_with(&self, own: &ProbeOverrides) -> ProbeSettings {
         let kind = own.probe.unwrap_or(if own.path.is_some() { ProbeKind::Http } else { self.probe });

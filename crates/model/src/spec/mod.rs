@@ -29,6 +29,7 @@ mod rewrite;
 mod route;
 mod server;
 mod sessions;
+mod sizes;
 mod status;
 mod template;
 mod timing;
@@ -49,7 +50,7 @@ pub use dynamic::{DYNAMIC_ADDRESSES_MAX, ResolvedAddresses};
 pub use files::{FileCondition, FileEncoding, FilesSpec};
 pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
 pub use headers::{HeaderEdits, HeaderName, HeaderNameError, HeaderReplacement};
-pub use health::{HealthSpec, ProbeKind, ProbeOverrides, ProbeSettings};
+pub use health::{HealthSpec, PROBES_PER_SECOND_MAX, ProbeKind, ProbeOverrides, ProbeSettings};
 pub use media::{MediaPlan, MediaSpec, PortRange};
 pub use parse::{SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, to_json, to_toml};
 pub use path::{PathGlob, PathGlobError, clean_path, fold_case, matches_wildcards, normalize_path};
@@ -62,6 +63,7 @@ pub use rewrite::{RewriteAction, RewriteSpec};
 pub use route::{Balance, Compression, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky};
 pub use server::{SERVER_NAME_LENGTH_MAX, ServerName, ServerNameError};
 pub use sessions::{SessionStoreKind, SessionsSpec};
+pub use sizes::{LIST_ENTRIES_MAX, REGEXES_MAX, TEXT_BYTES_MAX};
 pub use status::{StatusPattern, StatusPatternError};
 pub use template::{Part, Template, TemplateError, Variable};
 pub use timing::TimingOverrides;
@@ -77,6 +79,8 @@ use std::time::Duration;
 
 /// The newest version of the specification's format that this program reads.
 pub const SPEC_VERSION: u32 = 1;
+/// Maximum number of nodes before [`Format::SCALE`].
+pub(crate) const NODES_BEFORE_SCALE: usize = 100;
 
 /// The configuration that all nodes of a cluster share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -156,7 +160,14 @@ impl ClusterSpec {
 
     /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
-        if self.routes.iter().filter_map(|route| route.respond.as_ref()).any(|it| it.body.has_line_break()) {
+        if self.nodes.len() > NODES_BEFORE_SCALE {
+            Format::SCALE
+        } else if self
+            .routes
+            .iter()
+            .filter_map(|route| route.respond.as_ref())
+            .any(|it| it.body.has_line_break())
+        {
             Format::API
         } else if self.is_of_format_11() {
             Format::WEB

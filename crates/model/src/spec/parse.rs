@@ -1,6 +1,6 @@
 //! Reading and writing the specification.
 
-use super::{ClusterSpec, SPEC_VERSION, validate};
+use super::{ClusterSpec, SPEC_VERSION, sizes, validate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -58,12 +58,8 @@ impl SpecError {
 /// Reads and validates a specification in TOML, the form that operators write.
 #[inline] // compiles the large TOML code in the callers, which need no optimisation
 pub fn from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
-    if text.len() > SPEC_TEXT_BYTES_MAX {
-        let problem = format!("{} bytes are too many: the limit is {SPEC_TEXT_BYTES_MAX}", text.len());
-        return Err(SpecError::syntax(problem));
-    }
-    let version: VersionOnly = parse_toml(text).map_err(SpecError::Syntax)?;
-    check_version(version)?;
+    check_length(text.len())?;
+    check_preview(&parse_toml(text).map_err(SpecError::Syntax)?)?;
     let spec = parse_toml(text).map_err(|mut diagnostic| {
         if diagnostic.key.as_ref().is_some_and(|key| key.ends_with(".announced_ip")) {
             diagnostic.message += "; a host name belongs in `announced_name` beside it";
@@ -75,8 +71,8 @@ pub fn from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
 
 /// Reads and validates a specification in JSON, as the log keeps it.
 pub fn from_json(text: &[u8]) -> Result<ClusterSpec, SpecError> {
-    let version: VersionOnly = serde_json::from_slice(text).map_err(SpecError::syntax)?;
-    check_version(version)?;
+    check_length(text.len())?;
+    check_preview(&serde_json::from_slice(text).map_err(SpecError::syntax)?)?;
     validated(serde_json::from_slice(text).map_err(SpecError::syntax)?)
 }
 
@@ -93,18 +89,35 @@ pub fn to_toml(spec: &ClusterSpec) -> Result<String, SpecError> {
     toml::to_string(spec).map_err(SpecError::syntax)
 }
 
-/// The version alone. It is parsed first, because the rest of the syntax depends on it.
+/// The parts that are checked before the rest is parsed. The syntax depends on the version.
 #[derive(Deserialize, JsonSchema)]
-struct VersionOnly {
+struct Preview {
     version: u32,
+    #[serde(default)]
+    route: serde_json::Value,
 }
 
-fn check_version(VersionOnly { version }: VersionOnly) -> Result<(), SpecError> {
-    if version == SPEC_VERSION { Ok(()) } else { Err(SpecError::Version { found: version }) }
+fn check_length(bytes: usize) -> Result<(), SpecError> {
+    if bytes > SPEC_TEXT_BYTES_MAX {
+        return Err(SpecError::syntax(format!(
+            "{bytes} bytes are too many: the limit is {SPEC_TEXT_BYTES_MAX}"
+        )));
+    }
+    Ok(())
+}
+
+fn check_preview(preview: &Preview) -> Result<(), SpecError> {
+    if preview.version != SPEC_VERSION {
+        return Err(SpecError::Version { found: preview.version });
+    }
+    sizes::too_many_regexes(&preview.route).map_or(Ok(()), |finding| Err(SpecError::Invalid(vec![finding])))
 }
 
 fn validated(spec: ClusterSpec) -> Result<ClusterSpec, SpecError> {
-    let findings = validate::check(&spec);
+    let mut findings = validate::check(&spec);
+    if findings.is_empty() {
+        findings.extend(sizes::oversized("", &serde_json::from_slice(&to_json(&spec)).unwrap_or_default()));
+    }
     if findings.is_empty() { Ok(spec) } else { Err(SpecError::Invalid(findings)) }
 }
 

@@ -33,7 +33,7 @@ pub const SPEC_BYTES_MAX: usize = 1_900_000;
 /// How many sites a cluster may have. Two serving ones and a witness are the standard.
 pub const SITES: RangeInclusive<usize> = 2..=20;
 /// How many nodes a cluster may have.
-pub const NODES: RangeInclusive<usize> = 1..=100;
+pub const NODES: RangeInclusive<usize> = 1..=128;
 /// How many upstreams a cluster may have.
 pub const UPSTREAMS_MAX: usize = 10_000;
 /// How many floating IPs a cluster may have.

@@ -26,6 +26,8 @@ const NEARLY_EVERY: Duration = Duration::from_mins(1);
 const UPDATE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum number of pending reports. Beyond that, the oldest is created immediately.
 const DUE_MAX: usize = 16;
+/// Maximum number of reports about one lost owner. Otherwise its addresses would displace all earlier reports.
+const REPORTS_PER_LOSS: usize = 8;
 
 /// An observation of this node.
 #[derive(Debug, Clone)]
@@ -186,10 +188,19 @@ impl IncidentRecorder {
             && let Some(operation) = self.state.operation(*operation)
             && needs_report(operation)
             && self.is_recent(at, operation)
+            && self.reports_of_same_loss(operation) < REPORTS_PER_LOSS
         {
             let subject = IncidentSubject::Moved(Box::new(operation.clone()));
             self.schedule_report(at, subject);
         }
+    }
+
+    /// Returns the number of pending reports about other addresses that left the same owner.
+    fn reports_of_same_loss(&self, operation: &Operation) -> usize {
+        let left =
+            |operation: &Operation| operation.from.as_ref().map(|owner| (owner.node, owner.incarnation));
+        let is_same = |due: &&PendingReport| matches!(&due.subject, IncidentSubject::Moved(other) if other.ip != operation.ip && left(other) == left(operation));
+        self.due.iter().filter(is_same).count()
     }
 
     /// Estimates the clock offset. A change always arrives after its commit, so the smallest difference is

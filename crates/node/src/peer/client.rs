@@ -398,12 +398,44 @@ impl twinsite_agents::PeerRpc for PeerClient {
         release: &Release,
         timeout: Duration,
     ) -> Result<ReleaseAck, PeerError> {
-        let request = wire::release_to_pb(release);
-        let answer = self
-            .call(to, CallPriority::Urgent, timeout, async |mut client| client.release(request).await)
-            .await?;
-        Ok(ReleaseAck { leads: answer.leads, current: answer.current.map(wire::token) })
+        Ok(release_ack(&self.send_releases(to, release, &[], timeout).await?))
     }
+
+    async fn release_all(
+        &self,
+        to: NodeId,
+        releases: &[Release],
+        timeout: Duration,
+    ) -> Result<Vec<ReleaseAck>, PeerError> {
+        let mut acks = Vec::new();
+        // An older node responds only to the first release of a request, so the rest is sent again.
+        while let Some((first, rest)) = releases.get(acks.len()..).and_then(<[Release]>::split_first) {
+            let is_alike = |next: &&Release| {
+                (next.node, next.incarnation, next.by) == (first.node, first.incarnation, first.by)
+            };
+            let more = &rest[..rest.iter().take_while(is_alike).count()];
+            let answer = self.send_releases(to, first, more, timeout).await?;
+            acks.extend(std::iter::once(&answer).chain(answer.more.iter().take(more.len())).map(release_ack));
+        }
+        Ok(acks)
+    }
+}
+
+impl PeerClient {
+    async fn send_releases(
+        &self,
+        to: NodeId,
+        first: &Release,
+        more: &[Release],
+        timeout: Duration,
+    ) -> Result<pb::ReleaseResponse, PeerError> {
+        let request = wire::releases_to_pb(first, more);
+        self.call(to, CallPriority::Urgent, timeout, async |mut client| client.release(request).await).await
+    }
+}
+
+fn release_ack(answer: &pb::ReleaseResponse) -> ReleaseAck {
+    ReleaseAck { leads: answer.leads, current: answer.current.map(wire::token) }
 }
 
 impl ConnectionSync for PeerClient {

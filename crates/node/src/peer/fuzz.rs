@@ -45,6 +45,8 @@ fn report() -> Vec<u8> {
             healthy: true,
             detail: "answers".to_owned(),
         }],
+        changed_upstreams: vec![pb::ReportedUpstream { upstream: upstream(), ..Default::default() }],
+        withdrawn_upstreams: vec![upstream()],
         addresses: vec![address],
         announced: vec![announced],
         rooms_in_use: vec![vec![5; 16]],
@@ -76,6 +78,19 @@ fn pins() -> Vec<u8> {
         .encode_to_vec()
 }
 
+fn releases() -> Vec<u8> {
+    let more = vec![pb::ReleasedToken { ip: "second".to_owned(), token: Some(token()) }];
+    pb::ReleaseRequest {
+        ip: "public".to_owned(),
+        node: 1,
+        incarnation: 2,
+        token: Some(token()),
+        by_guardian: true,
+        more,
+    }
+    .encode_to_vec()
+}
+
 proptest! {
     #![proptest_config(config())]
 
@@ -94,6 +109,14 @@ proptest! {
             return Ok(());
         };
         prop_assert_eq!(wire::sync_message(wire::sync_message_to_pb(call.clone())), Ok(call));
+    }
+
+    #[test]
+    fn fuzz_releases(bytes in mutated(vec![releases()])) {
+        let Some(all) = pb::ReleaseRequest::decode(&bytes[..]).ok().and_then(|m| wire::releases(m).ok()) else {
+            return Ok(());
+        };
+        prop_assert_eq!(wire::releases(wire::releases_to_pb(&all[0], &all[1..])), Ok(all));
     }
 
     #[test]

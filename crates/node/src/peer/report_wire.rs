@@ -12,7 +12,7 @@ use twinsite_controller::report::{DETAIL_LENGTH_MAX, REPORT_MEDIA_MAX};
 use twinsite_controller::{
     AnnouncedView, CertificateView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport,
     OutsideView, ProviderDigest, ProviderView, RedisRole, RedisServerView, RedisView, StoreView,
-    UpstreamView,
+    UpstreamView, VoteChanges,
 };
 use twinsite_model::{
     FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId, ProviderCallOutcome,
@@ -25,12 +25,13 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         StoreView::Reachable => (pb::StoreState::Reachable, String::new()),
         StoreView::Unreachable { detail } => (pb::StoreState::Unreachable, detail),
     };
-    let upstreams = report.upstreams.iter().flatten().map(|view| pb::ReportedUpstream {
-        upstream: view.upstream.to_string(),
+    let vote = |view: UpstreamView| pb::ReportedUpstream {
+        upstream: view.upstream.into(),
         healthy: view.healthy,
-        detail: view.detail.clone(),
+        detail: view.detail,
         age_ms: u32::try_from(view.age.as_millis()).unwrap_or(u32::MAX),
-    });
+    };
+    let VoteChanges { votes, withdrawn } = *report.vote_changes;
     let addresses = report.floating_ips.into_iter().map(|(ip, view)| address_to_pb(&ip, view));
     let announced = report.announced.into_iter().map(|view| pb::ReportedAnnouncement {
         upstream: view.upstream.to_string(),
@@ -50,7 +51,9 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         store_detail,
         peers_heard: report.peers_heard.into_iter().map(|node| node.0).collect(),
         has_upstreams: report.upstreams.is_some(),
-        upstreams: upstreams.collect(),
+        upstreams: report.upstreams.into_iter().flatten().map(vote).collect(),
+        changed_upstreams: votes.into_iter().map(vote).collect(),
+        withdrawn_upstreams: withdrawn.into_iter().map(String::from).collect(),
         addresses: addresses.collect(),
         announced: announced.collect(),
         unannounced: report
@@ -219,9 +222,16 @@ pub(super) fn report_ack(m: pb::ReportResponse) -> Result<ReportAck, MalformedMe
 }
 
 pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessage> {
-    if [m.upstreams.len(), m.rooms_in_use.len(), m.announced.len(), m.unannounced.len()]
-        .iter()
-        .any(|length| *length > LIST_MAX)
+    if [
+        m.upstreams.len(),
+        m.changed_upstreams.len(),
+        m.withdrawn_upstreams.len(),
+        m.rooms_in_use.len(),
+        m.announced.len(),
+        m.unannounced.len(),
+    ]
+    .iter()
+    .any(|length| *length > LIST_MAX)
     {
         return Err(MalformedMessage("a list is too long"));
     }
@@ -261,6 +271,10 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
         store,
         peers_heard: m.peers_heard.into_iter().map(NodeId).collect(),
         upstreams: m.has_upstreams.then_some(upstreams),
+        vote_changes: Box::new(VoteChanges {
+            votes: m.changed_upstreams.into_iter().map(upstream).collect::<Result<_, MalformedMessage>>()?,
+            withdrawn: m.withdrawn_upstreams.into_iter().map(upstream_name).collect::<Result<_, _>>()?,
+        }),
         floating_ips: m
             .addresses
             .into_iter()

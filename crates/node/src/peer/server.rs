@@ -146,11 +146,15 @@ impl NodeService for NodePeerService {
         // Accept releases from former members too, because other nodes may be waiting for them.
         let caller = self.certified(&request)?;
         check_claim(caller, request.get_ref().node)?;
-        let release = wire::release(request.into_inner())?;
-        let noted = self.local.request_handler.release(release).await;
-        let noted = noted.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
-        let current = noted.current.map(wire::token_to_pb);
-        Ok(Response::new(pb::ReleaseResponse { leads: noted.leads, current }))
+        let mut responses = Vec::new();
+        for release in wire::releases(request.into_inner())? {
+            let noted = self.local.request_handler.release(release).await;
+            let noted = noted.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
+            let current = noted.current.map(wire::token_to_pb);
+            responses.push(pb::ReleaseResponse { leads: noted.leads, current, more: Vec::new() });
+        }
+        let first = responses.remove(0);
+        Ok(Response::new(pb::ReleaseResponse { more: responses, ..first }))
     }
 
     async fn read_index(

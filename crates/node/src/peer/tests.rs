@@ -213,6 +213,11 @@ async fn only_members_may_call_and_only_as_themselves() {
     let (incarnation, token) = (Incarnation(1), Token::new(1, 1));
     let release = Release { ip, node: third, incarnation, token, by: ReleaseSource::Holder };
     assert!(served.peers_of(third).release(first, &release, TIMEOUT).await.unwrap().leads);
+    // Releases of two incarnations need two requests, and each gets its response.
+    let later = Release { incarnation: Incarnation(2), ..release.clone() };
+    let several = [release.clone(), release.clone(), later];
+    let responses = served.peers_of(third).release_all(first, &several, TIMEOUT).await.unwrap();
+    assert_eq!(responses.iter().map(|response| response.leads).collect::<Vec<_>>(), [true; 3]);
     let borrowed = served.peers_of(second).release(first, &release, TIMEOUT).await;
     assert!(is_refused(&borrowed, "belongs to another node"), "{borrowed:?}");
 }

@@ -134,24 +134,32 @@ pub(super) fn answer(m: pb::RenewResponse) -> Result<RenewalAnswer, MalformedMes
     Ok(RenewalAnswer::Refused { seq: m.sequence, why })
 }
 
-pub(super) fn release_to_pb(release: &Release) -> pb::ReleaseRequest {
+/// Converts a release, and `more` of the same node, incarnation and source.
+pub(super) fn releases_to_pb(first: &Release, more: &[Release]) -> pb::ReleaseRequest {
+    let token = |release: &Release| Some(token_to_pb(release.token));
     pb::ReleaseRequest {
-        ip: release.ip.to_string(),
-        node: release.node.0,
-        incarnation: release.incarnation.0,
-        token: Some(token_to_pb(release.token)),
-        by_guardian: release.by == ReleaseSource::Guardian,
+        ip: first.ip.to_string(),
+        node: first.node.0,
+        incarnation: first.incarnation.0,
+        token: token(first),
+        by_guardian: first.by == ReleaseSource::Guardian,
+        more: more
+            .iter()
+            .map(|next| pb::ReleasedToken { ip: next.ip.to_string(), token: token(next) })
+            .collect(),
     }
 }
 
-pub(super) fn release(m: pb::ReleaseRequest) -> Result<Release, MalformedMessage> {
-    Ok(Release {
-        ip: ip_name(m.ip)?,
-        node: NodeId(m.node),
-        incarnation: Incarnation(m.incarnation),
-        token: required_token(m.token)?,
-        by: if m.by_guardian { ReleaseSource::Guardian } else { ReleaseSource::Holder },
-    })
+/// Returns at least one release.
+pub(super) fn releases(m: pb::ReleaseRequest) -> Result<Vec<Release>, MalformedMessage> {
+    if m.more.len() > LIST_MAX {
+        return Err(MalformedMessage("a list is too long"));
+    }
+    let (node, incarnation) = (NodeId(m.node), Incarnation(m.incarnation));
+    let by = if m.by_guardian { ReleaseSource::Guardian } else { ReleaseSource::Holder };
+    let all = std::iter::once(pb::ReleasedToken { ip: m.ip, token: m.token }).chain(m.more);
+    all.map(|it| Ok(Release { ip: ip_name(it.ip)?, node, incarnation, token: required_token(it.token)?, by }))
+        .collect()
 }
 
 pub(super) fn pin_to_pb(room: RoomKey, pin: &RoomPin) -> pb::Pin {

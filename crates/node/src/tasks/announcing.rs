@@ -2,7 +2,7 @@
 //! value and the timing.
 
 use super::observe::outside_view;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, watch};
@@ -47,7 +47,7 @@ pub(super) struct AnnouncementHandle {
     pub endpoint: AnnounceEndpoint,
     names: AnnouncedNames,
     read_back: Arc<AnnouncementPoller>,
-    instances: Arc<Vec<UpstreamName>>,
+    instances: Arc<BTreeSet<UpstreamName>>,
 }
 
 impl AnnouncementHandle {
@@ -55,7 +55,7 @@ impl AnnouncementHandle {
     pub(super) fn new(read_back: Arc<AnnouncementPoller>, instances: Vec<UpstreamName>) -> Self {
         let endpoint = AnnounceEndpoint::new(instances.iter().cloned());
         let (again, names) = (Arc::default(), AnnouncedNames::default());
-        Self { again, endpoint, names, read_back, instances: Arc::new(instances) }
+        Self { again, endpoint, names, read_back, instances: Arc::new(instances.into_iter().collect()) }
     }
 
     /// Applies a new specification.

@@ -2,6 +2,7 @@
 
 use super::announcing::{AnnouncementHandle, ExternalProbeReceiver};
 use super::guardian_handle::GuardianTimeouts;
+use super::health_votes::VoteSource;
 use super::media::{MediaForwarder, RoomReconnector};
 use super::observe::ObservationSources;
 use super::preflight::Preflight;
@@ -29,7 +30,7 @@ use twinsite_agents::{
 use twinsite_announce::Announcer;
 use twinsite_api::WatchHub;
 use twinsite_consensus::{MembershipError, RaftStopReason, TokioRuntime};
-use twinsite_health::{AnnouncementPoller, ExternalProber, MediaProbes, UpstreamProbes};
+use twinsite_health::{AnnouncementPoller, ExternalProber, MediaProbes};
 use twinsite_host::config::HostConfig;
 use twinsite_host::service_manager;
 
@@ -53,7 +54,6 @@ pub(super) async fn run_until_stopped(
 ) -> Result<(), NodeError> {
     let data = loaded.node.data.clone();
     let dial = loaded.node.dial.clone();
-    let upstreams = shared.proxy.as_ref().map(|_| Arc::new(UpstreamProbes::start(dial.clone(), shared.me.0)));
     let outside = Arc::new(ExternalProber::start(dial.clone()));
     let instances: Vec<_> = loaded
         .node
@@ -83,7 +83,6 @@ pub(super) async fn run_until_stopped(
     let here = NodeComponents {
         shared: Arc::clone(&shared),
         config: loaded.node.clone(),
-        upstreams: upstreams.clone(),
         outside: Arc::clone(&outside),
         announced: announced.clone(),
         media: media.clone(),
@@ -134,7 +133,6 @@ pub(super) async fn run_until_stopped(
         &mut tasks,
         &stop,
     );
-    let nothing = tokio::sync::watch::Sender::new(Arc::default());
     let reporter = Reporter {
         me: shared.me,
         raft: shared.raft.clone(),
@@ -146,7 +144,7 @@ pub(super) async fn run_until_stopped(
         observations: ObservationSources {
             me: shared.me,
             incarnation: shared.incarnation,
-            upstreams: upstreams.as_ref().map_or_else(|| nothing.subscribe(), |probes| probes.opinions()),
+            upstreams: VoteSource::new(shared.me, shared.probes.opinions()),
             outside: outside.answers(),
             announced: announced.view(),
             media: media.answers(),
@@ -186,8 +184,9 @@ pub(super) async fn run_until_stopped(
         let spreading = connections::replicator(&shared, proxy).run::<TokioRuntime>(stop.clone());
         tasks.spawn(supervisor.permanent("the replication of connections", spreading));
     }
-    if let (Some(proxy), Some(probes)) = (shared.proxy.clone(), upstreams.clone()) {
-        let passive = super::passive::run(proxy, probes, shared.sessions.clone(), stop.clone());
+    if let Some(proxy) = shared.proxy.clone() {
+        let passive =
+            super::passive::run(proxy, Arc::clone(&shared.probes), shared.sessions.clone(), stop.clone());
         tasks.spawn(supervisor.permanent("the passive health check", passive));
     }
     let (unguarded, ending) = (CancellationToken::new(), CancellationToken::new());

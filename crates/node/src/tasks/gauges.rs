@@ -67,6 +67,11 @@ pub(super) fn text(shared: &NodeShared) -> String {
             page.line("twinsite_upstream_verdict", &labels, u64::from(agreed == verdict));
         }
     }
+    page.begin("twinsite_upstream_probe_healthy");
+    let statuses = shared.probes.opinions().borrow().clone();
+    for (upstream, status) in &statuses {
+        page.line("twinsite_upstream_probe_healthy", &[("upstream", upstream)], status.healthy.into());
+    }
     redis(shared, &state, &mut page);
     page.0
 }

@@ -48,6 +48,7 @@ mod dynamic_upstreams;
 mod floating_ip_deps;
 mod gauges;
 mod guardian_handle;
+mod health_votes;
 mod incarnation;
 mod incoming;
 mod media;

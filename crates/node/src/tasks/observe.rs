@@ -1,6 +1,7 @@
 //! Builds this node's report from its probes, the read-back announcements, and the addresses that it holds and serves.
 
 use super::announcing::AnnouncementView;
+use super::health_votes::VoteSource;
 use super::media;
 use super::preflight::PreflightFailures;
 use super::readiness::unable_to_serve;
@@ -17,7 +18,7 @@ use twinsite_controller::report::REPORT_ROOMS_MAX;
 use twinsite_controller::{
     AnnouncedView, FloatingIpView, LoadView, NodeReport, OutsideView, ProviderView, StoreView, UpstreamView,
 };
-use twinsite_health::{ExternalProbeResult, HealthStatus, MediaAnswers};
+use twinsite_health::{ExternalProbeResult, MediaAnswers};
 use twinsite_host::live_credentials::LiveCredentials;
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{FloatingIpName, Format, Incarnation, NodeId, Revision, State, Token, UpstreamName};
@@ -31,7 +32,7 @@ pub(super) struct ObservationSources {
     /// This node's incarnation.
     pub incarnation: Incarnation,
     /// Health of the upstreams as probed from this node.
-    pub upstreams: watch::Receiver<Arc<BTreeMap<UpstreamName, HealthStatus>>>,
+    pub upstreams: VoteSource,
     /// Results of the external probes of floating IPs.
     pub outside: watch::Receiver<Arc<BTreeMap<FloatingIpName, ExternalProbeResult>>>,
     /// The addresses that instances announce.
@@ -63,7 +64,15 @@ pub(super) struct ObservationSources {
 }
 
 impl ProbeSource for ObservationSources {
-    fn report(&self, state: &State, seq: u64, full: bool) -> NodeReport {
+    fn take_changed_votes(&mut self, state: &State) -> Vec<UpstreamName> {
+        self.upstreams.take_changes(state)
+    }
+
+    fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView> {
+        self.upstreams.vote(upstream)
+    }
+
+    fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport {
         let embedded =
             state.spec.as_ref().is_none_or(|spec| spec.sessions.store == SessionStoreKind::Embedded);
         let load = self.proxy.as_ref().map(|proxy| (proxy.load(), proxy.live_rooms()));
@@ -83,18 +92,19 @@ impl ProbeSource for ObservationSources {
             draining: self.draining.load(Ordering::Relaxed),
             store: self.store(),
             peers_heard,
-            upstreams: full.then(|| self.upstreams()),
+            upstreams: None,
+            vote_changes: Box::default(),
             floating_ips: self.floating_ips(state),
             announced,
             unannounced,
-            site_reachable: self.is_site_reachable(state),
+            site_reachable: self.upstreams.is_site_reachable(),
             load: LoadView {
                 rooms: u32::try_from(rooms.len()).unwrap_or(u32::MAX),
                 tunnels: load.as_ref().map_or(0, |(load, _)| load.tunnels),
             },
             redis: self.redis.1.view(self.redis.0.as_ref()),
             certificate: self.credentials.view(),
-            rooms_in_use: if embedded && full {
+            rooms_in_use: if embedded && with_rooms {
                 rooms.into_iter().take(REPORT_ROOMS_MAX).collect()
             } else {
                 Vec::new()
@@ -125,7 +135,7 @@ pub(super) fn outside_view(answer: ExternalProbeResult) -> OutsideView {
 impl ObservationSources {
     fn not_ready(&self, state: &State) -> Option<String> {
         let proxy = self.proxy.as_ref()?;
-        if self.upstreams.borrow().is_empty() {
+        if self.upstreams.is_empty() {
             return Some("no upstream has been probed yet".to_owned());
         }
         let ready =
@@ -164,17 +174,6 @@ impl ObservationSources {
         }
     }
 
-    fn upstreams(&self) -> Vec<UpstreamView> {
-        let opinions = self.upstreams.borrow();
-        let views = opinions.iter().map(|(upstream, opinion)| UpstreamView {
-            upstream: upstream.clone(),
-            healthy: opinion.healthy,
-            detail: opinion.detail.clone(),
-            age: opinion.probed_at.elapsed(),
-        });
-        views.collect()
-    }
-
     fn floating_ips(&self, state: &State) -> BTreeMap<FloatingIpName, FloatingIpView> {
         let mut views: BTreeMap<FloatingIpName, FloatingIpView> = BTreeMap::new();
         for (ip, answer) in self.outside.borrow().iter() {
@@ -207,13 +206,6 @@ impl ObservationSources {
             view.media = media::view(&media, ip); // the holder cannot observe traffic from outside
         }
         views
-    }
-
-    fn is_site_reachable(&self, state: &State) -> bool {
-        let Some(spec) = &state.spec else { return false };
-        let (site, opinions) = (spec.node(self.me).map(|node| &node.site), self.upstreams.borrow());
-        let mut own = spec.upstreams.iter().filter(|upstream| Some(&upstream.site) == site);
-        own.any(|upstream| opinions.get(&upstream.name).is_none_or(|opinion| !opinion.gone))
     }
 
     /// Returns the instances that announce an address, and those that do not.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 use twinsite_health::{HealthStatuses, UpstreamProbes};
+use twinsite_model::shared_map::changed_keys;
 use twinsite_model::{RoomKey, UpstreamName};
 use twinsite_proxy::{Proxy, Reachability};
 use twinsite_sessions::{NodeConnections, PinEvent, Sessions};
@@ -29,6 +30,7 @@ pub(super) async fn run(
     let mut live = tokio::time::interval(LIVE_EVERY);
     let (opinions, mut reviews) = (probes.opinions(), tokio::time::interval(REVIEW_INTERVAL));
     reviews.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut reviewed = HealthStatuses::new();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -38,7 +40,10 @@ pub(super) async fn run(
                 Err(RecvError::Closed) => return,
             },
             _ = live.tick() => report_live_rooms(&proxy, &sessions),
-            _ = reviews.tick() => review(&proxy, &opinions.borrow()),
+            _ = reviews.tick() => {
+                let before = std::mem::replace(&mut reviewed, opinions.borrow().clone());
+                review(&proxy, &before, &reviewed);
+            }
             event = rooms.next() => match event {
                 Some(PinEvent::Changed { room, upstream }) => proxy.room_moved(room, &upstream),
                 Some(PinEvent::Removed { .. }) => {}
@@ -49,8 +54,8 @@ pub(super) async fn run(
     }
 }
 
-fn review(proxy: &Proxy, opinions: &HealthStatuses) {
-    proxy.review_upstreams(|upstream| {
+fn review(proxy: &Proxy, before: &HealthStatuses, opinions: &HealthStatuses) {
+    proxy.review_upstreams(changed_keys(before, opinions), |upstream| {
         // A long interval between successful probes does not count as silence.
         let opinion = opinions.get(upstream).filter(|opinion| opinion.responded_at < opinion.probed_at)?;
         Some(Reachability { gone: opinion.gone, silence: opinion.responded_at.elapsed() })

@@ -17,13 +17,13 @@ use tokio_util::sync::CancellationToken;
 use twinsite_agents::{FloatingIpDeps, NodeContext, NodeHooks, QuorumWatch, StateReconciler};
 use twinsite_api::WatchHub;
 use twinsite_consensus::{StateChange, TokioRuntime};
-use twinsite_health::{ExternalProber, UpstreamProbes, UpstreamTarget};
+use twinsite_health::{ExternalProber, UpstreamTarget};
 use twinsite_host::config::NodeConfig;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{
     ClusterSpec, DrillId, DrillOutcome, Event, FloatingIpName, State, Step, StepResult, Verdict,
 };
-use twinsite_proxy::{CloseMode, RoutingTable};
+use twinsite_proxy::CloseMode;
 
 /// Polling interval while waiting for an address to drain.
 const DRAIN_POLL: Duration = Duration::from_millis(10);
@@ -36,8 +36,6 @@ pub(super) struct NodeComponents {
     pub shared: Arc<NodeShared>,
     /// This host's local configuration.
     pub config: NodeConfig,
-    /// Probes of upstreams; a witness has none.
-    pub upstreams: Option<Arc<UpstreamProbes>>,
     /// Probes of floating IPs from outside.
     pub outside: Arc<ExternalProber>,
     /// Delivery of `announcedIp`.
@@ -128,8 +126,10 @@ impl NodeHooks for NodeComponents {
             proxy.set_nodes(spec.nodes.iter().flat_map(addresses).collect());
         }
         let timing = spec.timing();
-        if let Some(upstreams) = &self.upstreams {
-            upstreams.configure(&spec.health, spec.upstreams.iter().map(UpstreamTarget::of).collect());
+        if self.shared.proxy.is_some() {
+            self.shared
+                .probes
+                .configure(&spec.health, spec.upstreams.iter().map(UpstreamTarget::of).collect());
         }
         // Skip routed addresses that are bound on this host, because the probe would only reach this host.
         let is_here = |ip: &FloatingIpSpec| {
@@ -153,7 +153,7 @@ impl NodeHooks for NodeComponents {
 
     fn follow(&mut self, state: &State, events: &[Event]) {
         if let Some(proxy) = &self.shared.proxy {
-            proxy.publish(RoutingTable::build(state));
+            proxy.publish(state);
             self.shared.published.store(state.revision.0, Ordering::Release);
         }
         super::acme::report(state, events);

@@ -31,6 +31,9 @@ const RESTART_TIMEOUT: Duration = Duration::from_mins(1);
 /// Pause after a failed restart.
 const AFTER_FAILURE: Duration = Duration::from_mins(1);
 
+/// Maximum size of the file with an instance's start address, in bytes.
+const STARTED_BYTES_MAX: usize = 4_096;
+
 /// A local instance with its restart command.
 struct RestartableInstance {
     upstream: UpstreamName,
@@ -130,7 +133,9 @@ impl InstanceRestarter {
         let mut wrong = BTreeMap::new();
         for instance in &self.instances {
             let Some(wanted) = self.endpoint.published(&instance.upstream) else { continue };
-            let started = fs::read_to_string(&instance.started).ok().map(|text| text.trim().to_owned());
+            let started = twinsite_text::read_text(&instance.started, STARTED_BYTES_MAX)
+                .ok()
+                .map(|text| text.trim().to_owned());
             // Assume that an instance never restarted from here started with the current address.
             let started = started.filter(|started| !started.is_empty()).unwrap_or_else(|| {
                 if let Err(error) = record_start_address(&instance.started, &wanted) {

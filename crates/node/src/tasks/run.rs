@@ -21,6 +21,7 @@ use twinsite_agents::{
 };
 use twinsite_announce::forget_tokens;
 use twinsite_consensus::{DiskError, RedbDisk};
+use twinsite_health::UpstreamProbes;
 use twinsite_host::checksum_file::ChecksumFileError;
 use twinsite_host::config::{self, HostConfig};
 use twinsite_host::identity::TlsCredentials;
@@ -129,6 +130,7 @@ async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(),
         sessions,
         connections: Connections::default(),
         proxy,
+        probes: Arc::new(UpstreamProbes::start(loaded.node.dial.clone(), loaded.me.id.0)),
         guard,
         ip_driver: FloatingIpHandles::default(),
         provider_statuses: ProviderStatusMap::new(provider_clients.budgets.clone()),

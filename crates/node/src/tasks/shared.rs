@@ -14,6 +14,7 @@ use twinsite_acme::KeyStore;
 use twinsite_agents::{
     Connections, ControllerHandle, FloatingIpHandles, ProviderStatusMap, QuorumWatch, Supervisor,
 };
+use twinsite_health::UpstreamProbes;
 use twinsite_host::live_credentials::LiveCredentials;
 use twinsite_model::{Incarnation, NodeId, NodeName};
 use twinsite_proxy::Proxy;
@@ -39,6 +40,8 @@ pub(super) struct NodeShared {
     pub connections: Connections,
     /// The data plane; a witness has none.
     pub proxy: Option<Proxy>,
+    /// Probes of the upstreams; without targets on a witness.
+    pub probes: Arc<UpstreamProbes>,
     /// Connection to the guardian; a node that may not own addresses needs none.
     pub guard: Option<GuardianHandle>,
     /// The floating IPs that this node may hold.

@@ -16,7 +16,7 @@ pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 impl Proxy {
     /// Serves a connection to a floating IP for as long as the lease is held.
     pub fn accept_floating(&self, stream: TcpStream, authority: Arc<dyn LeaseCheck>) {
-        let table = self.inner.table.table.load();
+        let table = self.inner.table.load();
         let max = table.limits.connections_max;
         let Some(core) = self.inner.cores.least_busy() else { return };
         let port = stream.local_addr().ok().map(|at| at.port());

@@ -21,19 +21,19 @@ impl Proxy {
 
     /// Returns the number of tunnels to each upstream.
     pub fn connections(&self) -> BTreeMap<UpstreamName, u32> {
-        let table = self.inner.table.table.load();
+        let table = self.inner.table.load();
         let counts = table
             .upstreams
             .iter()
-            .map(|upstream| (upstream.name.clone(), upstream.load.tunnels.load(Ordering::Acquire)));
-        counts.filter(|(_, count)| *count > 0).collect()
+            .map(|upstream| (&upstream.name, upstream.load.tunnels.load(Ordering::Acquire)));
+        counts.filter(|(_, count)| *count > 0).map(|(name, count)| (name.clone(), count)).collect()
     }
 
     /// Renders the route and upstream statistics and the open counts in Prometheus text format.
     pub fn metrics(&self) -> String {
         let mut text = String::new();
-        self.inner.routes.render("route", &mut text);
-        self.inner.upstreams.render("upstream", &mut text);
+        self.inner.stats.routes.render("route", &mut text);
+        self.inner.stats.upstreams.render("upstream", &mut text);
         let load = self.load();
         for (name, value) in
             [("connections", load.connections), ("requests", load.requests), ("tunnels", load.tunnels)]
@@ -41,7 +41,7 @@ impl Proxy {
             text += &format!("# TYPE twinsite_proxy_open_{name} gauge\ntwinsite_proxy_open_{name} {value}\n");
         }
         text += "# TYPE twinsite_upstream_open gauge\n";
-        for upstream in &self.inner.table.table.load().upstreams {
+        for upstream in self.inner.table.load().upstreams.iter() {
             let (name, tunnels) = (&upstream.name, upstream.load.tunnels.load(Ordering::Relaxed));
             let requests = upstream.load.open.load(Ordering::Relaxed).saturating_sub(tunnels);
             for (kind, count) in [("requests", requests), ("tunnels", tunnels)] {

@@ -10,13 +10,10 @@ use rustls::sign::CertifiedKey;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fmt, fs, io};
+use std::{fmt, io};
 use twinsite_connector::{key_problem, pem_problem};
 use twinsite_model::spec::CertificateSpec;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
-
-/// The longest file that is read, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -93,14 +90,7 @@ impl LoadedCertificate {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
-    let read = || {
-        let length = fs::metadata(path)?.len();
-        if length > FILE_BYTES_MAX {
-            return Err(io::Error::other(format!("longer than {FILE_BYTES_MAX} bytes")));
-        }
-        fs::read(path).map(|pem| twinsite_text::without_byte_order_mark(&pem).to_vec())
-    };
-    read().map_err(|source| CertificateError::Read { path: path.to_owned(), source })
+    twinsite_text::read_pem(path).map_err(|source| CertificateError::Read { path: path.to_owned(), source })
 }
 
 /// Returns the host names and the validity period of a certificate.
@@ -214,6 +204,7 @@ impl ResolvesServerCert for Resolver {
 pub(super) mod tests {
     use super::*;
     use rcgen::{CertifiedKey as Generated, generate_simple_self_signed};
+    use std::fs;
 
     /// Writes a certificate for these names and its key into a folder.
     pub(crate) fn written(folder: &tempfile::TempDir, name: &str, hosts: &[&str]) -> CertificateSpec {

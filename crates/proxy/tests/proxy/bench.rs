@@ -17,9 +17,7 @@ use twinsite_model::{
     ClusterName, FloatingIpName, Incarnation, NodeId, NodeName, RoomKey, State, Token, UpstreamName, Verdict,
     WallTime,
 };
-use twinsite_proxy::{
-    LeaseCheck, Proxy, ProxyOptions, Reachability, RoomDirectory, RoomPlacementError, RoutingTable,
-};
+use twinsite_proxy::{LeaseCheck, Proxy, ProxyOptions, Reachability, RoomDirectory, RoomPlacementError};
 
 /// A timeout that no passing test reaches.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
@@ -209,7 +207,7 @@ impl TestProxy {
                 VerdictRecord { health: Verdict::Healthy, since: WallTime::default(), evidence: Vec::new() };
             state.verdicts.insert(name(upstream), record);
         }
-        proxy.publish(RoutingTable::build(&state));
+        proxy.publish(&state);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let floating = listener.local_addr().unwrap();
         let authority = Arc::new(FakeLease { ip: public(), holds: AtomicBool::new(true) });
@@ -235,24 +233,28 @@ impl TestProxy {
         let mut spec = self.state.spec.as_deref().unwrap().clone();
         change(&mut spec, &mut self.state);
         self.state.spec = Some(Arc::new(spec));
-        self.proxy.publish(RoutingTable::build(&self.state));
+        self.proxy.publish(&self.state);
     }
 
     /// Sets a verdict. Unhealthy upstreams are gone.
     pub(crate) fn judge(&mut self, upstream: &str, health: Verdict) {
         self.set_verdict(upstream, health);
-        self.proxy.review_upstreams(|_| Some(Reachability { gone: true, silence: Duration::ZERO }));
+        self.proxy.review_upstreams(std::iter::empty(), |_| {
+            Some(Reachability { gone: true, silence: Duration::ZERO })
+        });
     }
 
     /// Marks an upstream as unhealthy and hung: it accepts connections but has answered no probe for an hour.
     pub(crate) fn judge_late(&mut self, upstream: &str) {
         self.set_verdict(upstream, Verdict::Unhealthy);
-        self.proxy.review_upstreams(|_| Some(Reachability { gone: false, silence: Duration::from_hours(1) }));
+        self.proxy.review_upstreams(std::iter::empty(), |_| {
+            Some(Reachability { gone: false, silence: Duration::from_hours(1) })
+        });
     }
 
     pub(crate) fn set_verdict(&mut self, upstream: &str, health: Verdict) {
         self.state.verdicts.get_mut(&name(upstream)).unwrap().health = health;
-        self.proxy.publish(RoutingTable::build(&self.state));
+        self.proxy.publish(&self.state);
     }
 }
 

@@ -3,6 +3,7 @@
 use super::server::RedisServer;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::io::AsyncReadExt;
 use twinsite_model::{ClusterName, NodeId};
 
 /// Maximum size of a credential, in bytes.
@@ -35,10 +36,16 @@ impl SecretSource {
                 Ok(std::env::var(variable).ok().filter(|secret| !secret.is_empty()))
             }
             Self::File(path) => {
-                if tokio::fs::metadata(path).await?.len() > SECRET_LENGTH_MAX {
-                    return Err(std::io::ErrorKind::FileTooLarge.into());
+                let mut secret = String::new();
+                tokio::fs::File::open(path)
+                    .await?
+                    .take(SECRET_LENGTH_MAX + 1)
+                    .read_to_string(&mut secret)
+                    .await?;
+                if secret.len() as u64 > SECRET_LENGTH_MAX {
+                    let message = format!("the file is larger than the limit of {SECRET_LENGTH_MAX} bytes");
+                    return Err(std::io::Error::new(std::io::ErrorKind::FileTooLarge, message));
                 }
-                let secret = tokio::fs::read_to_string(path).await?;
                 Ok(Some(secret.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()))
             }
         }

@@ -77,6 +77,11 @@ impl Links {
         self.ended.get().map(String::as_str)
     }
 
+    /// Returns the number of bytes that all directions have carried.
+    pub(super) fn bytes(&self) -> u64 {
+        self.directions.values().map(|direction| direction.bytes()).sum()
+    }
+
     /// Returns the direction from one site to another.
     pub(super) fn direction(&self, from: &SiteName, to: &SiteName) -> Result<&Direction, LabError> {
         if let Some(why) = self.ended.get() {

@@ -280,6 +280,10 @@ impl LabNetwork {
         direction.map(Direction::shape).unwrap_or_default()
     }
 
+    pub(crate) fn bytes_between_sites(&self) -> u64 {
+        self.links.as_ref().map_or(0, Links::bytes)
+    }
+
     /// Returns the reason why forwarding between the sites has stopped, if it has.
     pub fn links_ended(&self) -> Option<&str> {
         self.links.as_ref().and_then(Links::ended)

@@ -185,9 +185,10 @@ impl Cluster {
     pub fn processes(&self) -> Vec<ProcessName> {
         let redis = (self.layout.store == StoreChoice::OwnRedis).then_some(ProcessName::Redis);
         let instances = self.layout.instances.iter().map(|one| ProcessName::Instance(one.name.clone()));
-        let nodes = self.layout.nodes.iter().map(|node| &node.name);
-        let nodes =
-            nodes.flat_map(|name| [ProcessName::Guardian(name.clone()), ProcessName::Node(name.clone())]);
+        let nodes = self.layout.nodes.iter().flat_map(|node| {
+            let guardian = node.kind.votes().then(|| ProcessName::Guardian(node.name.clone()));
+            guardian.into_iter().chain([ProcessName::Node(node.name.clone())])
+        });
         let managed =
             self.layout.managed_servers().map(|(node, _)| ProcessName::ManagedRedis(node.name.clone()));
         let endpoints = self.layout.nodes.iter().filter(|node| self.layout.endpoint(node).is_some());
@@ -366,6 +367,11 @@ impl Cluster {
             None => self.wan.shape_of(from, to),
             Some(lab) => lab.link(from, to),
         }
+    }
+
+    /// Returns the number of bytes that have crossed between any two sites. A lab counts whole frames.
+    pub fn bytes_between_sites(&self) -> u64 {
+        self.lab.as_ref().map_or_else(|| self.wan.bytes(), |lab| lab.bytes_between_sites())
     }
 
     /// Sets the traffic shaping of one direction between two sites.

@@ -201,10 +201,11 @@ impl Files {
         write(&home.join("cluster.toml"), spec)?;
         write(&home.join("ca.pem"), authority.pem())?;
         write_identity(&home, "node", &authority.node(node.id, &layout.addresses_of(node))?)?;
-        let instances = layout.instances_at(&node.site).map(|instance| InstanceFile {
-            upstream: &instance.name,
-            announced_file: Path::new("../announced").join(instance.name.as_str()),
-        });
+        let instances =
+            layout.instances_at(&node.site).filter(|_| node.kind.votes()).map(|instance| InstanceFile {
+                upstream: &instance.name,
+                announced_file: Path::new("../announced").join(instance.name.as_str()),
+            });
         let file = NodeFile {
             node: &node.name,
             cluster_file: "cluster.toml",

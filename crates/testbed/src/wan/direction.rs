@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -89,11 +90,17 @@ pub(crate) struct Direction {
     shape: watch::Sender<LinkShape>,
     /// Time at which the last accepted byte has left a rate-limited link.
     busy_until: Mutex<Option<Instant>>,
+    /// Number of bytes sent so far.
+    bytes: AtomicU64,
 }
 
 impl Default for Direction {
     fn default() -> Self {
-        Self { shape: watch::Sender::new(LinkShape::default()), busy_until: Mutex::new(None) }
+        Self {
+            shape: watch::Sender::new(LinkShape::default()),
+            busy_until: Mutex::new(None),
+            bytes: AtomicU64::new(0),
+        }
     }
 }
 
@@ -108,6 +115,10 @@ impl Direction {
 
     pub(crate) fn shape(&self) -> LinkShape {
         *self.shape.borrow()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<LinkShape> {
@@ -125,6 +136,7 @@ impl Direction {
 
     /// Returns the arrival time of a chunk that is sent now.
     pub(crate) fn arrival(&self, shape: &LinkShape, now: Instant, bytes: usize) -> Instant {
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let sent = match shape.rate {
             None => now,
             Some(rate) => {

@@ -225,6 +225,11 @@ impl Wan {
         direction.map(|direction| direction.shape()).unwrap_or_default()
     }
 
+    /// Returns the number of bytes that all directions have carried.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.directions.values().map(|direction| direction.bytes()).sum()
+    }
+
     fn is_cut(&self, from: &SiteName, to: &SiteName) -> bool {
         self.shape_of(from, to).cut
     }

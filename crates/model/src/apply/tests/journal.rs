@@ -6,7 +6,8 @@ use super::{
     Proposal, Refusal, Step, StepResult, Token, WallTime, abort, assign, begin, close, fence, finish, ip,
     record_incarnation, samples, start,
 };
-use crate::state::{HISTORY_MAX, State};
+use crate::format::Format;
+use crate::state::{HISTORY_MAX, HISTORY_PER_ADDRESS, State};
 use std::sync::Arc;
 
 fn wrong_step(operation: OperationId, step: Step) -> Refusal {
@@ -330,6 +331,39 @@ fn history_keeps_the_newest() {
     assert_eq!(cluster.state.history.len(), HISTORY_MAX);
     assert!(cluster.state.operation(ids[2]).is_none());
     assert!(cluster.state.operation(ids[3]).is_some());
+}
+
+#[test]
+fn a_busy_address_does_not_displace_the_last_moves_of_the_others() {
+    for (format, length, kept) in [(Format::API, HISTORY_MAX, 0), (Format::SCALE, 400, HISTORY_PER_ADDRESS)] {
+        let mut cluster = Cluster::new();
+        cluster.state.format = format;
+        let others: Vec<crate::ids::FloatingIpName> =
+            (1..99).map(|n| format!("ip-{n}").parse().unwrap()).collect();
+        cluster.done(changed(&cluster, |spec| {
+            let first = spec.floating_ips[0].clone();
+            spec.floating_ips.extend(others.iter().zip(1..).map(|(name, n)| crate::spec::FloatingIpSpec {
+                name: name.clone(),
+                address: [198, 18, 0, n].into(),
+                ..first.clone()
+            }));
+        }));
+        let busy = ip();
+        for name in others.iter().cycle().take(5 * others.len()).chain(std::iter::repeat_n(&busy, 500)) {
+            let mut command = begin(OperationKind::Placement, None, 1);
+            if let Command::BeginOperation { ip, .. } = &mut command {
+                ip.clone_from(name);
+            }
+            let Ok(Effect::Began(operation)) = cluster.propose(command).result else { panic!("{name}") };
+            cluster.done(Command::AbortOperation { ip: name.clone(), operation, detail: String::new() });
+        }
+        let history = &cluster.state.history;
+        assert_eq!(history.len(), length);
+        assert!(history.iter().is_sorted_by_key(|operation| operation.id));
+        for name in &others {
+            assert_eq!(history.iter().filter(|operation| operation.ip == *name).count(), kept, "{name}");
+        }
+    }
 }
 
 #[test]

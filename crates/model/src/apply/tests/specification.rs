@@ -265,6 +265,40 @@ fn the_specification_history_is_bounded_in_bytes() {
 }
 
 #[test]
+fn the_last_specification_is_kept_at_any_size() {
+    for (format, kept) in [(Format::API, 0), (Format::SCALE, 1)] {
+        let mut cluster = Cluster::new();
+        cluster.state.format = format;
+        cluster.done(changed(&cluster, |spec| {
+            spec.routes[0].hosts = (0..50_000).map(|host| format!("host-{host}.example.org")).collect();
+        }));
+        cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 7));
+        assert_eq!(cluster.state.earlier_specs.len(), kept);
+    }
+}
+
+#[test]
+fn more_than_a_hundred_nodes_need_the_format_that_allows_them() {
+    let mut cluster = Cluster::new();
+    cluster.state.format = Format::API;
+    let with_nodes = |cluster: &Cluster, count: usize| {
+        changed(cluster, |spec| {
+            let first = spec.nodes[0].clone();
+            spec.nodes.extend((spec.nodes.len()..count).map(|n| crate::spec::NodeSpec {
+                id: NodeId(n as u64 + 1),
+                name: format!("edge-{n}").parse().unwrap(),
+                kind: NodeKind::Edge,
+                ..first.clone()
+            }));
+        })
+    };
+    cluster.done(with_nodes(&cluster, 100));
+    cluster.refused(with_nodes(&cluster, 101), &Refusal::FormatTooNew(Format::SCALE));
+    cluster.state.format = Format::SCALE;
+    cluster.done(with_nodes(&cluster, 101));
+}
+
+#[test]
 fn an_older_format_keeps_no_specification_history() {
     let mut cluster = Cluster::new();
     cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 7));

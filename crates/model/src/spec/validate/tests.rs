@@ -113,7 +113,7 @@ fn nodes() {
     assert!(edges.iter().any(|f| f.problem == "no node may own a floating IP"), "{edges:?}");
     assert!(findings(|s| s.nodes.clear()).iter().any(|f| f.to_string().starts_with("node: there are 0;")));
     let many = findings(|s| {
-        for n in 0..100_u16 {
+        for n in 0..124_u16 {
             let mut node = s.nodes[1].clone();
             node.id = NodeId(100 + u64::from(n));
             node.name = format!("more-{n}").parse().unwrap();
@@ -123,7 +123,7 @@ fn nodes() {
         }
     });
     assert_eq!(many.len(), 1, "{many:?}");
-    assert!(many[0].problem.contains("105"), "{many:?}");
+    assert!(many[0].problem.contains("129"), "{many:?}");
 }
 
 #[test]

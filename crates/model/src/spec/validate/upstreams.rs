@@ -1,7 +1,9 @@
 //! Upstreams.
 
 use super::{Findings, UPSTREAMS_MAX, key, unique};
-use crate::spec::{AnnounceMode, ClusterSpec, UpstreamProtocol, UpstreamSpec};
+use crate::spec::{
+    AnnounceMode, ClusterSpec, HumanDuration, PROBES_PER_SECOND_MAX, UpstreamProtocol, UpstreamSpec,
+};
 use std::net::{IpAddr, Ipv6Addr};
 
 /// Maximum number of dynamic upstreams. Each can stand for 64 others.
@@ -104,6 +106,14 @@ fn check_dynamic(spec: &ClusterSpec, upstream: &UpstreamSpec, key: String, findi
 }
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
+    let interval = HumanDuration(spec.health.interval_for(spec.upstreams.len()));
+    if interval != spec.health.interval {
+        findings.add(
+            "health.interval",
+            format!("a node sends at most {PROBES_PER_SECOND_MAX} probes a second, so each upstream gets one every {interval}"),
+            "write a longer interval",
+        );
+    }
     let addresses = spec.upstreams.iter().enumerate().map(|(index, upstream)| {
         (upstream.address.to_ascii_lowercase(), key("upstream", index, &upstream.name, "address"))
     });

@@ -86,7 +86,7 @@ impl RecorderFixture {
             evidence: Vec::new(),
         };
         self.change(5, began);
-        self.state.history.push_back(operation(kind, outcome));
+        self.state.history.push_back(Arc::new(operation(kind, outcome)));
         self.change(65, Event::OperationEnded { ip: ip(), operation: ID, outcome });
     }
 }
@@ -177,7 +177,7 @@ fn moves_that_ended_long_ago_are_not_reported() {
         watched.state.wall = at(0);
         assert!(see(ahead, &watched.state, Event::SpecApplied).is_none());
         watched.state.wall = at(60);
-        watched.state.history.push_back(operation(OperationKind::Failover, Outcome::Verified));
+        watched.state.history.push_back(Arc::new(operation(OperationKind::Failover, Outcome::Verified)));
         let ended = Event::OperationEnded { ip: ip(), operation: ID, outcome: Outcome::Verified };
         assert!(see(ahead + 60 + learned_after, &watched.state, ended).is_none());
         let report = watched.incident_recorder.take_due(at(ahead + learned_after + 60_000));
@@ -268,4 +268,19 @@ fn repeated_near_failovers_are_reported_once_a_minute() {
     let entries =
         watched.incident_recorder.lines.iter().filter(|line| line.what.contains("was silent for 170 ms"));
     assert_eq!(entries.count(), 90, "every time is in the timeline");
+}
+
+#[test]
+fn one_lost_owner_causes_a_limited_number_of_reports() {
+    let mut watched = RecorderFixture::new();
+    for number in 1..=100 {
+        let (id, ip): (_, FloatingIpName) = (OperationId(number), format!("ip-{number}").parse().unwrap());
+        let moved = Operation { id, ip: ip.clone(), ..operation(OperationKind::Failover, Outcome::Verified) };
+        watched.state.history.push_back(Arc::new(moved));
+        watched.change(65, Event::OperationEnded { ip, operation: id, outcome: Outcome::Verified });
+    }
+    assert_eq!(
+        std::iter::from_fn(|| watched.incident_recorder.take_due(at(60_000))).count(),
+        REPORTS_PER_LOSS
+    );
 }

@@ -1,5 +1,5 @@
 //! A model of a node's guardian. It kills a hung node and removes the node's addresses from the kernel after
-//! the process exits. It then broadcasts the release with the real `broadcast_release`.
+//! the process exits. It then broadcasts the release with the real `broadcast_releases`.
 
 use super::kernel::Kernel;
 use super::net::NetHandle;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
-use twinsite_agents::{GuardianApi, NodeRuntime, broadcast_release};
+use twinsite_agents::{GuardianApi, NodeRuntime, broadcast_releases};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_controller::{Release, ReleaseSource};
 use twinsite_floating_ip::guardian::{GuardianError, HeldAddress};
@@ -90,6 +90,7 @@ impl Guardian {
     pub(super) fn clear(&self, ended: Incarnation) {
         let entries: Vec<_> =
             self.watched().entries.extract_if(.., |_, entry| entry.incarnation <= ended).collect();
+        let mut releases = Vec::new();
         for (ip, entry) in entries {
             if !self.speaks_too_soon {
                 self.kernel.silence(&ip, Some(entry.token));
@@ -101,7 +102,10 @@ impl Guardian {
                 token: entry.token,
                 by: ReleaseSource::Guardian,
             };
-            drop(spawn(self.process, broadcast_release::<SimRuntime, _>(self.end.clone(), release)));
+            releases.push(release);
+        }
+        if !releases.is_empty() {
+            drop(spawn(self.process, broadcast_releases::<SimRuntime, _>(self.end.clone(), releases)));
         }
     }
 

@@ -4,11 +4,13 @@
 
 mod addresses;
 mod announced;
+mod calm;
 mod conditions;
 mod convergence;
 mod disaster;
 mod disk;
 mod driver;
+mod edges;
 mod external_probes;
 mod faults;
 mod fingerprints;
@@ -43,11 +45,14 @@ mod run_seed;
 mod shrink;
 mod sweep;
 mod watch;
+mod year;
 
+pub use edges::{EdgeTimes, simulate_edges};
 pub use run::{Run, SeedReport};
 pub use shrink::shrink;
 pub use sweep::{SweepReport, sweep};
 use twinsite_model::{DisabledRule, DisabledRules};
+pub use year::{YearEvent, YearSample, simulate_year};
 
 /// A deliberate bug that shows whether the checks detect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -286,7 +286,7 @@ impl Plan {
     }
 
     /// Disables all random failures, so that the effect of a single fault is visible.
-    fn without_random_failures(mut self) -> Self {
+    pub(super) fn without_random_failures(mut self) -> Self {
         let heartbeat = nanos(self.spec.timing().heartbeat);
         let NetworkConditions { delay_min, delay_max, .. } = self.network_conditions;
         let delay_max = delay_max.min(heartbeat / 3).max(delay_min);
@@ -442,7 +442,7 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
 }
 
 /// Returns the specification in `cluster.json`.
-fn base() -> ClusterSpec {
+pub(super) fn base() -> ClusterSpec {
     static BASE: OnceLock<ClusterSpec> = OnceLock::new();
     let parsed = BASE.get_or_init(|| {
         from_json(include_bytes!("cluster.json"))

@@ -143,6 +143,8 @@ pub(super) struct SimProbes {
     pub(super) incarnation: Incarnation,
     pub(super) kernel: Kernel,
     pub(super) opinions: watch::Receiver<Health>,
+    /// The opinions that the reporter has taken.
+    pub(super) votes: Health,
     pub(super) outside: watch::Receiver<ProbeResults>,
     /// The announced addresses read back from the site's instances, and the token of the node's last announcement.
     pub(super) announced: watch::Receiver<BTreeMap<UpstreamName, Option<IpAddr>>>,
@@ -158,16 +160,20 @@ pub(super) struct SimProbes {
 }
 
 impl ProbeSource for SimProbes {
-    fn report(&self, state: &State, seq: u64, full: bool) -> NodeReport {
-        let node = state.spec.as_ref().and_then(|spec| spec.node(self.rooms.me));
-        let serves = node.is_some_and(|node| node.kind != NodeKind::Witness);
-        let opinions = self.opinions.borrow();
-        let upstreams = opinions.iter().filter(|_| serves).map(|(upstream, healthy)| UpstreamView {
-            upstream: upstream.clone(),
-            healthy: *healthy,
-            detail: String::new(),
-            age: Duration::ZERO,
-        });
+    fn take_changed_votes(&mut self, state: &State) -> Vec<UpstreamName> {
+        let votes = if self.serves(state) { self.opinions.borrow().clone() } else { Health::new() };
+        let before = std::mem::replace(&mut self.votes, votes);
+        let names: BTreeSet<_> = before.keys().chain(self.votes.keys()).collect();
+        names.into_iter().filter(|name| before.get(name) != self.votes.get(name)).cloned().collect()
+    }
+
+    fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView> {
+        let healthy = *self.votes.get(upstream)?;
+        Some(UpstreamView { upstream: upstream.clone(), healthy, detail: String::new(), age: Duration::ZERO })
+    }
+
+    fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport {
+        let serves = self.serves(state);
         let (ip_driver, outside) = (self.ip_driver.lock(), self.outside.borrow());
         let provider_statuses = self.provider_statuses.each::<SimRuntime>();
         let obstacle = self.kernel.obstacle();
@@ -207,7 +213,8 @@ impl ProbeSource for SimProbes {
                 StoreStatus::Down { why } => StoreView::Unreachable { detail: why.to_string() },
             },
             peers_heard: self.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone(),
-            upstreams: full.then(|| upstreams.collect()),
+            upstreams: None,
+            vote_changes: Box::default(),
             floating_ips: views.collect(),
             announced: self.announced(),
             unannounced: BTreeMap::new(),
@@ -220,7 +227,7 @@ impl ProbeSource for SimProbes {
                 ..RedisView::default()
             },
             certificate: None,
-            rooms_in_use: if full { self.rooms.live().into_keys().collect() } else { Vec::new() },
+            rooms_in_use: if with_rooms { self.rooms.live().into_keys().collect() } else { Vec::new() },
         }
     }
 
@@ -236,6 +243,11 @@ impl ProbeSource for SimProbes {
 }
 
 impl SimProbes {
+    fn serves(&self, state: &State) -> bool {
+        let node = state.spec.as_ref().and_then(|spec| spec.node(self.rooms.me));
+        node.is_some_and(|node| node.kind != NodeKind::Witness)
+    }
+
     fn announced(&self) -> Vec<AnnouncedView> {
         let token = *self.under.lock().unwrap_or_else(PoisonError::into_inner);
         let announced = self.announced.borrow();

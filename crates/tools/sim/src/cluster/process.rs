@@ -118,6 +118,7 @@ pub(super) async fn begin(
         incarnation: process_start.incarnation,
         kernel: process_start.kernel.clone(),
         opinions: sight.observed_health(),
+        votes: super::probe_model::Health::new(),
         outside: outside.clone(),
         announced,
         under: Arc::clone(&under),

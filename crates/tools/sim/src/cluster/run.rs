@@ -150,7 +150,7 @@ impl Run {
 
     /// Runs `work` inside an idle, seeded tokio runtime. Tokio's channels randomise their wake-up order with
     /// the seed of the entered runtime.
-    fn inside<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(super) fn inside<T>(&self, work: impl FnOnce() -> T) -> T {
         let lots = RngSeed::from_bytes(&self.seed.to_le_bytes());
         let runtime = tokio::runtime::Builder::new_current_thread().rng_seed(lots).build();
         let runtime = runtime.expect("a runtime without drivers needs no system resources");

@@ -35,7 +35,7 @@ use twinsite_model::{Format, NodeId, ProviderCallOutcome};
 const STORMY: TrueTime = 20_000 * MS;
 
 pub(super) struct SimulationRun {
-    executor: Executor,
+    pub(super) executor: Executor,
     pub(super) random: fastrand::Rng,
     /// A separate random generator for drills, so that drills do not change the other draws of a seed.
     pub(super) drilling: fastrand::Rng,
@@ -49,7 +49,7 @@ pub(super) struct SimulationRun {
     pub(super) oracle: Oracle,
     pub(super) addresses: OwnershipChecker,
     pub(super) liveness: LivenessChecker,
-    watches: Watches,
+    pub(super) watches: Watches,
     pub(super) meetings: Meetings,
     pub(super) managed: Option<SimManagedRedis>,
     pub(super) fence: Fence,
@@ -74,10 +74,16 @@ pub(super) struct SimulationRun {
 
 impl SimulationRun {
     pub(super) fn begin(run: &Run) -> Self {
+        Self::begin_with(run, |_| ())
+    }
+
+    /// Like [`Self::begin`], but `adjust` changes the plan that was drawn.
+    pub(super) fn begin_with(run: &Run, adjust: impl FnOnce(&mut Plan)) -> Self {
         let mistake = run.mistake;
         let executor = Executor::new(run.seed);
         let mut random = Executor::random();
         let mut plan = Plan::draw_for(mistake, &mut random);
+        adjust(&mut plan);
         plan.disk.lies = mistake == Some(SeededBug::AcknowledgeBeforeSync);
         plan.disk.loses_votes = mistake == Some(SeededBug::VoteNotKept);
         plan.disk.guesses = mistake == Some(SeededBug::DamageIsGuessedAt);
@@ -161,10 +167,7 @@ impl SimulationRun {
     }
 
     pub(super) fn run(mut self) -> SeedReport {
-        for node in 0..self.nodes.len() {
-            self.start(node);
-        }
-        self.initialize();
+        self.found();
         match self.plan.lasting {
             Some(injected_fault) => self.inject_single_fault(injected_fault),
             None => self.inject_faults(),
@@ -387,8 +390,19 @@ impl SimulationRun {
         self.plan.spec.node(id).is_some_and(|node| node.kind == NodeKind::Witness)
     }
 
-    fn initialize(&mut self) {
-        let voters = self.plan.spec.nodes.iter().map(|node| (node.id, node.peer.to_string())).collect();
+    /// Starts all nodes, and initialises the cluster at the first.
+    pub(super) fn found(&mut self) {
+        for node in 0..self.nodes.len() {
+            self.start(node);
+        }
+        let voters = self
+            .plan
+            .spec
+            .nodes
+            .iter()
+            .filter(|node| node.kind.votes())
+            .map(|node| (node.id, node.peer.to_string()))
+            .collect();
         self.advance(500 * MS);
         let (Some(raft), Some(process)) = (self.nodes[0].raft(), self.nodes[0].process) else { return };
         drop(spawn(process, async move { raft.initialize(&voters).await }));

@@ -24,11 +24,18 @@ struct WatchRecords {
     events: BTreeMap<(Generation, Revision), Vec<Event>>,
     stretches: Vec<WatchSession>,
     wrong: Option<String>,
+    /// Whether watches end immediately.
+    is_off: bool,
     snapshots: u64,
     snapshots_in_a_move: u64,
 }
 
 impl Watches {
+    /// Returns watches that record nothing.
+    pub(super) fn without_records() -> Self {
+        Self(Arc::new(Mutex::new(WatchRecords { is_off: true, ..WatchRecords::default() })))
+    }
+
     fn records(&self) -> MutexGuard<'_, WatchRecords> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -37,7 +44,7 @@ impl Watches {
     pub(super) async fn watch(self, node: NodeId, raft: Raft, mistake: Option<SeededBug>) {
         let misses = mistake == Some(SeededBug::WatchMisses);
         let mut passed = 0_u64;
-        loop {
+        while !self.records().is_off {
             let (state, mut changes) = raft.subscribe();
             let mut stretch = self.records().begin(node, raft.generation(), state.revision);
             while let Ok(change) = changes.next().await {

@@ -69,9 +69,8 @@ struct State {
     tasks: Slab<Task>,
     processes: BTreeMap<ProcessId, Process>,
     machines: BTreeMap<MachineId, Machine>,
-    timers: BTreeMap<(TrueTime, u64), TaskId>,
+    timers: BTreeMap<(TrueTime, u64), Waker>,
     current: ProcessId,
-    polling: Option<TaskId>,
     polls_at_once: u32,
 }
 
@@ -114,13 +113,12 @@ pub(super) fn wall_now() -> WallTime {
     with(|state| state.clock(state.current).wall(state.now))
 }
 
-/// Schedules a wake-up of the current task at boot time `at`, assuming that the clock does not change.
-pub(super) fn wake_at(at: BootTime) -> TimerKey {
+/// Schedules a wake-up at boot time `at`, assuming that the clock does not change.
+pub(super) fn wake_at(at: BootTime, waker: &Waker) -> TimerKey {
     with(|state| {
         let when = state.clock(state.current).when(state.now, at);
         let key = (when, state.number());
-        let task = state.polling.expect("only tasks sleep");
-        state.timers.insert(key, task);
+        state.timers.insert(key, waker.clone());
         TimerKey(key)
     })
 }
@@ -187,7 +185,6 @@ impl State {
             }
             let (work, waker) = self.task(id)?.work.take()?;
             self.current = process;
-            self.polling = Some(id);
             self.polls_at_once += 1;
             assert!(
                 self.polls_at_once < POLLS_AT_ONCE_MAX,
@@ -209,8 +206,7 @@ impl State {
         };
         self.now = self.now.max(at);
         while let Some(entry) = self.timers.first_entry().filter(|entry| entry.key().0 <= self.now) {
-            let task = entry.remove();
-            WOKEN.with_borrow_mut(|woken| woken.push(task));
+            entry.remove().wake();
         }
         true
     }
@@ -245,7 +241,6 @@ impl Executor {
             machines: BTreeMap::from([(MachineId(0), Machine { clock, still: false })]),
             timers: BTreeMap::new(),
             current: ProcessId::WORLD,
-            polling: None,
             polls_at_once: 0,
         };
         let before = STATE.replace(Some(state));
@@ -257,6 +252,11 @@ impl Executor {
     /// True time, in nanoseconds since the beginning.
     pub(crate) fn now() -> TrueTime {
         with(|state| state.now)
+    }
+
+    /// Returns the number of tasks of all processes.
+    pub(crate) fn tasks() -> usize {
+        with(|state| state.tasks.len())
     }
 
     /// Returns a unique number.
@@ -372,7 +372,7 @@ impl Executor {
         loop {
             WOKEN.with_borrow_mut(|woken| self.ready.append(woken));
             let Some((id, mut work, waker)) = with(|state| state.next_task(&mut self.ready)) else {
-                with(|state| (state.current, state.polling) = (ProcessId::WORLD, None));
+                with(|state| state.current = ProcessId::WORLD);
                 if WOKEN.with_borrow(Vec::is_empty) {
                     return;
                 }
@@ -380,7 +380,6 @@ impl Executor {
             };
             let poll = work.as_mut().poll(&mut Context::from_waker(&waker));
             let over = with(|state| {
-                state.polling = None;
                 if !self.polled.contains(&state.current) {
                     self.polled.push(state.current);
                 }
@@ -400,20 +399,18 @@ impl Executor {
 
     /// Runs a future outside any process to completion.
     pub(crate) fn block_on<T>(&mut self, future: impl Future<Output = T>) -> T {
-        struct Root(AtomicBool, TaskId);
+        struct Root(AtomicBool);
         impl Wake for Root {
             fn wake(self: Arc<Self>) {
                 self.0.store(true, Ordering::Relaxed);
             }
         }
         let mut future = pin!(future);
-        let root =
-            Arc::new(Root(AtomicBool::new(true), TaskId { number: with(State::number), slot: usize::MAX }));
+        let root = Arc::new(Root(AtomicBool::new(true)));
         let waker = Waker::from(Arc::clone(&root));
         loop {
-            // The future's timers name a task that is not in the table, so it is polled after every timer.
             if root.0.swap(false, Ordering::Relaxed) {
-                with(|state| (state.current, state.polling) = (ProcessId::WORLD, Some(root.1)));
+                with(|state| state.current = ProcessId::WORLD);
                 if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                     return value;
                 }

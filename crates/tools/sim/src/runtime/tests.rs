@@ -25,6 +25,15 @@ fn noted(notes: &Notes) -> Vec<(u64, &'static str)> {
     std::mem::take(&mut notes.lock().unwrap())
 }
 
+/// `FuturesUnordered` polls only the futures whose own waker was woken.
+#[test]
+fn a_timer_wakes_the_waker_of_its_future() {
+    use futures_util::stream::{FuturesUnordered, StreamExt};
+    let mut executor = Executor::new(1);
+    let sleeps = || [10, 20].map(|ms| SimRuntime::sleep(Duration::from_millis(ms))).into_iter();
+    assert_eq!(executor.block_on(async { sleeps().collect::<FuturesUnordered<_>>().count().await }), 2);
+}
+
 #[test]
 fn a_frozen_process_catches_up_and_its_clock_has_run() {
     let mut executor = Executor::new(1);

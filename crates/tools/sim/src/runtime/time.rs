@@ -71,13 +71,13 @@ impl Sleep {
 impl Future for Sleep {
     type Output = ();
 
-    fn poll(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         self.timer = None;
         if executor::boot_now() >= self.deadline.0 {
             return Poll::Ready(());
         }
         // Register on every poll, because the clock or the waiting task may have changed.
-        self.timer = Some(executor::wake_at(self.deadline.0));
+        self.timer = Some(executor::wake_at(self.deadline.0, context.waker()));
         Poll::Pending
     }
 }

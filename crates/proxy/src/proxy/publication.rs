@@ -1,0 +1,77 @@
+//! Activates routing tables, and gives up lost upstreams.
+
+use super::Proxy;
+use crate::loss::Reachability;
+use crate::table::TableUpdate;
+use std::collections::BTreeSet;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use twinsite_model::{State, UpstreamName};
+
+/// Number of unhealthy upstreams that one review checks without a change. A hung upstream is lost by time alone.
+const REVIEWED_IN_TURN: usize = 100;
+
+/// The unhealthy upstreams that the next review checks, as indices into the current table.
+#[derive(Debug, Default)]
+pub(super) struct ReviewQueue {
+    /// Upstreams whose verdict changed since the last review.
+    changed: BTreeSet<usize>,
+    /// The upstream with which the turn continues.
+    next: usize,
+}
+
+impl Proxy {
+    /// Locks the queue. The lock also serialises publications and reviews.
+    fn reviews(&self) -> MutexGuard<'_, ReviewQueue> {
+        self.inner.reviews.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Routes by this state from now on. Closes the tunnels to upstreams that are given up, so that their clients
+    /// reconnect and rejoin their rooms.
+    pub fn publish(&self, state: &State) {
+        let mut reviews = self.reviews();
+        let former = self.inner.table.load_full();
+        let TableUpdate { table, affected, is_rebuilt, affects_tls } =
+            former.updated(state, &self.inner.stats);
+        if affects_tls {
+            self.inner.tls.follow(&table);
+        }
+        let upstreams = || affected.iter().map(|index| &table.upstreams[*index]);
+        for upstream in upstreams() {
+            upstream.load.apply_verdict(state.verdict(&upstream.name), table.health.slow_start.0);
+        }
+        self.inner.table.store(Arc::new(table.clone()));
+        upstreams().for_each(|upstream| upstream.load.set_given_up(table.gives_up(upstream)));
+        if is_rebuilt {
+            let removed = former.upstreams.iter().filter(|upstream| table.upstream(&upstream.name).is_none());
+            removed.for_each(|upstream| upstream.load.set_given_up(true));
+            reviews.changed.clear();
+        }
+        reviews.changed.extend(affected);
+    }
+
+    /// Checks unhealthy upstreams against this node's probe results, and closes the tunnels to those that are gone or hung.
+    /// Call it several times a second, with the upstreams that were `probed` meanwhile.
+    pub fn review_upstreams<'a>(
+        &self,
+        probed: impl Iterator<Item = &'a UpstreamName>,
+        probes: impl Fn(&UpstreamName) -> Option<Reachability>,
+    ) {
+        let mut reviews = self.reviews();
+        let table = self.inner.table.load();
+        let mut due = std::mem::take(&mut reviews.changed);
+        due.extend(probed.filter_map(|name| Some(table.upstream(name)?.index)));
+        let in_turn = table.unhealthy.range(reviews.next..).chain(table.unhealthy.range(..reviews.next));
+        for (index, ()) in in_turn.take(REVIEWED_IN_TURN) {
+            due.insert(*index);
+            reviews.next = index + 1;
+        }
+        for index in due.into_iter().filter(|index| table.unhealthy.contains_key(index)) {
+            let upstream = &table.upstreams[index];
+            let was_lost = upstream.load.is_lost();
+            upstream.load.loss.review(probes(&upstream.name));
+            if upstream.load.is_lost() != was_lost {
+                upstream.load.set_given_up(table.gives_up(upstream));
+            }
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The upstreams of a route, grouped by verdict and site. Routes with the same upstreams share one set.
+
+use super::Upstream;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use twinsite_model::{SiteName, Verdict};
+
+/// An ordered set of upstreams, as indices into the table. A copy shares the tiers that it does not change.
+#[derive(Debug, Clone)]
+pub(super) struct UpstreamSet {
+    /// Position of each member in the route's list.
+    positions: Arc<BTreeMap<usize, usize>>,
+    /// Members by verdict and site, in the order of their positions. No entry is empty.
+    tiers: BTreeMap<Verdict, BTreeMap<SiteName, Arc<Vec<usize>>>>,
+    /// Whether the members have different weights.
+    pub(super) is_uneven: bool,
+}
+
+impl UpstreamSet {
+    pub(super) fn new(members: &[usize], upstreams: &[Upstream], verdicts: &[Verdict]) -> Self {
+        let positions = Arc::new(members.iter().copied().zip(0..).collect());
+        let is_uneven = members.windows(2).any(|pair| upstreams[pair[0]].weight != upstreams[pair[1]].weight);
+        let mut set = Self { positions, tiers: BTreeMap::new(), is_uneven };
+        for member in members {
+            set.tier_mut(verdicts[*member], &upstreams[*member].site).push(*member);
+        }
+        set
+    }
+
+    fn tier_mut(&mut self, verdict: Verdict, site: &SiteName) -> &mut Vec<usize> {
+        Arc::make_mut(self.tiers.entry(verdict).or_default().entry(site.clone()).or_default())
+    }
+
+    /// Moves a member to the tier of its new verdict.
+    pub(super) fn change_verdict(&mut self, upstream: &Upstream, from: Verdict, to: Verdict) {
+        let positions = Arc::clone(&self.positions);
+        let find =
+            |tier: &[usize]| tier.partition_point(|member| positions[member] < positions[&upstream.index]);
+        let former = self.tier_mut(from, &upstream.site);
+        former.remove(find(former));
+        let new = self.tier_mut(to, &upstream.site);
+        new.insert(find(new), upstream.index);
+        self.tiers.retain(|_, by_site| {
+            by_site.retain(|_, tier| !tier.is_empty());
+            !by_site.is_empty()
+        });
+    }
+
+    pub(super) fn contains(&self, index: usize) -> bool {
+        self.positions.contains_key(&index)
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = usize> {
+        self.positions.keys().copied()
+    }
+
+    /// Returns the members with a verdict, by site.
+    pub(super) fn with_verdict(&self, verdict: Verdict) -> Option<&BTreeMap<SiteName, Arc<Vec<usize>>>> {
+        self.tiers.get(&verdict)
+    }
+
+    /// Whether every member is unhealthy.
+    pub(super) fn is_all_bad(&self) -> bool {
+        self.tiers.keys().all(|verdict| *verdict == Verdict::Unhealthy)
+    }
+}
