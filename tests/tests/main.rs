@@ -36,6 +36,7 @@ mod rendered;
 mod reports;
 mod rooms;
 mod routed;
+mod scale;
 mod sentinel;
 mod sessions;
 mod shadow;

@@ -55,9 +55,18 @@ pub(crate) fn ended_children() -> io::Result<Duration> {
 
 /// Returns the proportional set size of these processes, in bytes.
 pub(crate) fn memory(processes: &BTreeSet<u32>) -> u64 {
+    memory_field(processes, "Pss:")
+}
+
+/// Returns the memory of these processes without mapped files, in bytes. It does not depend on other processes of the same program.
+pub(crate) fn anonymous_memory(processes: &BTreeSet<u32>) -> u64 {
+    memory_field(processes, "Anonymous:")
+}
+
+fn memory_field(processes: &BTreeSet<u32>, field: &str) -> u64 {
     let of = |pid: &u32| {
         let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
-        let line = text.lines().find_map(|line| line.strip_prefix("Pss:"))?;
+        let line = text.lines().find_map(|line| line.strip_prefix(field))?;
         line.split_whitespace().next()?.parse::<u64>().ok()
     };
     processes.iter().filter_map(of).sum::<u64>() * 1024

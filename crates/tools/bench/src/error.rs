@@ -23,6 +23,24 @@ pub(crate) enum BenchError {
     /// The report is incomplete.
     #[error("{0} of the measurements failed; see the lines above")]
     NotAll(u32),
+    /// An expected effect did not occur.
+    #[error("timed out waiting for {0}")]
+    TimedOut(String),
+    /// The cluster did not behave as required.
+    #[error("{0}")]
+    Unexpected(String),
+    /// A process of the cluster cannot be started or changed.
+    #[error(transparent)]
+    Process(#[from] twinsite_testbed::process::ProcessError),
+    /// The lab cannot be created.
+    #[error(transparent)]
+    Lab(#[from] twinsite_testbed::lab::LabError),
+    /// A call to the cluster failed.
+    #[error(transparent)]
+    Api(#[from] twinsite_api::ApiError),
+    /// A command to the cluster's Redis failed.
+    #[error("redis: {0}")]
+    Redis(#[from] redis::RedisError),
     /// Generating certificates failed.
     #[error(transparent)]
     Certificate(#[from] twinsite_certificates::IssuanceError),

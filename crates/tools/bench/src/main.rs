@@ -1,14 +1,21 @@
-//! `twinsite-bench`: compares the proxy with other proxies. See `OVERVIEW.md`.
+//! `twinsite-bench`: compares the proxy with other proxies, and measures clusters over size and time. See `OVERVIEW.md`.
 
 mod accounting;
 mod cases;
 mod error;
 mod load;
+mod plot;
 mod proxies;
 mod redis;
 mod report;
+mod results;
+mod rig;
+mod scale;
+mod soak;
 mod sockets;
 mod upstream;
+mod usage;
+mod year;
 
 use cases::{CASES, Generator, Programs, measure};
 use clap::{Parser, Subcommand};
@@ -21,7 +28,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 #[derive(Parser)]
-#[command(about = "Compare the twinsite proxy with nginx, HAProxy and Caddy on this machine")]
+#[command(about = "Benchmarks of twinsite on this machine")]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -33,6 +40,12 @@ enum Command {
     Proxy(Comparison),
     /// Compare Redis access paths: direct, through HAProxy, and through the endpoint
     Redis(redis::Comparison),
+    /// Measure clusters of growing size
+    Scale(scale::ScaleOptions),
+    /// Run a cluster in the lab with a fault each minute, and measure its resources; needs root
+    Soak(soak::SoakOptions),
+    /// Simulate a year's events in one day, and measure the resources
+    Year(year::YearOptions),
     /// Run the upstreams
     #[command(hide = true)]
     Upstream { addresses: Vec<SocketAddr> },
@@ -96,6 +109,9 @@ fn main() -> ExitCode {
     let ended = match Arguments::parse().command {
         Command::Proxy(comparison) => compare(&comparison),
         Command::Redis(comparison) => redis::compare(&comparison),
+        Command::Scale(options) => scale::run(&options),
+        Command::Soak(options) => soak::run(&options),
+        Command::Year(options) => year::run(&options),
         Command::Upstream { addresses } => upstream::serve(&addresses).map_err(BenchError::io("upstream")),
         Command::Echo { at, connections, bytes, seconds, tls } => {
             sockets::echo(at, tls, connections, bytes, Duration::from_secs(seconds))

@@ -1,9 +1,9 @@
-//! `cargo xtask bench`: compares twinsite with other programs, in the same run on the same machine.
+//! `cargo xtask bench`: measures twinsite. A comparison runs the other programs in the same run on the same machine.
 
 use crate::accept::{machine, revision};
 use crate::dist::{build_program, build_tool};
 use crate::prerequisites::{ensure, lab};
-use crate::results::{publish_table, reports};
+use crate::results::{publish_plots, publish_table, reports};
 use crate::run::{TaskError, describe, make_folder, output, run, settle_disk, write};
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,21 @@ pub enum Benchmark {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         options: Vec<String>,
     },
+    /// Measure clusters of growing size: upstreams, routes, floating IPs, edge nodes, rooms and connections.
+    /// Needs root, and takes about 25 minutes
+    Scale {
+        /// Options for `twinsite-bench scale`; see its --help
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        options: Vec<String>,
+    },
+    /// Measure memory, disk and descriptors in a lab with a fault each minute. Needs root, and takes two hours
+    Soak {
+        /// Options for `twinsite-bench soak`; see its --help
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        options: Vec<String>,
+    },
+    /// Measure memory and disk over a year's events, in one simulated day
+    Year,
 }
 
 /// `bench failover`.
@@ -93,7 +108,28 @@ pub fn measure(benchmark: &Benchmark) -> Result<(), TaskError> {
         Benchmark::Failover(arguments) => failover(arguments),
         Benchmark::Proxy { options } => proxy(options),
         Benchmark::Redis { options } => redis(options),
+        Benchmark::Scale { options } => clusters("scale", "Clusters of growing size", options),
+        Benchmark::Soak { options } => clusters("soak", "Two hours with a fault each minute", options),
+        Benchmark::Year => {
+            run(Command::new(build_tool("twinsite-bench")?).args(["year", "--keep"]).arg(reports()))?;
+            publish_plots("year", "A year's events", &machine())
+        }
     }
+}
+
+/// Runs a benchmark that starts real clusters. Only a run without options goes into the manual.
+fn clusters(name: &str, title: &str, options: &[String]) -> Result<(), TaskError> {
+    if !ensure("redis-server", "redis-server") {
+        return Err(TaskError::Failed(format!("bench {name} needs redis-server, which is missing")));
+    }
+    if options.is_empty() {
+        lab().map_err(|why| TaskError::Failed(format!("bench {name}: {why}")))?;
+    }
+    build_tool("twinsite-tools")?;
+    let twinsite = build_program(&[])?;
+    let mut command = Command::new(build_tool("twinsite-bench")?);
+    run(command.args([name, "--twinsite"]).arg(twinsite).args(options).arg("--keep").arg(reports()))?;
+    if options.is_empty() { publish_plots(name, title, &machine()) } else { Ok(()) }
 }
 
 fn proxy(options: &[String]) -> Result<(), TaskError> {

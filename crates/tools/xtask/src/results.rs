@@ -15,6 +15,18 @@ pub fn publish_table(name: &str) -> Result<(), TaskError> {
     write(&root().join("docs/benchmarks").join(&file), &read(&reports().join(&file))?)
 }
 
+/// Copies the table and the plots of a benchmark into the manual.
+pub fn publish_plots(name: &str, title: &str, machine: &str) -> Result<(), TaskError> {
+    let (manual, plots) = (root().join("docs/benchmarks"), format!("{name}.svg"));
+    let table = read(&reports().join(format!("{name}.md")))?;
+    let page = format!(
+        "# {title}\n\nMeasured on {machine}: `cargo xtask bench {name}`. [Limits](../limits.md#sizes-that-were-measured) \
+         has the method.\n\n{table}\n![The same figures as plots]({plots})\n"
+    );
+    write(&manual.join(format!("{name}.md")), &page)?;
+    write(&manual.join(&plots), &read(&reports().join(&plots))?)
+}
+
 /// Updates the row of one part in `docs/acceptance.md`.
 pub fn record(part: &str, passed: usize, total: usize, seconds: f64) -> Result<(), TaskError> {
     let path = root().join("docs/acceptance.md");

@@ -1,0 +1,41 @@
+//! The files of one benchmark: its figures as JSON, its table, and its plots.
+
+use crate::error::BenchError;
+use crate::plot::{self, Chart};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The place of the files. Without a folder, it has none.
+pub(crate) struct ResultFolder(Option<PathBuf>);
+
+impl ResultFolder {
+    pub(crate) fn new(folder: Option<&Path>, name: &str) -> Self {
+        Self(folder.map(|folder| folder.join(name)))
+    }
+
+    /// Returns the figures of an earlier run, if they can be read.
+    pub(crate) fn earlier<T: DeserializeOwned + Default>(&self) -> T {
+        let bytes = self.0.as_ref().and_then(|stem| fs::read(stem.with_extension("json")).ok());
+        bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    }
+
+    pub(crate) fn save(
+        &self,
+        figures: &impl Serialize,
+        table: &str,
+        charts: &[Vec<Chart>],
+    ) -> Result<(), BenchError> {
+        let Some(stem) = &self.0 else { return Ok(()) };
+        let json = serde_json::to_string_pretty(figures)
+            .map_err(|error| BenchError::io("the report")(error.into()))?;
+        for (extension, text) in [("json", &*json), ("md", table), ("svg", &plot::svg(charts))] {
+            let path = stem.with_extension(extension);
+            let written =
+                path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, text));
+            written.map_err(BenchError::io(path.display().to_string()))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,216 @@
+//! A cluster of real processes with an API client, for the benchmarks of size and time.
+
+use crate::accounting;
+use crate::error::BenchError;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+use twinsite_api::{Client, ClientOptions, ClientTls, v1};
+use twinsite_host::identity::server_name;
+use twinsite_model::spec::to_json;
+use twinsite_model::{ClusterSpec, MoveKind, NodeName, Profile};
+use twinsite_testbed::lab::LabNetwork;
+use twinsite_testbed::layout::{ClusterShape, Layout, METRICS_PORT, NetworkMode, NodeLayout, StoreChoice};
+use twinsite_testbed::load::http;
+use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher, ProcessName};
+
+/// Timeout for any expected effect.
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(90);
+/// Timeout of one request.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A running cluster with the timings `wan` and its own Redis.
+pub(crate) struct Rig {
+    pub(crate) cluster: Cluster,
+    pub(crate) api: Client,
+    /// The last specification that was applied.
+    pub(crate) spec: ClusterSpec,
+    /// Number of processes that ended without a fault.
+    pub(crate) ended: usize,
+}
+
+/// Starts a cluster, runs `work` on it and stops it. Uses its own thread, because a lab changes the thread's network.
+pub(crate) fn with_rig<T: Send>(
+    twinsite: &Path,
+    network: NetworkMode,
+    shape: &ClusterShape,
+    work: impl AsyncFnOnce(&mut Rig) -> Result<T, BenchError> + Send,
+) -> Result<T, BenchError> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
+    let run = || {
+        let layout = Layout::on(network, 0, Profile::Wan, shape, StoreChoice::OwnRedis);
+        let lab = (network == NetworkMode::Lab).then(|| LabNetwork::up(&layout)).transpose()?;
+        lab.iter().try_for_each(|lab| lab.enter())?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(BenchError::io("the runtime"))?.block_on(async {
+            let mut rig = Rig::start(twinsite, shape, lab).await?;
+            let result = work(&mut rig).await;
+            if result.is_err() {
+                rig.keep_logs();
+            }
+            rig.cluster.stop().await;
+            result
+        })
+    };
+    std::thread::scope(|scope| scope.spawn(run).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Polls until `is_done`, and returns the time that it took.
+pub(crate) async fn wait_until(
+    what: &str,
+    pause: Duration,
+    mut is_done: impl AsyncFnMut() -> bool,
+) -> Result<Duration, BenchError> {
+    let began = Instant::now();
+    while !is_done().await {
+        if began.elapsed() > EFFECT_TIMEOUT {
+            return Err(BenchError::TimedOut(what.to_owned()));
+        }
+        sleep(pause).await;
+    }
+    Ok(began.elapsed())
+}
+
+/// Opens a WebSocket in a room. It reads only the start of the response, so that a client needs no buffer.
+pub(crate) async fn join_room(from: IpAddr, at: SocketAddr, room: &str, peer: usize) -> Option<TcpStream> {
+    let mut stream = http::connect(from, at, REQUEST_TIMEOUT).await.ok()?;
+    let request = format!(
+        "GET /socket.io/?EIO=4&transport=websocket&roomId={room}&peerId=p{peer} HTTP/1.1\r\nhost: {at}\r\n\
+         connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut status = [0; 12];
+    tokio::time::timeout(REQUEST_TIMEOUT, stream.read_exact(&mut status)).await.ok()?.ok()?;
+    (status == *b"HTTP/1.1 101").then_some(stream)
+}
+
+impl Rig {
+    async fn start(
+        twinsite: &Path,
+        shape: &ClusterShape,
+        lab: Option<Arc<LabNetwork>>,
+    ) -> Result<Self, BenchError> {
+        let twinsite = std::path::absolute(twinsite).map_err(BenchError::io("--twinsite"))?;
+        let options = ClusterOptions {
+            launcher: Launcher::new(twinsite),
+            directory: None,
+            profile: Profile::Wan,
+            shape: shape.clone(),
+            store: StoreChoice::OwnRedis,
+            lab,
+        };
+        let cluster = Cluster::start(options, &mut |_| ()).await?;
+        let read = |name: &str| std::fs::read(cluster.directory().join(name)).map_err(BenchError::io(name));
+        let tls = ClientTls { ca: read("ca.pem")?, cert: read("operator.pem")?, key: read("operator.key")? };
+        let layout = cluster.layout();
+        let endpoints =
+            layout.nodes.iter().filter(|node| node.kind.votes()).map(|node| layout.api(node)).collect();
+        let api = Client::new(ClientOptions::new(endpoints, tls, server_name(&layout.cluster)))?;
+        Ok(Self { spec: layout.spec(), cluster, api, ended: 0 })
+    }
+
+    /// Copies the logs to a folder that outlives the cluster.
+    fn keep_logs(&self) {
+        let Ok(folder) =
+            tempfile::Builder::new().prefix("twinsite-bench-").tempdir().map(tempfile::TempDir::keep)
+        else {
+            return;
+        };
+        for log in self.cluster.logs() {
+            std::fs::write(folder.join(log.name), log.end).ok();
+        }
+        anstream::eprintln!("  the logs are in {}", folder.display());
+    }
+
+    /// Returns the nodes that vote.
+    pub(crate) fn voters(&self) -> Vec<NodeLayout> {
+        self.cluster.layout().nodes.iter().filter(|node| node.kind.votes()).cloned().collect()
+    }
+
+    /// Returns the process of a node, if it runs.
+    pub(crate) fn process(&self, node: &NodeName) -> BTreeSet<u32> {
+        self.cluster.pids().of(&ProcessName::Node(node.clone())).into_iter().collect()
+    }
+
+    /// Returns the CPU time of each node so far.
+    pub(crate) fn cpu_times(&self) -> Vec<Duration> {
+        self.cluster
+            .layout()
+            .nodes
+            .iter()
+            .map(|node| accounting::cpu_time(&self.process(&node.name)))
+            .collect()
+    }
+
+    pub(crate) async fn state(&self) -> Result<v1::State, BenchError> {
+        Ok(self.api.state().await?.state.unwrap_or_default())
+    }
+
+    /// Returns the owner of the first floating IP.
+    pub(crate) async fn owner(&self) -> Result<NodeName, BenchError> {
+        let owner =
+            self.state().await?.floating_ips.into_iter().find_map(|ip| ip.owner?.node_name.parse().ok());
+        owner.ok_or_else(|| BenchError::TimedOut("an owner".to_owned()))
+    }
+
+    /// Applies a changed specification, and returns the time until it is committed.
+    pub(crate) async fn apply(
+        &mut self,
+        change: impl FnOnce(&mut ClusterSpec),
+    ) -> Result<Duration, BenchError> {
+        change(&mut self.spec);
+        let json = String::from_utf8_lossy(&to_json(&self.spec)).into_owned();
+        let began = Instant::now();
+        self.api.apply_spec(json, None).await?;
+        Ok(began.elapsed())
+    }
+
+    /// Moves a floating IP to a node, and waits for the end of the move.
+    pub(crate) async fn move_ip(&self, kind: MoveKind, ip: &str, to: &NodeName) -> Result<(), BenchError> {
+        let to = Some(v1::r#move::To::Node(to.to_string()));
+        let receipt = self
+            .api
+            .move_ip(kind, v1::Move { floating_ip: ip.to_owned(), to, ..v1::Move::default() })
+            .await?;
+        let Some(id) = receipt.operation else { return Ok(()) };
+        let has_ended = async || self.api.operation(id).await.is_ok_and(|operation| operation.ended_ms > 0);
+        wait_until("the end of a move", Duration::from_millis(20), has_ended).await.map(drop)
+    }
+
+    /// Waits until a node reports that it is ready.
+    pub(crate) async fn wait_ready(&self, node: &NodeLayout) -> Result<Duration, BenchError> {
+        let (client, at) = (self.cluster.layout().client(0), SocketAddr::new(node.ip, METRICS_PORT));
+        let is_ready = async || {
+            http::get_once(client, at, "/ready", REQUEST_TIMEOUT).await.is_ok_and(|page| page.status == 200)
+        };
+        wait_until(&format!("{} to be ready", node.name), Duration::from_millis(20), is_ready).await
+    }
+
+    /// Waits until every upstream has a verdict, every floating IP an owner, and no move runs. Restarts ended processes.
+    pub(crate) async fn settle(&mut self) -> Result<v1::State, BenchError> {
+        let mut last = v1::State::default();
+        let is_settled = async || {
+            self.ended += self.cluster.tend().map_or(0, |restarted| restarted.len());
+            let began = Instant::now();
+            last = self.state().await.unwrap_or_default();
+            let is_served = |ip: &v1::FloatingIpState| ip.owner.is_some() && ip.operation.is_none();
+            let is_settled = last.floating_ips.len() == self.spec.floating_ips.len()
+                && last.floating_ips.iter().all(is_served)
+                && last.upstreams.iter().all(|upstream| upstream.verdict() != v1::Verdict::Unknown);
+            if !is_settled {
+                sleep(began.elapsed() * 10).await; // a large state is expensive to read
+            }
+            is_settled
+        };
+        wait_until("the cluster to settle", Duration::from_millis(100), is_settled).await?;
+        Ok(last)
+    }
+}

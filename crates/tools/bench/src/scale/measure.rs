@@ -1,0 +1,177 @@
+//! Measures a cluster of one size.
+
+use super::series::Series;
+use super::takeover::{self, OwnerFault, Takeover};
+use crate::accounting;
+use crate::error::BenchError;
+use crate::rig::{Rig, join_room, wait_until};
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use std::time::{Duration, Instant};
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+use twinsite_model::{NodeName, RoomKey};
+use twinsite_testbed::process::ProcessName;
+
+/// Time over which the idle cluster is measured.
+pub(super) const IDLE: Duration = Duration::from_secs(8);
+/// Number of specifications and of kills, of which the median counts.
+const ROUNDS: usize = 3;
+/// Number of WebSockets in a room.
+const ROOM_SIZE: usize = 10;
+
+/// The figures of one size. Zero stands for a figure that does not apply.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct ScaleRow {
+    pub(super) series: Series,
+    pub(super) size: usize,
+    pub(super) apply_ms: f64,
+    pub(super) decide_ms: f64,
+    /// Time from a kill until every address responds.
+    pub(super) killed_ms: f64,
+    /// Longest time from the first address until the last, in any takeover.
+    pub(super) spread_ms: f64,
+    /// Time from a freeze until every address responds.
+    pub(super) frozen_ms: f64,
+    pub(super) start_ms: f64,
+    /// Use of a core by the busiest node.
+    pub(super) cpu_percent: f64,
+    /// Memory of the largest node, without the program's file.
+    pub(super) memory_mb: f64,
+    pub(super) traffic_kb_per_second: f64,
+}
+
+pub(super) async fn measure(rig: &mut Rig, series: Series, size: usize) -> Result<ScaleRow, BenchError> {
+    rig.settle().await?;
+    let mut applied = Vec::new();
+    rig.apply(|spec| series.grow(spec, size)).await?;
+    rig.settle().await?;
+    for _ in 0..ROUNDS {
+        applied.push(rig.apply(|spec| spec.policy.pause_default.0 += Duration::from_secs(1)).await?);
+    }
+    if series == Series::Rooms {
+        fill_redis(rig, size).await?;
+    }
+    let mut owner = takeover::gather(rig).await?;
+    let sockets = if series == Series::Connections { size } else { 0 };
+    let mut open = open_sockets(rig, sockets).await?;
+    sleep(IDLE / 4).await;
+    let (began, cpu, bytes) = (Instant::now(), rig.cpu_times(), rig.cluster.bytes_between_sites());
+    sleep(IDLE).await;
+    let seconds = began.elapsed().as_secs_f64();
+    let busiest =
+        rig.cpu_times().into_iter().zip(cpu).map(|(after, before)| after.saturating_sub(before)).max();
+    let traffic = (rig.cluster.bytes_between_sites() - bytes) as f64 / seconds;
+    let nodes = rig.cluster.layout().nodes.iter();
+    let memory = nodes.map(|node| accounting::anonymous_memory(&rig.process(&node.name))).max();
+    let mut takeovers = Vec::new();
+    for fault in [OwnerFault::Killed; ROUNDS].into_iter().chain([OwnerFault::Frozen]) {
+        if !takeovers.is_empty() {
+            owner = takeover::gather(rig).await?;
+            drop(open);
+            open = open_sockets(rig, sockets).await?;
+        }
+        wait_for_leader_elsewhere(rig, &owner).await?;
+        let takeover = takeover::measure(rig, &owner, fault).await?;
+        anstream::eprintln!("  {fault:?}: {takeover:.0?}");
+        takeovers.push(takeover);
+    }
+    sleep(Duration::from_millis(1_100)).await; // an ended process is noticed after a second
+    rig.settle().await?;
+    if rig.ended > 0 {
+        return Err(BenchError::Unexpected(format!("{} processes ended without a fault", rig.ended)));
+    }
+    let killed = |time: fn(&Takeover) -> Duration| median(takeovers[..ROUNDS].iter().map(time).collect());
+    Ok(ScaleRow {
+        series,
+        size,
+        apply_ms: median(applied),
+        decide_ms: killed(|takeover| takeover.decided),
+        killed_ms: killed(|takeover| takeover.all),
+        spread_ms: takeovers
+            .iter()
+            .map(|it| it.all.saturating_sub(it.first).as_secs_f64() * 1e3)
+            .fold(0.0, f64::max),
+        frozen_ms: takeovers[ROUNDS].all.as_secs_f64() * 1e3,
+        start_ms: killed(|takeover| takeover.start),
+        cpu_percent: busiest.unwrap_or_default().as_secs_f64() / seconds * 100.0,
+        memory_mb: memory.unwrap_or_default() as f64 / 1e6,
+        traffic_kb_per_second: traffic / 1e3,
+    })
+}
+
+/// Returns the median in milliseconds.
+fn median(mut times: Vec<Duration>) -> f64 {
+    times.sort_unstable();
+    times[times.len() / 2].as_secs_f64() * 1e3
+}
+
+/// Moves the leadership to the other site, as the cluster does by itself after a while.
+async fn wait_for_leader_elsewhere(rig: &Rig, owner: &NodeName) -> Result<(), BenchError> {
+    let layout = rig.cluster.layout();
+    let site = layout.node(owner).map(|node| &node.site);
+    let elsewhere: Vec<_> = rig.voters().into_iter().filter(|node| Some(&node.site) != site).collect();
+    let leads_elsewhere = async || {
+        let leader = rig.api.state().await.ok().and_then(|state| state.health?.leader);
+        elsewhere.iter().any(|node| Some(node.id.0) == leader) || {
+            rig.api.transfer_leadership(elsewhere[0].id).await.ok();
+            // A new leader waits a lease before it trusts a release of its own.
+            sleep(rig.spec.timing().wait()).await;
+            false
+        }
+    };
+    wait_until("a leader at the other site", Duration::from_millis(100), leads_elsewhere).await.map(drop)
+}
+
+async fn open_sockets(rig: &Rig, count: usize) -> Result<Vec<TcpStream>, BenchError> {
+    let layout = rig.cluster.layout();
+    let join = async |number: usize| {
+        join_room(layout.client(number), layout.floating, &format!("room-{}", number / ROOM_SIZE), number)
+            .await
+    };
+    let open: Vec<_> = stream::iter(0..count)
+        .map(join)
+        .buffer_unordered(32)
+        .filter_map(async |socket| socket)
+        .collect()
+        .await;
+    if open.len() < count {
+        return Err(BenchError::Unexpected(format!("only {} of {count} WebSockets opened", open.len())));
+    }
+    Ok(open)
+}
+
+/// Stores pinned rooms, and restarts each node so that it loads them.
+async fn fill_redis(rig: &mut Rig, rooms: usize) -> Result<(), BenchError> {
+    let layout = rig.cluster.layout().clone();
+    let client = redis::Client::open(layout.redis_url().unwrap_or_default())?;
+    let mut connection = client.get_multiplexed_async_connection().await?;
+    let prefix = format!("twinsite:{{{}}}:pin:", layout.cluster);
+    // A node writes the first pin, so that the copies have the real format.
+    let _socket = join_room(layout.client(0), layout.floating, "first", 0).await;
+    let keys: Vec<String> = redis::cmd("KEYS").arg(format!("{prefix}*")).query_async(&mut connection).await?;
+    let pin: String = redis::cmd("GET").arg(keys.first()).query_async(&mut connection).await?;
+    for first in (0..rooms).step_by(10_000) {
+        let mut command = redis::cmd("MSET");
+        for number in first..rooms.min(first + 10_000) {
+            let room = RoomKey(
+                (number as u128).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835).to_be_bytes(),
+            );
+            command.arg(format!("{prefix}{room}")).arg(&pin);
+        }
+        command.exec_async(&mut connection).await?;
+    }
+    for node in rig.voters() {
+        let process = ProcessName::Node(node.name.clone());
+        rig.cluster.terminate(&process).await?;
+        rig.cluster.start_process(&process)?;
+        rig.wait_ready(&node).await?;
+    }
+    // The nodes load in the background, and are idle afterwards.
+    let is_quiet = async || {
+        let before: Duration = rig.cpu_times().into_iter().sum();
+        sleep(Duration::from_millis(500)).await;
+        rig.cpu_times().into_iter().sum::<Duration>().saturating_sub(before) < Duration::from_millis(150)
+    };
+    wait_until("the nodes to load the rooms", Duration::ZERO, is_quiet).await.map(drop)
+}

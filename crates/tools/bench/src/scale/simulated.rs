@@ -1,0 +1,33 @@
+//! Measures a simulated cluster with many edge nodes.
+
+use super::measure::{IDLE, ScaleRow};
+use super::series::Series;
+use crate::accounting;
+use crate::error::BenchError;
+use twinsite_sim::cluster::simulate_edges;
+
+/// Number of voters beside the edge nodes.
+const VOTERS: usize = 5;
+
+/// Times are simulated. Processor time and memory are those of this process, divided by the nodes.
+pub(super) fn measure(edges: usize) -> Result<ScaleRow, BenchError> {
+    let (me, mut samples) = ([std::process::id()].into(), Vec::new());
+    let count =
+        u16::try_from(edges).map_err(|_| BenchError::Unexpected(format!("{edges} nodes are too many")))?;
+    let observe = || samples.push((accounting::cpu_time(&me), accounting::anonymous_memory(&me)));
+    let times = simulate_edges(count, IDLE, observe).map_err(BenchError::Unexpected)?;
+    let ((before, _), (after, memory), nodes) = (samples[0], samples[1], (edges + VOTERS) as f64);
+    Ok(ScaleRow {
+        series: Series::SimulatedEdges,
+        size: edges,
+        killed_ms: times.takeover.as_secs_f64() * 1e3,
+        start_ms: times.start.as_secs_f64() * 1e3,
+        cpu_percent: after.saturating_sub(before).div_duration_f64(IDLE) * 100.0 / nodes,
+        memory_mb: memory as f64 / 1e6 / nodes,
+        apply_ms: 0.0,
+        decide_ms: 0.0,
+        spread_ms: 0.0,
+        frozen_ms: 0.0,
+        traffic_kb_per_second: 0.0,
+    })
+}
