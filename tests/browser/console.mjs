@@ -213,7 +213,8 @@ const steps = {
     Object.values(setup.pids).slice(0, 2).forEach((pid) => process.kill(pid, "SIGKILL"));
     await headline(page, "No quorum");
     await page.getByText("twinsite recover").waitFor();
-    assert.ok(await page.getByRole("button", { name: "Switch over…" }).isDisabled());
+    // A move may have begun between the two kills.
+    assert.ok(await page.getByRole("button", { name: /^(Switch over|Abort the move)…$/ }).isDisabled());
     await inspect(page, "no-quorum");
   },
 };

@@ -5,15 +5,16 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use twinsite_model::spec::validate::{FLOATING_IPS_MAX, NODES, SPEC_BYTES_MAX, UPSTREAMS_MAX};
-use twinsite_model::spec::{self, FloatingIpSpec, HumanDuration, UpstreamSpec};
+use twinsite_model::spec::{self, AnnounceMode, FloatingIpSpec, HumanDuration, UpstreamSpec};
 use twinsite_model::{ClusterSpec, Profile};
-use twinsite_testbed::layout::StoreChoice;
+use twinsite_testbed::layout::{ClusterShape, StoreChoice};
 use twinsite_tests::{TestCluster, all_are_reporting, owner, retry};
 
 const SOON: Duration = Duration::from_secs(90);
 
 async fn grown_cluster(grow: impl FnOnce(&mut ClusterSpec)) -> TestCluster {
-    let lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
+    let shape = ClusterShape { announce: AnnounceMode::Site, ..ClusterShape::default() };
+    let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
     let (mut spec, file) = (lab.cluster.layout().spec(), lab.cluster.directory().join("grown.toml"));
     grow(&mut spec);
     fs::write(&file, spec::to_toml(&spec).unwrap()).unwrap();
