@@ -33,7 +33,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             if self.raft.trigger().purge_log(applied.unwrap_or_default().0).await.is_err() {
                 return;
             }
-            // Replication may delay the purge. Until then, the size says nothing new.
+            // Replication may delay the purge. The size stays above the limit until then.
             drop(status.wait_for(|now| now.stopped.is_some() || now.purged >= applied).await);
             purged = applied;
         }

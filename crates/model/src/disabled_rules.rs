@@ -40,7 +40,7 @@ pub enum DisabledRule {
     HoldBeforeGuardian,
     /// Membership reconciler: does not finish a membership change that an earlier leader left half done.
     HalfDoneChangeStays,
-    /// Reporter: does not resend its health votes to a new leader.
+    /// Reporter: does not resend its health votes, after a loss or to a new leader.
     OpinionsToldOnce,
     /// Controller: treats a recalled provider call as finished immediately.
     ProviderCallNotAwaited,

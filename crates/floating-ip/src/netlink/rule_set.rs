@@ -74,7 +74,7 @@ impl RuleSet {
         Ok(self.period)
     }
 
-    /// Applies the changes. They must change something, because an empty transaction keeps the generation.
+    /// Applies the changes. At least one must have an effect, because an empty transaction keeps the generation.
     pub(super) fn commit(&mut self, changes: Vec<Change>) -> io::Result<()> {
         nftables::commit(&mut self.line, None, changes)?;
         self.advance();

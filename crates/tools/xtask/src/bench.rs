@@ -28,7 +28,7 @@ pub enum Benchmark {
         options: Vec<String>,
     },
     /// Measure clusters of growing size: upstreams, routes, floating IPs, edge nodes, rooms and connections.
-    /// Needs root, and takes about 25 minutes
+    /// Needs root, and takes about 20 minutes after the build
     Scale {
         /// Options for `twinsite-bench scale`; see its --help
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

@@ -106,7 +106,7 @@ fn median(mut times: Vec<Duration>) -> f64 {
     times[times.len() / 2].as_secs_f64() * 1e3
 }
 
-/// Moves the leadership to the other site, as the cluster does by itself after a while.
+/// Moves the leadership to the other site, where the controller would also place it.
 async fn wait_for_leader_elsewhere(rig: &Rig, owner: &NodeName) -> Result<(), BenchError> {
     let layout = rig.cluster.layout();
     let site = layout.node(owner).map(|node| &node.site);

@@ -31,7 +31,7 @@ struct WatchRecords {
 }
 
 impl Watches {
-    /// Returns watches that record nothing.
+    /// Returns watches without a history.
     pub(super) fn without_records() -> Self {
         Self(Arc::new(Mutex::new(WatchRecords { is_off: true, ..WatchRecords::default() })))
     }
