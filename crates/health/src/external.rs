@@ -19,6 +19,8 @@ const SILENCE_FACTOR: u32 = 4;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The shortest pause between checks of the other ports.
 const OTHER_PORTS_PAUSE: Duration = Duration::from_secs(1);
+/// Time for each address in a round of probes. Many addresses thus lengthen the round, and do not raise the load.
+const TIME_PER_ADDRESS: Duration = Duration::from_millis(20);
 /// The page at which every node identifies itself.
 const WHO_PATH: &str = "/.well-known/twinsite";
 
@@ -74,12 +76,38 @@ struct ProbeConfig {
     address: SocketAddr,
     /// The other ports, which only have to accept a connection.
     others: Vec<u16>,
+    pace: ProbePace,
+}
+
+/// The timing of the probes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProbePace {
+    /// Interval while the address responds.
     interval: Duration,
+    /// Interval while it is silent.
+    silent_interval: Duration,
     timeout: Duration,
 }
 
+impl ProbePace {
+    /// Returns the timing for a lease.
+    pub fn of_lease(lease: Duration) -> Self {
+        let interval = (lease / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
+        let timeout = (lease / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
+        Self { interval, silent_interval: interval / SILENCE_FACTOR, timeout }
+    }
+
+    /// Limits the rate of the probes of this many responding addresses. Silent ones keep their pace, so that a brief
+    /// silence is corrected before it causes a move.
+    #[must_use]
+    pub fn shared_by(self, addresses: usize) -> Self {
+        let round = TIME_PER_ADDRESS.saturating_mul(u32::try_from(addresses).unwrap_or(u32::MAX));
+        Self { interval: self.interval.max(round), ..self }
+    }
+}
+
 struct ProbeHandle {
-    pace: ProbeConfig,
+    config: ProbeConfig,
     soon: Arc<Notify>,
     _stop: DropGuard,
 }
@@ -95,16 +123,11 @@ impl ExternalProber {
     }
 
     /// Replaces the targets and the timing.
-    pub fn configure(
-        &self,
-        interval: Duration,
-        timeout: Duration,
-        targets: Vec<(FloatingIpName, SocketAddr, Vec<u16>)>,
-    ) {
+    pub fn configure(&self, pace: ProbePace, targets: Vec<(FloatingIpName, SocketAddr, Vec<u16>)>) {
         let mut running = self.running();
-        let pace = |(ip, address, others)| (ip, ProbeConfig { address, others, interval, timeout });
-        let wanted: BTreeMap<_, _> = targets.into_iter().map(pace).collect();
-        running.retain(|ip, probe| wanted.get(ip) == Some(&probe.pace));
+        let config = |(ip, address, others)| (ip, ProbeConfig { address, others, pace });
+        let wanted: BTreeMap<_, _> = targets.into_iter().map(config).collect();
+        running.retain(|ip, probe| wanted.get(ip) == Some(&probe.config));
         self.answers.send_if_modified(|answers| {
             let outdated = answers.keys().any(|ip| !running.contains_key(ip));
             if outdated {
@@ -112,21 +135,21 @@ impl ExternalProber {
             }
             outdated
         });
-        for (ip, pace) in wanted {
+        for (ip, config) in wanted {
             if running.contains_key(&ip) {
                 continue;
             }
             let (stop, soon) = (CancellationToken::new(), Arc::new(Notify::new()));
             let work = probe(
                 ip.clone(),
-                pace.clone(),
+                config.clone(),
                 Arc::clone(&self.connector),
                 self.answers.clone(),
                 Arc::clone(&soon),
             );
             let stopped = stop.clone();
             tokio::spawn(async move { stopped.run_until_cancelled(work).await });
-            running.insert(ip, ProbeHandle { pace, soon, _stop: stop.drop_guard() });
+            running.insert(ip, ProbeHandle { config, soon, _stop: stop.drop_guard() });
         }
     }
 
@@ -149,7 +172,7 @@ impl ExternalProber {
 
 async fn probe(
     ip: FloatingIpName,
-    pace: ProbeConfig,
+    config: ProbeConfig,
     connector: Arc<Connector>,
     answers: watch::Sender<ExternalProbeResults>,
     soon: Arc<Notify>,
@@ -157,10 +180,10 @@ async fn probe(
     let (mut others_due, mut closed) = (Instant::now(), None);
     loop {
         let began = Instant::now();
-        let mut answer = ask(&connector, &pace).await;
+        let mut answer = ask(&connector, &config).await;
         if matches!(answer, ExternalProbeResult::Answered { .. }) {
             if began >= others_due {
-                closed = closed_port(&connector, &pace).await;
+                closed = closed_port(&connector, &config).await;
                 others_due = began + OTHER_PORTS_PAUSE;
             }
             answer = closed.clone().unwrap_or(answer);
@@ -173,7 +196,7 @@ async fn probe(
             }
             changed
         });
-        let every = if silent { pace.interval / SILENCE_FACTOR } else { pace.interval };
+        let every = if silent { config.pace.silent_interval } else { config.pace.interval };
         let pause = every.max(PAUSE_MIN).saturating_sub(began.elapsed()).max(PAUSE_MIN);
         tokio::select! {
             () = sleep(pause) => {}
@@ -183,10 +206,10 @@ async fn probe(
 }
 
 /// Returns a silent result for the first other port that rejects a connection.
-async fn closed_port(connector: &Connector, pace: &ProbeConfig) -> Option<ExternalProbeResult> {
-    for port in &pace.others {
-        let target = ConnectTarget::cleartext(SocketAddr::new(pace.address.ip(), *port).to_string());
-        if let Err(error) = connector.connect(&target, Purpose::Requests, pace.timeout).await {
+async fn closed_port(connector: &Connector, config: &ProbeConfig) -> Option<ExternalProbeResult> {
+    for port in &config.others {
+        let target = ConnectTarget::cleartext(SocketAddr::new(config.address.ip(), *port).to_string());
+        if let Err(error) = connector.connect(&target, Purpose::Requests, config.pace.timeout).await {
             return Some(ExternalProbeResult::Silent {
                 port: Some(*port),
                 detail: format!("port {port}: {error}"),
@@ -196,15 +219,15 @@ async fn closed_port(connector: &Connector, pace: &ProbeConfig) -> Option<Extern
     None
 }
 
-async fn ask(connector: &Connector, pace: &ProbeConfig) -> ExternalProbeResult {
-    let port = Some(pace.address.port());
+async fn ask(connector: &Connector, config: &ProbeConfig) -> ExternalProbeResult {
+    let port = Some(config.address.port());
     let trace = (http::HeaderName::from_static("x-twinsite-trace"), HeaderValue::from_static("1"));
     match get(
         connector,
-        &ConnectTarget::cleartext(pace.address.to_string()),
+        &ConnectTarget::cleartext(config.address.to_string()),
         WHO_PATH,
         &[trace],
-        pace.timeout,
+        config.pace.timeout,
     )
     .await
     {
@@ -233,6 +256,13 @@ fn parse_identity(body: &[u8]) -> Option<ExternalProbeResult> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_addresses_lengthen_only_the_interval_of_responding_ones() {
+        let pace = ProbePace::of_lease(Duration::from_secs(3));
+        assert_eq!(pace.shared_by(37), pace);
+        assert_eq!(pace.shared_by(100), ProbePace { interval: Duration::from_secs(2), ..pace });
+    }
 
     #[test]
     fn parses_only_a_complete_node_identity() {

@@ -16,6 +16,6 @@ mod rise_fall;
 mod upstream;
 
 pub use announced::{AnnouncedPage, AnnouncementPoller};
-pub use external::{ExternalProbeResult, ExternalProbeResults, ExternalProber};
+pub use external::{ExternalProbeResult, ExternalProbeResults, ExternalProber, ProbePace};
 pub use media::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media};
 pub use upstream::{HealthStatus, HealthStatuses, UpstreamProbes, UpstreamTarget};

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -31,6 +31,8 @@ const FREE_EVERY: Duration = Duration::from_millis(1);
 const FREE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between attempts to remove an address.
 const CLEAR_EVERY: Duration = Duration::from_millis(100);
+/// Number of addresses that are removed concurrently. Each thread is costly, because its whole stack is locked in memory.
+const CLEAR_THREADS: usize = 2;
 /// Time for a process watched by an earlier guardian to connect to this one. The node retries every few tens
 /// of milliseconds.
 const FOUND_AGAIN_TIMEOUT: Duration = Duration::from_millis(250);
@@ -326,13 +328,13 @@ async fn next(line: &mut Option<FrameReader>) -> io::Result<Option<Frame>> {
 
 /// Reports each address of an exited process as soon as it is free. The addresses are checked concurrently.
 async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, keeper: &GuardianContext) {
-    let mut freed = JoinSet::new();
+    let (mut freed, threads) = (JoinSet::new(), Arc::new(Semaphore::new(CLEAR_THREADS)));
     for HeldAddress { ip, addresses, interface, token } in held {
-        let releases = Arc::clone(&keeper.releases);
+        let (releases, threads) = (Arc::clone(&keeper.releases), Arc::clone(&threads));
         freed.spawn(async move {
             match interface {
                 None => all_free(&addresses).await,
-                Some(interface) => cleared(&ip, &addresses, &interface).await,
+                Some(interface) => cleared(&ip, &addresses, &interface, &threads).await,
             }
             releases.ended(EndedToken { ip, token, incarnation });
         });
@@ -342,13 +344,20 @@ async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, keeper: &Guar
 }
 
 /// Removes an abandoned address from its interface. The kernel already blocks its traffic, or will in a moment.
-async fn cleared(ip: &FloatingIpName, addresses: &[SocketAddr], interface: &InterfaceName) {
+async fn cleared(
+    ip: &FloatingIpName,
+    addresses: &[SocketAddr],
+    interface: &InterfaceName,
+    threads: &Semaphore,
+) {
     let Some(address) = addresses.first().map(SocketAddr::ip) else { return };
     let mut last_error = None;
     loop {
         let (name, interface) = (ip.clone(), interface.clone());
+        let thread = threads.acquire().await;
         // The call may block in the kernel, and other processes must be watched meanwhile.
         let cleared = tokio::task::spawn_blocking(move || netlink::clear(&name, address, &interface)).await;
+        drop(thread);
         let error = match cleared {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),

@@ -5,10 +5,10 @@
 //! The frames are built here. The firewall rules drop them like any other traffic while the address is
 //! blocked. For IPv4 that happens at the interface, since Linux 5.16; IPv6 frames pass through the kernel.
 
-use super::address::Interface;
+use super::address::{AddressHandle, Interface};
+use super::arp_socket::ArpSubscription;
 use super::conflict::ConflictDetector;
 use super::tickle::{StaleConnections, TickleSender};
-use pnet_datalink::{Channel, ChannelType, Config, NetworkInterface};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -27,10 +27,11 @@ const BURST: [Duration; 5] = [
 ];
 /// Interval between later announcements.
 const AGAIN: Duration = Duration::from_secs(30);
-/// Interval between checks that the address is still held.
+/// Interval between two rounds of work, while tickle ACKs or probes are pending.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
+/// The same interval at other times.
+const IDLE_LOOK_EVERY: Duration = Duration::from_millis(250);
 
-const BROADCAST: [u8; 6] = [0xff; 6];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 /// The Override flag: the receiver replaces its cached entry.
@@ -68,7 +69,7 @@ impl AddressAnnouncer {
     /// `Some(false)`, and stops at `None`. `orphans` lists the connections of earlier owners. `conflicting_host`
     /// receives the conflicting host, or `None` if there is none.
     pub(super) fn run(
-        self,
+        mut self,
         is_unblocked: impl Fn() -> Option<bool>,
         orphans: StaleConnections,
         stranger: impl Fn(Option<HardwareAddress>),
@@ -81,6 +82,10 @@ impl AddressAnnouncer {
             BURST.into_iter().chain((1..).map(|times| BURST[BURST.len() - 1] + AGAIN * times)).peekable();
         while let Some(unblocked) = is_unblocked() {
             let is_due = unblocked && due.next_if(|due| began.elapsed() >= *due).is_some();
+            // The first announcement is urgent, and the interface has just been read.
+            if is_due && began.elapsed() >= BURST[1] && self.follow_interface() {
+                listening = self.hardware.and_then(|hardware| self.listen(hardware));
+            }
             if let Some(hardware) = self.hardware.filter(|_| is_due)
                 && let Err(error) = self.announce(hardware, &may)
             {
@@ -96,13 +101,25 @@ impl AddressAnnouncer {
                 tracing::debug!(ip = %self.address, %error, "conflict probe for a floating IP failed");
             }
             stranger(listening.as_ref().and_then(ConflictDetector::conflicting_host));
-            thread::sleep(LOOK_EVERY);
+            let is_idle = unblocked
+                && tickling.is_done()
+                && !listening.as_ref().is_some_and(ConflictDetector::has_suspect);
+            thread::park_timeout(if is_idle { IDLE_LOOK_EVERY } else { LOOK_EVERY });
         }
         stranger(None); // the next holder probes again
     }
 
+    /// Reads the interface again, which may have been recreated. Returns whether it has changed.
+    fn follow_interface(&mut self) -> bool {
+        let read = AddressHandle::open(self.address, &self.interface).and_then(|mut it| it.interface());
+        let Ok(Interface { index, hardware, .. }) = read else { return false };
+        let before = (self.index, self.hardware);
+        (self.index, self.hardware) = (index, hardware);
+        before != (index, hardware)
+    }
+
     fn listen(&self, hardware: [u8; 6]) -> Option<ConflictDetector> {
-        let listening = ConflictDetector::open(self.address, &self.interface, self.index, hardware);
+        let listening = ConflictDetector::open(self.address, self.index, hardware);
         let failed = |error: &io::Error| {
             tracing::warn!(ip = %self.address, %error, "conflict detection is not available for a floating IP");
         };
@@ -112,7 +129,7 @@ impl AddressAnnouncer {
     /// Sends one announcement. Preparation may be slow, so `may` is checked immediately before each frame.
     fn announce(&self, hardware: [u8; 6], may: &dyn Fn() -> bool) -> io::Result<()> {
         match self.address {
-            IpAddr::V4(address) => gratuitous_arp(address, &self.interface, hardware, may),
+            IpAddr::V4(address) => gratuitous_arp(address, self.index, hardware, may),
             IpAddr::V6(address) => advertise(address, self.index, hardware, may),
         }
     }
@@ -125,38 +142,21 @@ fn check_for_conflicts(listening: &mut ConflictDetector, is_due: bool) -> io::Re
 
 fn gratuitous_arp(
     address: Ipv4Addr,
-    interface: &str,
+    index: u32,
     hardware: [u8; 6],
     may: &dyn Fn() -> bool,
 ) -> io::Result<()> {
-    let known = pnet_datalink::interfaces();
-    let interface: NetworkInterface = known
-        .into_iter()
-        .find(|known| known.name == interface)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the interface is gone"))?;
-    // The library always opens a receiver too, which is closed immediately.
-    let config = Config { channel_type: ChannelType::Layer2, promiscuous: false, ..Config::default() };
-    let Channel::Ethernet(mut out, _) = pnet_datalink::channel(&interface, config)? else {
-        return Err(io::Error::other("the interface has no link layer"));
-    };
+    let socket = ArpSubscription::new(address, index)?;
     // Both as a request and as a reply, because some systems accept only one of them.
-    for operation in [1, 2] {
-        let frame = arp_frame(address, hardware, operation);
-        if !may() {
-            return Ok(());
-        }
-        out.send_to(&frame, None).unwrap_or(Err(io::ErrorKind::WriteZero.into()))?;
-    }
-    Ok(())
+    [1, 2]
+        .into_iter()
+        .try_for_each(|operation| socket.broadcast(&arp_message(address, hardware, operation), may))
 }
 
-fn arp_frame(address: Ipv4Addr, hardware: [u8; 6], operation: u8) -> Vec<u8> {
+fn arp_message(address: Ipv4Addr, hardware: [u8; 6], operation: u8) -> Vec<u8> {
     let target = if operation == 1 { [0; 6] } else { hardware };
     [
-        &BROADCAST[..],
-        &hardware,
-        &[0x08, 0x06],                           // ARP
-        &[0, 1, 0x08, 0x00, 6, 4, 0, operation], // Ethernet, IPv4, their address lengths
+        &[0, 1, 0x08, 0x00, 6, 4, 0, operation][..], // Ethernet, IPv4, their address lengths
         &hardware,
         &address.octets(),
         &target,
@@ -198,18 +198,10 @@ mod tests {
     /// Byte for byte as in RFC 826 and RFC 5227.
     #[test]
     fn a_gratuitous_arp_has_the_address_twice() {
-        let frame = arp_frame(Ipv4Addr::new(192, 0, 2, 7), HARDWARE, 1);
-        let expected = [
-            &[0xff; 6][..],
-            &HARDWARE,
-            &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1],
-            &HARDWARE,
-            &[192, 0, 2, 7],
-            &[0; 6],
-            &[192, 0, 2, 7],
-        ];
+        let frame = arp_message(Ipv4Addr::new(192, 0, 2, 7), HARDWARE, 1);
+        let expected = [&[0, 1, 8, 0, 6, 4, 0, 1][..], &HARDWARE, &[192, 0, 2, 7], &[0; 6], &[192, 0, 2, 7]];
         assert_eq!(frame, expected.concat());
-        assert_eq!(arp_frame(Ipv4Addr::new(192, 0, 2, 7), HARDWARE, 2)[32..38], HARDWARE);
+        assert_eq!(arp_message(Ipv4Addr::new(192, 0, 2, 7), HARDWARE, 2)[18..24], HARDWARE);
     }
 
     #[test]

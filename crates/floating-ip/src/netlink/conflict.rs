@@ -9,8 +9,7 @@
 //! A takeover never waits for the result, because that would delay it, and a foreign host could prevent it. A
 //! conflict only raises an alarm.
 
-use super::arp_listener::{ArpSubscription, ETHERTYPE_ARP};
-use pnet_datalink::{Channel, ChannelType, Config};
+use super::arp_socket::ArpSubscription;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
@@ -18,7 +17,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 use twinsite_model::HardwareAddress;
 
-const BROADCAST: [u8; 6] = [0xff; 6];
 const NEIGHBOUR_SOLICITATION: u8 = 135;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const SOURCE_LINK_LAYER_ADDRESS: u8 = 1;
@@ -41,7 +39,6 @@ const QUESTIONS_TO_FORGET: u32 = 2;
 
 /// Probes one address on one interface, and receives the replies.
 pub(super) struct ConflictDetector {
-    interface: String,
     index: u32,
     hardware: HardwareAddress,
     line: ReplySource,
@@ -56,9 +53,9 @@ enum ReplySource {
 
 impl ConflictDetector {
     /// Opens the socket and starts to receive.
-    pub(super) fn open(address: IpAddr, interface: &str, index: u32, hardware: [u8; 6]) -> io::Result<Self> {
+    pub(super) fn open(address: IpAddr, index: u32, hardware: [u8; 6]) -> io::Result<Self> {
         let line = match address {
-            IpAddr::V4(address) => ReplySource::Arp(address, ArpSubscription::new(address)?),
+            IpAddr::V4(address) => ReplySource::Arp(address, ArpSubscription::new(address, index)?),
             IpAddr::V6(address) => {
                 let line = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
                 line.set_multicast_hops_v6(HOPS)?;
@@ -69,26 +66,15 @@ impl ConflictDetector {
             }
         };
         let hardware = HardwareAddress(hardware);
-        let interface = interface.to_owned();
-        Ok(Self { interface, index, hardware, line, conflict_candidate: ConflictCandidate::default() })
+        Ok(Self { index, hardware, line, conflict_candidate: ConflictCandidate::default() })
     }
 
     /// Sends a probe for the address.
     pub(super) fn send_probe(&mut self) -> io::Result<()> {
         self.conflict_candidate.probe_sent(Instant::now());
         match self.line {
-            ReplySource::Arp(address, _) => {
-                let known = pnet_datalink::interfaces();
-                let interface = known.into_iter().find(|known| known.name == self.interface);
-                let interface = interface
-                    .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the interface is gone"))?;
-                let config =
-                    Config { channel_type: ChannelType::Layer2, promiscuous: false, ..Config::default() };
-                let Channel::Ethernet(mut out, _) = pnet_datalink::channel(&interface, config)? else {
-                    return Err(io::Error::other("the interface has no link layer"));
-                };
-                let frame = probe(address, self.hardware);
-                out.send_to(&frame, None).unwrap_or(Err(io::ErrorKind::WriteZero.into()))
+            ReplySource::Arp(address, ref socket) => {
+                socket.broadcast(&probe(address, self.hardware), &|| true)
             }
             ReplySource::NeighbourDiscovery(address, ref line) => {
                 let to = SocketAddrV6::new(solicited_node_address(address), 0, 0, self.index);
@@ -101,6 +87,11 @@ impl ConflictDetector {
     /// Whether a probe is due to confirm a suspected conflict.
     pub(super) fn is_probe_due(&self) -> bool {
         self.conflict_candidate.is_probe_due(Instant::now())
+    }
+
+    /// Whether a conflict is suspected, but not confirmed.
+    pub(super) fn has_suspect(&self) -> bool {
+        self.conflict_candidate.suspect.is_some() && self.conflicting_host().is_none()
     }
 
     /// Processes the received messages.
@@ -148,11 +139,10 @@ fn advertisers(address: Ipv6Addr, mut line: &Socket) -> io::Result<Vec<HardwareA
 /// Returns the host, node or not, that answers for an address not held here. Blocks while it waits for replies.
 pub(super) fn find_responder(
     address: IpAddr,
-    interface: &str,
     index: u32,
     hardware: [u8; 6],
 ) -> io::Result<Option<HardwareAddress>> {
-    let mut listening = ConflictDetector::open(address, interface, index, hardware)?;
+    let mut listening = ConflictDetector::open(address, index, hardware)?;
     for _ in 0..QUESTIONS_TO_BELIEVE {
         listening.send_probe()?;
         thread::sleep(RESPONSE_TIMEOUT);
@@ -210,10 +200,7 @@ impl ConflictCandidate {
 /// Builds an ARP probe, which has no sender address (RFC 5227, section 2.1.1).
 fn probe(address: Ipv4Addr, hardware: HardwareAddress) -> Vec<u8> {
     [
-        &BROADCAST[..],
-        &hardware.0,
-        &ETHERTYPE_ARP.to_be_bytes(),
-        &[0, 1, 0x08, 0x00, 6, 4, 0, 1], // Ethernet, IPv4, their address lengths, request
+        &[0, 1, 0x08, 0x00, 6, 4, 0, 1][..], // Ethernet, IPv4, their address lengths, request
         &hardware.0,
         &[0; 4],
         &[0; 6],
@@ -266,10 +253,10 @@ mod tests {
     fn a_probe_does_not_claim_the_address() {
         let address = Ipv4Addr::new(192, 0, 2, 7);
         let frame = probe(address, OURS);
-        let head: [&[u8]; 3] = [&[0xff; 6], &OURS.0, &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1]];
+        let head: &[u8] = &[0, 1, 8, 0, 6, 4, 0, 1];
         let body: [&[u8]; 4] = [&OURS.0, &[0; 4], &[0; 6], &[192, 0, 2, 7]];
-        assert_eq!(frame, [head.concat(), body.concat()].concat());
-        assert_eq!(arp_sender(address, &frame[14..]), None, "who hears it takes nobody for the holder");
+        assert_eq!(frame, [head, &body.concat()].concat());
+        assert_eq!(arp_sender(address, &frame), None, "a probe names no holder");
     }
 
     #[test]

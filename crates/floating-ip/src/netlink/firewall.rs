@@ -4,10 +4,11 @@
 //! it expects. The kernel rejects it if another program has changed a rule since (`nft flush ruleset`, a
 //! firewall restart). The rules are then verified, and the address is unblocked only if they are complete.
 
-use super::nftables::{self, Change};
+use super::nftables::{self, Batch, Change};
 use super::rule_set::{Installation, Period, RuleSet};
 use super::rules::{Chain, DEADLINE, HookPoint, Rule, Table, UNBLOCKED_SET, before, tables};
 use super::socket::is_errno;
+use super::{LIT_AT_MOST, locked};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
@@ -18,7 +19,7 @@ use netlink_packet_netfilter::nftables::{
 use rustix::io::Errno;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// `include/uapi/linux/netfilter_arp.h`.
@@ -33,6 +34,11 @@ const TRIES: usize = 5;
 /// A deadline is written this much early, in nanoseconds. The rule can then stay until the lease is renewed, although
 /// each calculation of the deadline differs slightly.
 const DEADLINE_MARGIN: u64 = 1_000_000;
+/// Maximum number of addresses in one transaction, which must fit into the socket's send buffer.
+const TRANSACTION_ADDRESSES_MAX: usize = 25;
+
+/// Serializes the first installations, so that a late one cannot replace the tables of a held address.
+static INSTALLING: Mutex<()> = Mutex::new(());
 
 /// Why an address could not be unblocked.
 #[derive(Debug, thiserror::Error)]
@@ -54,12 +60,18 @@ pub(super) struct UnblockWindow {
     pub(super) deadline: u64,
 }
 
+/// Returns an address's window immediately before the write; `None` if the address must not be unblocked.
+type WindowSource<'a> = &'a dyn Fn() -> Option<UnblockWindow>;
+
 /// The tables of one address.
+#[derive(Clone)]
 pub(super) struct Firewall {
     name: String,
     address: IpAddr,
     interface: String,
-    tables: Vec<Table>,
+    tables: Arc<[Table]>,
+    /// The changes for a window of the usual length.
+    usual_window: Batch,
     rule_set: Arc<Mutex<RuleSet>>,
     /// The period in which the rules were found complete.
     verified: Option<Period>,
@@ -68,31 +80,45 @@ pub(super) struct Firewall {
 impl Firewall {
     /// Creates the tables in the blocked state, replacing those of an earlier incarnation.
     ///
-    /// Keeps complete tables that this process has created, because replacing a hook waits for the kernel.
+    /// Keeps the tables that this process has created, because replacing a hook waits for the kernel. They are verified
+    /// before the address is unblocked.
     pub(super) fn establish(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
-        let mut firewall = Self::open(name, address, interface)?;
+        let (mut firewall, installing) = (Self::open(name, address, interface)?, locked(&INSTALLING));
         let installed = locked(&firewall.rule_set).installation(&firewall.name).cloned();
-        if let Some(installed) = installed.filter(|it| it.address == address && it.interface == interface) {
-            firewall.tables = tables(address, interface, installed.has_egress);
-            if firewall.verify()? {
+        match installed.filter(|it| it.address == address && it.interface == interface) {
+            Some(installed) => {
+                drop(installing);
+                firewall.select_tables(installed.has_egress);
                 firewall.block()?;
-                return Ok(firewall);
             }
+            None => firewall.rebuild()?,
         }
-        firewall.rebuild()?;
         Ok(firewall)
     }
 
-    /// Opens a handle to any existing tables without changing them.
+    /// Creates the tables in the blocked state, unless this process has created tables with this name.
+    pub(super) fn install_once(name: &str, address: IpAddr, interface: &str) -> io::Result<()> {
+        let (mut firewall, _installing) = (Self::open(name, address, interface)?, locked(&INSTALLING));
+        let is_installed = locked(&firewall.rule_set).installation(&firewall.name).is_some();
+        if is_installed { Ok(()) } else { firewall.rebuild() }
+    }
+
+    /// Opens a handle to any existing tables without changing them. It can only block.
     pub(super) fn open(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
         Ok(Self {
             name: format!("twinsite-{name}"),
             address,
             interface: interface.to_owned(),
-            tables: tables(address, interface, true),
+            tables: tables(address, interface, true).into(),
+            usual_window: Batch::default(),
             rule_set: RuleSet::of_this_namespace()?,
             verified: None,
         })
+    }
+
+    fn select_tables(&mut self, has_egress: bool) {
+        self.tables = tables(self.address, &self.interface, has_egress).into();
+        self.usual_window = self.element_changes(Some(LIT_AT_MOST));
     }
 
     /// Recreates the tables in the blocked state.
@@ -119,9 +145,9 @@ impl Firewall {
     }
 
     fn make(&mut self, has_egress: bool) -> io::Result<()> {
-        self.tables = tables(self.address, &self.interface, has_egress);
+        self.select_tables(has_egress);
         let mut batch = Vec::new();
-        for table in &self.tables {
+        for table in &*self.tables {
             // Create the table first, so that deleting it cannot fail.
             for fresh in [true, false] {
                 batch.push((table.family, self.table(), NLM_F_CREATE));
@@ -155,27 +181,8 @@ impl Firewall {
         for _ in 0..TRIES {
             let mut rule_set = locked(&shared);
             if self.verified == Some(rule_set.period()) {
-                let Some(UnblockWindow { timeout, deadline }) = moment() else { return Ok(false) };
-                let is_current = |written: &u64| {
-                    deadline.checked_sub(*written).is_some_and(|early| early <= 2 * DEADLINE_MARGIN)
-                };
-                let kept = rule_set.deadlines.remove(&self.name).filter(is_current);
-                let written = kept.unwrap_or_else(|| deadline.saturating_sub(DEADLINE_MARGIN));
-                let mut batch = Vec::new();
-                for table in &self.tables {
-                    batch.extend([
-                        self.no_elements(table),
-                        (table.family, self.element(table, timeout), NLM_F_CREATE),
-                    ]);
-                    if kept.is_none() {
-                        batch.extend([self.no_deadline(table), self.deadline(table, written)]);
-                    }
-                }
-                match rule_set.commit_if_unchanged(batch) {
-                    Ok(()) => {
-                        rule_set.deadlines.insert(self.name.clone(), written);
-                        return Ok(true);
-                    }
+                match write_windows(&mut rule_set, &[(self, &moment)]) {
+                    Ok(unblocked) => return Ok(unblocked == [true]),
                     Err(error) if is_errno(&error, Errno::RESTART) => {}
                     // A table, set or chain is missing.
                     Err(error) if is_errno(&error, Errno::NOENT) => return Err(UnblockError::Unprotected),
@@ -190,8 +197,32 @@ impl Firewall {
         Err(io::Error::from(Errno::RESTART).into())
     }
 
+    /// Appends the changes for a window. Returns the deadline that the rules have after the commit.
+    fn append_window(&self, window: UnblockWindow, rule_set: &mut RuleSet, batch: &mut Batch) -> u64 {
+        match window.timeout {
+            Some(LIT_AT_MOST) => batch.append(&self.usual_window),
+            timeout => batch.append(&self.element_changes(timeout)),
+        }
+        let is_current = |written: &u64| {
+            window.deadline.checked_sub(*written).is_some_and(|early| early <= 2 * DEADLINE_MARGIN)
+        };
+        rule_set.deadlines.remove(&self.name).filter(is_current).unwrap_or_else(|| {
+            let deadline = window.deadline.saturating_sub(DEADLINE_MARGIN);
+            let replace = |table| [self.no_deadline(table), self.deadline(table, deadline)];
+            batch.append(&self.tables.iter().flat_map(replace).collect::<Vec<_>>().into());
+            deadline
+        })
+    }
+
+    fn element_changes(&self, timeout: Option<Duration>) -> Batch {
+        let replace = |table: &Table| {
+            [self.no_elements(table), (table.family, self.element(table, timeout), NLM_F_CREATE)]
+        };
+        self.tables.iter().flat_map(replace).collect::<Vec<_>>().into()
+    }
+
     /// Checks that the rules are complete, and records the period in which they were.
-    fn verify(&mut self) -> io::Result<bool> {
+    pub(super) fn verify(&mut self) -> io::Result<bool> {
         // Read the generation before the rules, so that any later change causes a rejection.
         let period = locked(&self.rule_set).synchronize()?;
         self.verified = None;
@@ -258,7 +289,7 @@ impl Firewall {
     /// Whether the tables contain exactly the expected rules, in order.
     pub(super) fn is_complete(&self) -> io::Result<bool> {
         let line = &mut locked(&self.rule_set).line;
-        for table in &self.tables {
+        for table in &*self.tables {
             let family = table.family;
             let mut wanted: Vec<_> =
                 table.rules.iter().map(|rule| (rule.chain.to_owned(), self.comment(rule))).collect();
@@ -348,8 +379,38 @@ impl Firewall {
     }
 }
 
-fn locked(rule_set: &Mutex<RuleSet>) -> MutexGuard<'_, RuleSet> {
-    rule_set.lock().unwrap_or_else(PoisonError::into_inner)
+/// Unblocks several addresses with few transactions. Returns for each whether it was unblocked. [`Firewall::unblock`]
+/// finds the cause of a failure.
+pub(super) fn unblock_together(addresses: &[(&Firewall, WindowSource<'_>)]) -> Vec<bool> {
+    let mut unblocked = Vec::new();
+    for of_namespace in addresses.chunk_by(|one, other| Arc::ptr_eq(&one.0.rule_set, &other.0.rule_set)) {
+        let mut rule_set = locked(&of_namespace[0].0.rule_set);
+        for part in of_namespace.chunks(TRANSACTION_ADDRESSES_MAX) {
+            unblocked.extend(write_windows(&mut rule_set, part).unwrap_or_else(|_| vec![false; part.len()]));
+        }
+    }
+    unblocked
+}
+
+/// Unblocks in one transaction each address that has verified rules and a window. Returns for each whether it did.
+fn write_windows(
+    rule_set: &mut RuleSet,
+    addresses: &[(&Firewall, WindowSource<'_>)],
+) -> io::Result<Vec<bool>> {
+    let (mut batch, mut deadlines, mut unblocked) = (Batch::default(), Vec::new(), Vec::new());
+    for (firewall, window) in addresses {
+        let window = (firewall.verified == Some(rule_set.period())).then(window).flatten();
+        unblocked.push(window.is_some());
+        if let Some(window) = window {
+            deadlines.push((firewall.name.clone(), firewall.append_window(window, rule_set, &mut batch)));
+        }
+    }
+    // An empty transaction would keep the kernel's generation.
+    if !deadlines.is_empty() {
+        rule_set.commit_if_unchanged(batch)?;
+        rule_set.deadlines.extend(deadlines);
+    }
+    Ok(unblocked)
 }
 
 #[cfg(test)]

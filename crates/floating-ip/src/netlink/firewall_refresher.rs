@@ -4,20 +4,23 @@
 //! as soon as the thread stops running. Calls that may wait long in the kernel run on two other threads, for
 //! the address's lifetime and for announcements. They wait for the lock over all interfaces, or for a grace
 //! period when a raw socket closes. That took seconds on a busy machine.
+//!
+//! While nothing changes, the thread leaves the refreshes to the group of all addresses (`refresh_group.rs`).
 
 use super::address::AddressHandle;
 use super::announce::AddressAnnouncer;
 use super::firewall::{Firewall, UnblockError};
 use super::interface_address::InterfaceAddress;
 use super::layers::Layers;
-use super::stale_sockets;
+use super::refresh_group::{self, Member, Membership, REFRESH_EVERY};
+use super::{locked, stale_sockets};
 use crate::clock::Lease;
 use crate::connection::ConnectionTuple;
 use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -26,8 +29,6 @@ use twinsite_model::{HardwareAddress, Token};
 
 /// Longest window for which an address is unblocked. A frozen holder's kernel keeps answering for this long.
 pub const LIT_AT_MOST: Duration = Duration::from_millis(160);
-/// Interval between refreshes of the window. Several may be late before the window expires.
-const LIT_EVERY: Duration = Duration::from_millis(40);
 /// Interval between refreshes of the address's lifetime.
 const ADDRESS_EVERY: Duration = Duration::from_millis(500);
 
@@ -53,11 +54,13 @@ enum WorkerCommand {
     Darken(ResultSender),
     /// Blocks and removes the address.
     Remove(ResultSender),
+    /// Refreshes the window, because the group has returned the address.
+    Refresh,
 }
 
 /// Handle of the thread. Dropping it releases the address; the rules remain in the blocked state.
 pub(super) struct FirewallRefresher {
-    orders: Sender<WorkerCommand>,
+    orders: Arc<Sender<WorkerCommand>>,
     shared: Arc<RefresherState>,
 }
 
@@ -121,10 +124,19 @@ impl FirewallRefresher {
         let shared = Arc::new(RefresherState::default());
         let presence = InterfaceAddress::new(address, layers, Arc::clone(&shared.guarded))?;
         let presence = Arc::new(Mutex::new(presence));
-        let (holding, announcing) = (None, None);
-        let of_worker = Arc::clone(&shared);
-        let worker =
-            Worker { place, layers, earlier, presence, firewall, shared: of_worker, holding, announcing };
+        let orders = Arc::new(orders);
+        let worker = Worker {
+            place,
+            layers,
+            earlier,
+            presence,
+            firewall,
+            shared: Arc::clone(&shared),
+            orders: Arc::downgrade(&orders),
+            holding: None,
+            membership: None,
+            announcing: None,
+        };
         thread::Builder::new().name("floating-ip".to_owned()).spawn(move || worker.run(&given))?;
         Ok(Self { orders, shared })
     }
@@ -186,7 +198,11 @@ struct Worker {
     presence: Arc<Mutex<InterfaceAddress>>,
     firewall: Firewall,
     shared: Arc<RefresherState>,
+    /// Weak, so that the thread ends with its handle.
+    orders: Weak<Sender<WorkerCommand>>,
     holding: Option<ActiveLease>,
+    /// Present while the group refreshes the window.
+    membership: Option<Membership>,
     announcing: Option<JoinHandle<()>>,
 }
 
@@ -211,11 +227,14 @@ impl Worker {
         let _ended = ExitGuard(Arc::clone(&self.shared));
         raise_thread_priority();
         loop {
-            let due = self.holding.as_ref().map(|holding| holding.lit_at + LIT_EVERY);
+            let own = self.holding.as_ref().filter(|_| self.membership.is_none());
+            let due = own.map(|holding| holding.lit_at + REFRESH_EVERY);
             let order = match due {
                 Some(due) => orders.recv_timeout(due.saturating_duration_since(Instant::now())),
                 None => orders.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
+            // The group must not write a window while this thread changes the rules.
+            self.membership = None;
             match order {
                 Ok(order) => self.execute(order),
                 Err(RecvTimeoutError::Timeout) => self.refresh(),
@@ -233,6 +252,7 @@ impl Worker {
             WorkerCommand::Light(lease, done) => (done, self.unblock(lease)),
             WorkerCommand::Darken(done) => (done, self.block()),
             WorkerCommand::Remove(done) => (done, self.remove()),
+            WorkerCommand::Refresh => return self.refresh(),
         };
         if let Err(error) = &result {
             self.set_error(ErrorSource::Light, Some(error.to_string()));
@@ -242,7 +262,10 @@ impl Worker {
 
     /// Installs the rules before it adds the address.
     fn prepare(&mut self, lease: Lease) -> io::Result<()> {
-        if !self.firewall.is_complete()? {
+        if self.holding.is_some() {
+            stale_sockets::discard_lists();
+        }
+        if !self.firewall.verify()? {
             locked(&self.presence).unguard()?;
             self.firewall.rebuild()?;
         }
@@ -272,6 +295,7 @@ impl Worker {
         }
         let interface = locked(&self.presence).guard()?;
         self.holding = Some(ActiveLease { lease: lease.clone(), lit_at: Instant::now() });
+        self.join_group(&lease);
         let (presence, shared) = (Arc::clone(&self.presence), Arc::clone(&self.shared));
         let lifetime = lease.clone();
         thread::Builder::new()
@@ -329,20 +353,40 @@ impl Worker {
         let Some(holding) = &mut self.holding else { return };
         holding.lit_at = Instant::now();
         let lease = holding.lease.clone();
-        let kept = if lease.holds() { self.unblock_once(&lease).map(drop) } else { self.block() };
-        if let Err(error) = kept {
-            self.set_error(ErrorSource::Light, Some(error.to_string()));
+        let unblocked = if lease.holds() { self.unblock_once(&lease) } else { self.block().map(|()| false) };
+        match unblocked {
+            Ok(true) => self.join_group(&lease),
+            Ok(false) => {}
+            Err(error) => self.set_error(ErrorSource::Light, Some(error.to_string())),
         }
+    }
+
+    /// Leaves the next refreshes to the group. This thread keeps them if the group cannot start.
+    fn join_group(&mut self, lease: &Lease) {
+        let (lease, layers, guarded) = (lease.clone(), self.layers, Arc::clone(&self.shared.guarded));
+        let window = Box::new(move || layers.window(&lease).filter(|_| guarded.load(Ordering::Acquire)));
+        let orders = Weak::clone(&self.orders);
+        let on_return =
+            Box::new(move || drop(orders.upgrade().map(|orders| orders.send(WorkerCommand::Refresh))));
+        self.membership =
+            refresh_group::join(Member { firewall: self.firewall.clone(), window, on_return }).ok();
     }
 
     /// Blocks the address with the rules. Removes the address instead if that fails or the rules are incomplete.
     fn block(&mut self) -> io::Result<()> {
-        if let Some(holding) = self.holding.take() {
+        let held = self.holding.take();
+        if let Some(holding) = &held {
             holding.lease.end();
             self.shared.reset_conflict();
         }
         self.shared.unblocked.store(false, Ordering::Release);
+        if let Some(announcing) = &self.announcing {
+            announcing.thread().unpark();
+        }
         let darkened = self.firewall.block().and_then(|()| self.firewall.is_complete());
+        if held.is_some() {
+            stale_sockets::discard_lists();
+        }
         match darkened {
             Ok(true) => Ok(()),
             Ok(false) => {
@@ -379,11 +423,11 @@ impl Worker {
 
 impl RefresherState {
     fn errors(&self) -> MutexGuard<'_, [Option<String>; 2]> {
-        self.errors.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.errors)
     }
 
     fn conflict(&self) -> MutexGuard<'_, AddressConflict> {
-        self.strangers.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.strangers)
     }
 
     /// Clears the conflict state when a holding period starts or ends. Returns the new period's number.
@@ -435,8 +479,4 @@ fn refresh_lifetime(presence: &Mutex<InterfaceAddress>, lease: &Lease, shared: &
         let error = presence.refresh().err().map(|error| error.to_string());
         shared.set_error(ErrorSource::Address, error, presence.ip());
     }
-}
-
-fn locked(presence: &Mutex<InterfaceAddress>) -> MutexGuard<'_, InterfaceAddress> {
-    presence.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -18,7 +18,7 @@
 
 mod address;
 mod announce;
-mod arp_listener;
+mod arp_socket;
 mod conflict;
 mod firewall;
 mod firewall_refresher;
@@ -29,6 +29,7 @@ mod layers;
 mod listeners;
 mod nftables;
 mod preflight;
+mod refresh_group;
 mod route_message;
 mod rule_set;
 mod rules;
@@ -50,6 +51,7 @@ use crate::provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
 };
 use address::AddressHandle;
+use firewall::Firewall;
 use firewall_refresher::{EarlierConnections, FirewallRefresher, InterfaceBinding};
 use layers::Layers;
 use rustix::io::Errno;
@@ -123,7 +125,7 @@ impl Netlink {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     /// Returns the firewall refresher, and starts it if needed.
@@ -320,6 +322,20 @@ pub fn take_over(
     ready.map_err(|error| refused(&place, &error))
 }
 
+/// Installs the blocking rules ahead of the first hold, which then takes less time. Does nothing if this process has
+/// installed rules under the name, or if the host has the address.
+pub fn install_rules(
+    name: &FloatingIpName,
+    ip: IpAddr,
+    interface: &InterfaceName,
+) -> Result<(), AddressProviderError> {
+    let place = binding(name, ip, interface);
+    let install = || {
+        if is_local(ip)? { Ok(()) } else { Firewall::install_once(&place.name, ip, &place.interface) }
+    };
+    install().map_err(|error| refused(&place, &error))
+}
+
 /// Cleans up after an exited process: blocks the address, removes it, and verifies the removal.
 pub fn clear(
     name: &FloatingIpName,
@@ -378,6 +394,11 @@ pub(crate) fn check_assigned(ip: IpAddr) -> Result<(), AddressProviderError> {
 /// Whether the address is local to this host, so that a program can listen on it.
 pub fn is_local(ip: IpAddr) -> io::Result<bool> {
     AddressHandle::open(ip, "lo")?.is_delivered_here()
+}
+
+/// Locks a mutex, also after a panic of another thread.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn binding(name: &FloatingIpName, address: IpAddr, interface: &InterfaceName) -> InterfaceBinding {

@@ -1,6 +1,6 @@
 //! nftables requests shared by the firewall and media forwarding.
 
-use super::socket::{NetlinkSocket, is_errno};
+use super::socket::{NetlinkSocket, encode, is_errno};
 use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_REQUEST};
 use netlink_packet_netfilter::nftables::{
     NfTablesMessage, RuleAttribute, RuleMessage, TableAttribute, TableFlags, TableMessage,
@@ -17,34 +17,64 @@ const NFTABLES: u16 = 10;
 /// `NFNL_MSG_BATCH_BEGIN` and its attribute, the generation of the rule set (`include/uapi/linux/netfilter/nfnetlink.h`).
 const BATCH_BEGIN: u8 = 16;
 const NFNL_BATCH_GENID: u16 = 1;
+/// Offset of `nlmsg_flags` in a message (`include/uapi/linux/netlink.h`).
+const FLAGS_AT: usize = 6;
 /// The type of a rule's user data that `nft list` shows as its comment.
 const COMMENT: u8 = 0;
 
 /// One change, with the flags of its message.
 pub(super) type Change = (NetfilterProtoFamily, NfTablesMessage, u16);
 
+/// Encoded changes. Encoding takes longer than the kernel's work, so repeated changes are kept in this form.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Batch {
+    bytes: Vec<u8>,
+    /// Offset of the last message.
+    last: usize,
+}
+
+impl Batch {
+    pub(super) fn append(&mut self, other: &Self) {
+        if !other.bytes.is_empty() {
+            self.last = self.bytes.len() + other.last;
+            self.bytes.extend_from_slice(&other.bytes);
+        }
+    }
+}
+
+impl From<Vec<Change>> for Batch {
+    fn from(changes: Vec<Change>) -> Self {
+        let mut batch = Self::default();
+        for (family, inner, flags) in changes {
+            batch.last = batch.bytes.len();
+            encode(message(family, inner), NLM_F_REQUEST | flags, &mut batch.bytes);
+        }
+        batch
+    }
+}
+
 /// Applies the changes atomically. Fails if `generation` is given and differs from the rule set's.
 pub(super) fn commit(
     line: &mut NetlinkSocket,
     generation: Option<u32>,
-    changes: Vec<Change>,
+    changes: impl Into<Batch>,
 ) -> io::Result<()> {
+    let Batch { bytes: mut changes, last } = changes.into();
+    // The kernel responds after the whole batch, so one acknowledgement is enough.
+    let flags = changes.get_mut(last + FLAGS_AT..).and_then(|rest| rest.first_chunk_mut());
+    let Some(flags) = flags else { return Ok(()) };
+    *flags = (u16::from_ne_bytes(*flags) | NLM_F_ACK).to_ne_bytes();
     let generation =
         generation.map(|generation| DefaultNla::new(NFNL_BATCH_GENID, generation.to_be_bytes().to_vec()));
     let begin =
         ControlMessage::Other { message_type: BATCH_BEGIN, attributes: generation.into_iter().collect() };
     let control =
         |what| NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFTABLES), what);
-    let last = changes.len().saturating_sub(1);
-    let messages = changes.into_iter().enumerate().map(|(at, (family, inner, flags))| {
-        // The kernel responds after the whole batch, so one acknowledgement is enough.
-        let answer = if at == last { NLM_F_ACK } else { 0 };
-        (message(family, inner), NLM_F_REQUEST | flags | answer)
-    });
-    let batch = std::iter::once((control(begin), NLM_F_REQUEST))
-        .chain(messages)
-        .chain([(control(ControlMessage::BatchEnd), NLM_F_REQUEST)]);
-    line.transact(batch)
+    let mut bytes = Vec::new();
+    encode(control(begin), NLM_F_REQUEST, &mut bytes);
+    bytes.append(&mut changes);
+    encode(control(ControlMessage::BatchEnd), NLM_F_REQUEST, &mut bytes);
+    line.transact::<NetfilterMessage>(&bytes)
 }
 
 /// Every rule of a table: its chain, and its name as [`comment`] wrote it. Fails with `ENOENT` without the table.

@@ -106,8 +106,7 @@ fn state_of(ip: IpAddr, interface: &str) -> io::Result<State> {
     let (has_address, foreign) = (address.is_assigned()?, address.foreign()?);
     let probe_source = hardware.filter(|_| found.is_up && !has_address);
     // Without the capability the probe fails. The missing capability is reported separately.
-    let answered_by =
-        probe_source.and_then(|hardware| find_responder(ip, interface, found.index, hardware).ok()?);
+    let answered_by = probe_source.and_then(|hardware| find_responder(ip, found.index, hardware).ok()?);
     Ok(State { is_up: found.is_up, hardware: hardware.is_some(), has_address, foreign, answered_by })
 }
 

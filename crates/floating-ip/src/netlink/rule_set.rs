@@ -1,10 +1,11 @@
 //! Tells this process's changes of the kernel's rule set from those of other programs.
 //!
 //! The kernel has one generation number for all rules of a network namespace, and every transaction advances
-//! it. Each held address writes a transaction 25 times a second. The addresses therefore share the expected
-//! number. Otherwise each transaction would make all other addresses verify their rules.
+//! it. The addresses therefore share the expected number. Otherwise each transaction would make all other
+//! addresses verify their rules.
 
-use super::nftables::{self, Change, message};
+use super::locked;
+use super::nftables::{self, Batch, Change, message};
 use super::socket::{NetlinkSocket, network_namespace};
 use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage, NfTablesMessage};
 use netlink_packet_netfilter::{NetfilterMessageInner, NetfilterProtoFamily};
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The rule sets, by network namespace.
 static RULE_SETS: Mutex<BTreeMap<u64, Arc<Mutex<RuleSet>>>> = Mutex::new(BTreeMap::new());
@@ -47,7 +48,7 @@ pub(super) struct RuleSet {
 impl RuleSet {
     /// Returns the rule set of the calling thread's network namespace.
     pub(super) fn of_this_namespace() -> io::Result<Arc<Mutex<Self>>> {
-        let mut rule_sets = RULE_SETS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rule_sets = locked(&RULE_SETS);
         Ok(Arc::clone(match rule_sets.entry(network_namespace()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(Arc::new(Mutex::new(Self {
@@ -82,7 +83,7 @@ impl RuleSet {
     }
 
     /// Like [`Self::commit`], but fails with `ERESTART` if another program has changed a rule in this period.
-    pub(super) fn commit_if_unchanged(&mut self, changes: Vec<Change>) -> io::Result<()> {
+    pub(super) fn commit_if_unchanged(&mut self, changes: Batch) -> io::Result<()> {
         nftables::commit(&mut self.line, Some(self.generation), changes)?;
         self.advance();
         Ok(())
@@ -112,7 +113,7 @@ impl RuleSet {
     }
 }
 
-fn read_generation(line: &mut NetlinkSocket) -> io::Result<u32> {
+pub(super) fn read_generation(line: &mut NetlinkSocket) -> io::Result<u32> {
     let question = NfTablesMessage::GetGen(GenMessage { attributes: Vec::new() });
     let answers = line.get(message(NetfilterProtoFamily::Unspec, question))?;
     let attributes = answers.into_iter().flat_map(|answer| match answer.inner {

@@ -18,7 +18,6 @@ const ALIGNMENT: usize = 4;
 /// A socket to one kernel subsystem.
 pub(super) struct NetlinkSocket {
     socket: Socket,
-    sequence: u32,
 }
 
 impl NetlinkSocket {
@@ -28,7 +27,7 @@ impl NetlinkSocket {
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         socket.set_non_blocking(true)?;
-        Ok(Self { socket, sequence: 0 })
+        Ok(Self { socket })
     }
 
     /// Requests a change and reads the acknowledgement.
@@ -36,7 +35,7 @@ impl NetlinkSocket {
     where
         M: NetlinkSerializable + NetlinkDeserializable,
     {
-        self.send([(message, NLM_F_REQUEST | NLM_F_ACK | flags)])?;
+        self.send(message, NLM_F_REQUEST | NLM_F_ACK | flags)?;
         self.responses::<M>().map(drop)
     }
 
@@ -45,7 +44,7 @@ impl NetlinkSocket {
     where
         M: NetlinkSerializable + NetlinkDeserializable,
     {
-        self.send([(message, NLM_F_REQUEST | NLM_F_ACK)])?;
+        self.send(message, NLM_F_REQUEST | NLM_F_ACK)?;
         self.responses()
     }
 
@@ -54,38 +53,26 @@ impl NetlinkSocket {
     where
         M: NetlinkSerializable + NetlinkDeserializable,
     {
-        self.send([(message, NLM_F_REQUEST | NLM_F_DUMP)])?;
+        self.send(message, NLM_F_REQUEST | NLM_F_DUMP)?;
         self.responses()
     }
 
-    /// Sends several messages that the kernel applies atomically.
-    pub(super) fn transact<M>(&mut self, messages: impl IntoIterator<Item = (M, u16)>) -> io::Result<()>
-    where
-        M: NetlinkSerializable + NetlinkDeserializable,
-    {
-        self.send(messages)?;
+    /// Sends encoded messages that the kernel applies atomically.
+    pub(super) fn transact<M: NetlinkDeserializable>(&mut self, messages: &[u8]) -> io::Result<()> {
+        self.send_encoded(messages)?;
         self.responses::<M>().map(drop)
     }
 
-    fn send<M: NetlinkSerializable>(
-        &mut self,
-        messages: impl IntoIterator<Item = (M, u16)>,
-    ) -> io::Result<()> {
-        // Discard unread responses to earlier requests.
-        while self.receive()?.is_some() {}
+    fn send<M: NetlinkSerializable>(&mut self, message: M, flags: u16) -> io::Result<()> {
         let mut bytes = Vec::new();
-        for (message, flags) in messages {
-            self.sequence = self.sequence.wrapping_add(1);
-            let payload = NetlinkPayload::InnerMessage(message);
-            let mut message = NetlinkMessage::new(NetlinkHeader::default(), payload);
-            message.header.flags = flags;
-            message.header.sequence_number = self.sequence;
-            message.finalize();
-            let begin = bytes.len();
-            bytes.resize(begin + message.buffer_len().next_multiple_of(ALIGNMENT), 0);
-            message.serialize(&mut bytes[begin..]);
-        }
-        let sent = self.socket.send(&bytes, 0)?;
+        encode(message, flags, &mut bytes);
+        self.send_encoded(&bytes)
+    }
+
+    fn send_encoded(&mut self, bytes: &[u8]) -> io::Result<()> {
+        // Discard unread responses to earlier requests. Responses thus need no sequence numbers.
+        while self.receive()?.is_some() {}
+        let sent = self.socket.send(bytes, 0)?;
         if sent == bytes.len() { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
     }
 
@@ -129,6 +116,16 @@ impl NetlinkSocket {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Appends a message to `bytes`.
+pub(super) fn encode<M: NetlinkSerializable>(message: M, flags: u16, bytes: &mut Vec<u8>) {
+    let mut message = NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::InnerMessage(message));
+    message.header.flags = flags;
+    message.finalize();
+    let begin = bytes.len();
+    bytes.resize(begin + message.buffer_len().next_multiple_of(ALIGNMENT), 0);
+    message.serialize(&mut bytes[begin..]);
 }
 
 /// Returns a number that identifies the calling thread's network namespace.

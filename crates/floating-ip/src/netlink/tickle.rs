@@ -96,6 +96,11 @@ impl TickleSender {
         Ok(())
     }
 
+    /// Whether all rounds have ended.
+    pub(super) fn is_done(&self) -> bool {
+        self.begun == ROUNDS.len() && self.left.is_empty()
+    }
+
     fn send(&mut self, socket: &Socket, may: &dyn Fn() -> bool) {
         for _ in 0..TURN_MAX {
             let Some(connection) = self.left.last() else { return };

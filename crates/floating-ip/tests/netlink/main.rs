@@ -11,6 +11,7 @@
 mod holder;
 mod hosts;
 mod layers;
+mod many;
 mod measured;
 mod media;
 mod outside;

@@ -12,7 +12,7 @@ use twinsite_floating_ip::guardian::{GuardianError, HeldAddress};
 use twinsite_floating_ip::routed::{Admission, RoutedAddress, ServePermit};
 use twinsite_floating_ip::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Lease, Loopback, Netlink, ProviderFuture,
-    take_over,
+    install_rules, take_over,
 };
 use twinsite_host::config::HostConfig;
 use twinsite_model::spec::{FloatingIpSpec, OnQuorumUnknown};
@@ -100,6 +100,16 @@ pub(super) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderErr
         }
     }
     Ok(())
+}
+
+/// Installs the rules for an address in the background, so that a takeover need not create them.
+pub(super) fn prepare_address(ip: &FloatingIpSpec, interface: InterfaceName) {
+    let (name, address) = (ip.name.clone(), ip.address);
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = install_rules(&name, address, &interface) {
+            tracing::debug!(ip = %name, %error, "installing the rules failed; the first hold retries");
+        }
+    });
 }
 
 /// Whether the specification lets this node hold the address.

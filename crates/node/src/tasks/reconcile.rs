@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_agents::{FloatingIpDeps, NodeContext, NodeHooks, QuorumWatch, StateReconciler};
 use twinsite_api::WatchHub;
 use twinsite_consensus::{StateChange, TokioRuntime};
-use twinsite_health::{ExternalProber, UpstreamTarget};
+use twinsite_health::{ExternalProber, ProbePace, UpstreamTarget};
 use twinsite_host::config::NodeConfig;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{
@@ -143,9 +143,11 @@ impl NodeHooks for NodeComponents {
             let others = ip.ports.iter().copied().filter(|other| is_direct && *other != port).collect();
             Some((ip.name.clone(), address, others))
         });
-        let interval = (timing.lease / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
-        let timeout = (timing.lease / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
-        self.outside.configure(interval, timeout, targets.collect());
+        // Only a regular probe notices that a provider has completed a route, so routed addresses keep the full pace.
+        let has_routed = spec.floating_ips.iter().any(|ip| ip.provider.is_routed());
+        let pace = ProbePace::of_lease(timing.lease);
+        let pace = if has_routed { pace } else { pace.shared_by(spec.floating_ips.len()) };
+        self.outside.configure(pace, targets.collect());
         self.announced.configure(spec);
         self.providers.follow(spec, &self.shared, &self.stop);
         self.media.configure(spec);
@@ -198,13 +200,13 @@ impl NodeHooks for NodeComponents {
                 &self.shared,
             ));
         }
-        Some(floating_ip_deps::leased_deps(
-            ip,
-            self.config.interface(ip),
-            proxy,
-            guard,
-            &self.shared.connections,
-        ))
+        let (interface, state) = (self.config.interface(ip), self.shared.raft.state());
+        let is_candidate =
+            state.spec.as_ref().is_some_and(|spec| spec.candidates(ip).any(|node| node.id == self.shared.me));
+        if let Some(interface) = interface.clone().filter(|_| is_candidate) {
+            floating_ip_deps::prepare_address(ip, interface);
+        }
+        Some(floating_ip_deps::leased_deps(ip, interface, proxy, guard, &self.shared.connections))
     }
 
     fn drain(&mut self, ip: &FloatingIpName, limit: Duration) -> BoxFuture<'static, ()> {

@@ -3,6 +3,7 @@
 use super::*;
 use crate::clock::{Lease, boot_now};
 use crate::netlink::layers::{Layer, Layers};
+use crate::netlink::rule_set::read_generation;
 use crate::netlink::socket::NetlinkSocket;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -97,6 +98,8 @@ fn addresses_share_the_generation_and_each_detects_a_foreign_change() {
             second.block().unwrap();
             second.block().unwrap();
             drop(establish("second", "192.0.2.8"));
+            Firewall::install_once("first", ADDRESS.parse().unwrap(), "lo").unwrap();
+            assert!(passes(), "a late installation keeps the window");
         }
         assert_eq!((first.verified, second.verified), (period, period));
 
@@ -108,7 +111,11 @@ fn addresses_share_the_generation_and_each_detects_a_foreign_change() {
         nftables::commit(&mut NetlinkSocket::open(NETLINK_NETFILTER).unwrap(), None, vec![flush]).unwrap();
         assert!(second.unblock(a_window).unwrap(), "the rules of the second address are complete");
         assert!(matches!(first.unblock(a_window), Err(UnblockError::Unprotected)));
-        assert!(establish("first", ADDRESS).is_complete().unwrap(), "incomplete tables are replaced");
+        let mut successor = establish("first", ADDRESS);
+        assert!(
+            matches!(successor.unblock(a_window), Err(UnblockError::Unprotected)),
+            "kept tables are verified"
+        );
     });
 }
 
@@ -128,5 +135,30 @@ fn the_deadline_rule_is_rewritten_only_when_it_changes() {
         assert_eq!(unblock(&mut firewall, later), (later, true));
         firewall.block().unwrap();
         assert_eq!(unblock(&mut firewall, later + 1_000), (later + 1_000, true));
+    });
+}
+
+/// Sixty addresses need three transactions. An address without a window stays blocked, and so do all after a foreign change.
+#[test]
+fn addresses_are_unblocked_in_shared_transactions() {
+    on_a_host("addresses_are_unblocked_in_shared_transactions", || {
+        let establish = |n: u8| Firewall::establish(&format!("ip-{n}"), [192, 0, 2, n].into(), "lo").unwrap();
+        let firewalls: Vec<_> = (1..=60).map(establish).collect();
+        let mut addresses: Vec<(_, WindowSource<'_>)> =
+            firewalls.iter().map(|it| (it, &a_window as _)).collect();
+        let generation = || read_generation(&mut locked(&firewalls[0].rule_set).line).unwrap();
+        addresses[6].1 = &|| None;
+        let before = generation();
+        assert_eq!(unblock_together(&addresses), (1..=60).map(|n| n != 7).collect::<Vec<_>>());
+        assert_eq!((generation() - before, passes()), (3, false));
+
+        addresses[6].1 = &|| Some(UnblockWindow { timeout: None, deadline: u64::MAX });
+        assert_eq!((unblock_together(&addresses), passes()), (vec![true; 60], true));
+
+        firewalls[6].block().unwrap();
+        let table =
+            (NetfilterProtoFamily::Inet, NfTablesMessage::NewTable(nftables::named("other")), NLM_F_CREATE);
+        nftables::commit(&mut NetlinkSocket::open(NETLINK_NETFILTER).unwrap(), None, vec![table]).unwrap();
+        assert_eq!((unblock_together(&addresses), passes()), (vec![false; 60], false));
     });
 }

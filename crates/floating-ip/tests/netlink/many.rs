@@ -1,0 +1,134 @@
+//! Many addresses in one process, which share their transactions, their ARP socket and their lists of connections.
+
+use crate::hosts::{Hosts, PORT, hosts_or_return};
+use crate::{SOON, eth0};
+use std::io::{Read, Write};
+use std::net::{IpAddr, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+use twinsite_floating_ip::{AddressProvider, ConnectionAcceptor, Netlink, boot_now, install_rules};
+use twinsite_model::{FloatingIpName, Token};
+
+/// Long enough for a whole test.
+const LEASE: Duration = Duration::from_mins(2);
+
+/// Responds with the host's name, and keeps the connections that stay silent.
+#[derive(Default)]
+struct Service(Mutex<Vec<TcpStream>>);
+
+impl ConnectionAcceptor for Service {
+    fn accept(&self, mut stream: TcpStream) {
+        let mut request = [0];
+        stream.set_nonblocking(false).unwrap();
+        if stream.read_exact(&mut request).is_ok() && request == *b"s" {
+            let mut open = self.0.lock().unwrap();
+            stream.write_all(b".").ok();
+            open.push(stream);
+        } else {
+            stream.write_all(b"a").ok();
+        }
+    }
+}
+
+fn address(number: u8) -> IpAddr {
+    [10, 77, 0, 100 + number].into()
+}
+
+fn name(number: u8) -> FloatingIpName {
+    FloatingIpName::new(format!("ip-{number}")).unwrap()
+}
+
+/// The addresses of host `a`.
+struct Owner {
+    runtime: Arc<Runtime>,
+    addresses: Vec<Arc<Netlink>>,
+    service: Arc<Service>,
+}
+
+impl Owner {
+    fn new(hosts: &Hosts, count: u8) -> Self {
+        hosts.inside("a", move || {
+            let mut builder = tokio::runtime::Builder::new_multi_thread();
+            let runtime = Arc::new(builder.worker_threads(1).enable_all().build().unwrap());
+            let (service, _entered) = (Arc::<Service>::default(), runtime.enter());
+            let provider = |number| {
+                let service = Arc::clone(&service);
+                let accepted = move |_| Arc::clone(&service) as Arc<dyn ConnectionAcceptor>;
+                Netlink::new(&name(number), address(number), &eth0(), &[PORT], accepted, |_| Vec::new())
+            };
+            let addresses = (0..count).map(provider).map(Arc::new).collect();
+            Self { runtime: Arc::clone(&runtime), addresses, service }
+        })
+    }
+
+    /// Runs an operation on the runtime's thread, which is in the host's namespace.
+    fn run<F: Future<Output: Send> + Send + 'static>(
+        &self,
+        number: u8,
+        work: impl FnOnce(Arc<Netlink>) -> F,
+    ) {
+        let work = work(Arc::clone(&self.addresses[usize::from(number)]));
+        self.runtime.block_on(self.runtime.spawn(work)).unwrap();
+    }
+
+    fn hold(&self, number: u8, epoch: u64) {
+        self.run(number, async move |ip| ip.hold(Token::new(1, epoch), boot_now() + LEASE).await.unwrap());
+    }
+
+    fn release(&self, number: u8) {
+        self.run(number, async |ip| ip.release().await.unwrap());
+    }
+}
+
+/// Returns the number of unblocked addresses.
+fn unblocked(hosts: &Hosts) -> usize {
+    hosts.at("a", "nft list sets inet").matches("elements").count()
+}
+
+fn wait_for_unblocked(hosts: &Hosts, count: usize) {
+    let deadline = Instant::now() + 4 * SOON;
+    while unblocked(hosts) != count {
+        assert!(Instant::now() < deadline, "{} addresses are unblocked, not {count}", unblocked(hosts));
+    }
+}
+
+#[test]
+fn one_address_of_many_ends_alone_and_all_survive_a_flush() {
+    let hosts = hosts_or_return!("one_address_of_many_ends_alone_and_all_survive_a_flush");
+    let owner = Owner::new(&hosts, 30);
+    hosts.inside("a", || (0..30).for_each(|n| install_rules(&name(n), address(n), &eth0()).unwrap()));
+    assert_eq!(hosts.at("a", "nft list tables inet").lines().count(), 30);
+    assert_eq!(unblocked(&hosts), 0, "installed rules block");
+    (0..30).for_each(|number| owner.hold(number, 1));
+    owner.addresses[7].end(Token::new(1, 1));
+    for damage in ["nft add table inet others", "nft flush ruleset"] {
+        hosts.at("a", damage);
+        wait_for_unblocked(&hosts, 29);
+        for number in (0..30).filter(|number| *number != 7) {
+            assert_eq!(hosts.served_within(address(number), SOON), Some("a".to_owned()), "{damage}");
+        }
+        assert_eq!(hosts.served(address(7)), None, "{damage}");
+    }
+}
+
+#[test]
+fn rules_are_not_installed_for_an_address_of_the_host() {
+    let hosts = hosts_or_return!("rules_are_not_installed_for_an_address_of_the_host");
+    hosts.at("a", &format!("ip address add {}/24 dev eth0", address(1)));
+    hosts.inside("a", || install_rules(&name(1), address(1), &eth0()).unwrap());
+    assert_eq!(hosts.at("a", "nft list tables").trim(), "");
+}
+
+/// The list of the first hold is still fresh at the second, and lacks the connection.
+#[test]
+fn a_quick_second_hold_destroys_the_connections_of_the_first() {
+    let hosts = hosts_or_return!("a_quick_second_hold_destroys_the_connections_of_the_first");
+    let owner = Owner::new(&hosts, 1);
+    owner.hold(0, 1);
+    let _client = hosts.connect_silently(address(0));
+    owner.release(0);
+    owner.hold(0, 2);
+    let error = owner.service.0.lock().unwrap()[0].take_error().unwrap();
+    assert_eq!(error.map(|error| error.kind()), Some(std::io::ErrorKind::ConnectionAborted));
+}
