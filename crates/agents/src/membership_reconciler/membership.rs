@@ -20,7 +20,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         }
     }
 
-    /// Reconciles the membership with the specification, one change at a time.
+    /// Reconciles the membership with the specification. A round changes at most one voter, and any number of edge nodes.
     pub(super) async fn compare_members(
         &self,
         spec: &ClusterSpec,
@@ -53,7 +53,9 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                 Ok(()) => {
                     complaints.remove(id);
                     tracing::info!(node = %node.name, "membership updated to match the specification");
-                    return;
+                    if node.kind.votes() {
+                        return;
+                    }
                 }
                 // A change that fails (for a retired ID, for example) must not block the others.
                 Err(error) if complaints.insert(*id) => {

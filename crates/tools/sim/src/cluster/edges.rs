@@ -81,6 +81,7 @@ mod tests {
     #[test]
     fn edge_nodes_join_and_do_not_delay_a_takeover() {
         let times = simulate_edges(10, Duration::from_secs(1), || ()).unwrap();
+        assert!(times.start < Duration::from_secs(5), "one round adds all edge nodes: {times:?}");
         assert!(times.takeover < Duration::from_secs(1), "{times:?}");
     }
 }
