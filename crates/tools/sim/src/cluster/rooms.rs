@@ -214,7 +214,10 @@ impl SimClients {
     }
 
     fn report_tunnels(&self) {
-        self.rooms.note_known();
+        // Only the check of a Redis that lost its data reads this record, which grows with every room.
+        if self.meetings.redis.is_some() {
+            self.rooms.note_known();
+        }
         let live = self.rooms.live();
         let counts = live.keys().map(|room| (*room, 1)).collect();
         self.rooms.sessions.put_connections(NodeConnections { rooms: counts, upstreams: BTreeMap::new() });
