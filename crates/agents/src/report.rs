@@ -27,6 +27,9 @@ const REPEAT_EVERY: u64 = 10;
 const PAUSE_PER_VOTE: Duration = Duration::from_micros(50);
 /// Pause after a report, for each further floating IP in it. A takeover changes them all, and would cause a report for each.
 const PAUSE_PER_ADDRESS: Duration = Duration::from_micros(500);
+/// Time without a change before an early report, for each ten floating IPs. The last steps of the first moves then do not
+/// compete with the takeover of the other addresses.
+const QUIET_PER_TEN_ADDRESSES: Duration = Duration::from_millis(10);
 
 /// Source of a node's observations.
 pub trait ProbeSource: Send + 'static {
@@ -135,13 +138,17 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 &timing,
             );
             self.quorum.refresh(&self.raft, &timing);
+            let (quiet, mut due) = (QUIET_PER_TEN_ADDRESSES.saturating_mul(addresses / 10), next);
             while M::boot_now() < next {
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => return,
                     changed = self.observations.changed() => match changed {
-                        ObservationChange::Opinions => next = next.min(next_votes.max(earliest)),
-                        ObservationChange::Rest => next = next.min(earliest),
+                        ObservationChange::Opinions => {
+                            due = due.min(next_votes.max(earliest));
+                            next = next.min(due);
+                        }
+                        ObservationChange::Rest => next = due.min(earliest.max(M::boot_now() + quiet)),
                     },
                     () = leader_changes(&mut status, leader) => break,
                     () = M::sleep(next.since(M::boot_now())) => break,

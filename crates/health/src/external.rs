@@ -86,6 +86,8 @@ pub struct ProbePace {
     interval: Duration,
     /// Interval while it is silent.
     silent_interval: Duration,
+    /// Delay of the first probe after a change of the owner.
+    move_delay: Duration,
     timeout: Duration,
 }
 
@@ -94,7 +96,7 @@ impl ProbePace {
     pub fn of_lease(lease: Duration) -> Self {
         let interval = (lease / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
         let timeout = (lease / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
-        Self { interval, silent_interval: interval / SILENCE_FACTOR, timeout }
+        Self { interval, silent_interval: interval / SILENCE_FACTOR, move_delay: Duration::ZERO, timeout }
     }
 
     /// Limits the rate of the probes of this many responding addresses. Silent ones keep their pace, so that a brief
@@ -102,7 +104,9 @@ impl ProbePace {
     #[must_use]
     pub fn shared_by(self, addresses: usize) -> Self {
         let round = TIME_PER_ADDRESS.saturating_mul(u32::try_from(addresses).unwrap_or(u32::MAX));
-        Self { interval: self.interval.max(round), ..self }
+        // The addresses move together, and the new owner first has to take them all.
+        let move_delay = (round.saturating_sub(TIME_PER_ADDRESS) / 8).min(self.interval);
+        Self { interval: self.interval.max(round), move_delay, ..self }
     }
 }
 
@@ -158,7 +162,7 @@ impl ExternalProber {
         self.answers.subscribe()
     }
 
-    /// Probes this address immediately, because its state has changed.
+    /// Probes this address soon, because its state has changed.
     pub fn probe_soon(&self, ip: &FloatingIpName) {
         if let Some(probe) = self.running().get(ip) {
             probe.soon.notify_one();
@@ -200,7 +204,11 @@ async fn probe(
         let pause = every.max(PAUSE_MIN).saturating_sub(began.elapsed()).max(PAUSE_MIN);
         tokio::select! {
             () = sleep(pause) => {}
-            () = soon.notified() => {}
+            () = soon.notified() => {
+                if !config.pace.move_delay.is_zero() {
+                    sleep(config.pace.move_delay).await;
+                }
+            }
         }
     }
 }
@@ -260,8 +268,10 @@ mod tests {
     #[test]
     fn many_addresses_lengthen_only_the_interval_of_responding_ones() {
         let pace = ProbePace::of_lease(Duration::from_secs(3));
-        assert_eq!(pace.shared_by(37), pace);
-        assert_eq!(pace.shared_by(100), ProbePace { interval: Duration::from_secs(2), ..pace });
+        assert_eq!(pace.shared_by(1), pace);
+        assert_eq!(pace.shared_by(37).interval, pace.interval);
+        let (interval, move_delay) = (Duration::from_secs(2), Duration::from_micros(247_500));
+        assert_eq!(pace.shared_by(100), ProbePace { interval, move_delay, ..pace });
     }
 
     #[test]

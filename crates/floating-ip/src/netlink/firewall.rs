@@ -58,6 +58,8 @@ pub(super) struct UnblockWindow {
     pub(super) timeout: Option<Duration>,
     /// Deadline on the wall clock, in nanoseconds since 1970.
     pub(super) deadline: u64,
+    /// An earlier deadline in the rules may stay if it is at least this one, because the timeout comes first.
+    pub(super) deadline_min: u64,
 }
 
 /// Returns an address's window immediately before the write; `None` if the address must not be unblocked.
@@ -203,15 +205,15 @@ impl Firewall {
             Some(LIT_AT_MOST) => batch.append(&self.usual_window),
             timeout => batch.append(&self.element_changes(timeout)),
         }
-        let is_current = |written: &u64| {
-            window.deadline.checked_sub(*written).is_some_and(|early| early <= 2 * DEADLINE_MARGIN)
-        };
-        rule_set.deadlines.remove(&self.name).filter(is_current).unwrap_or_else(|| {
-            let deadline = window.deadline.saturating_sub(DEADLINE_MARGIN);
-            let replace = |table| [self.no_deadline(table), self.deadline(table, deadline)];
-            batch.append(&self.tables.iter().flat_map(replace).collect::<Vec<_>>().into());
-            deadline
-        })
+        let sufficient = window.deadline_min.saturating_sub(2 * DEADLINE_MARGIN)..=window.deadline;
+        rule_set.deadlines.remove(&self.name).filter(|written| sufficient.contains(written)).unwrap_or_else(
+            || {
+                let deadline = window.deadline.saturating_sub(DEADLINE_MARGIN);
+                let replace = |table| [self.no_deadline(table), self.deadline(table, deadline)];
+                batch.append(&self.tables.iter().flat_map(replace).collect::<Vec<_>>().into());
+                deadline
+            },
+        )
     }
 
     fn element_changes(&self, timeout: Option<Duration>) -> Batch {

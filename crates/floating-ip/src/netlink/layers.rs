@@ -43,10 +43,13 @@ impl Layers {
         // Read the wall clock first, so that a stall between the two reads makes the deadline earlier.
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let rest = remaining(lease);
-        let deadline = || u64::try_from((wall + rest).as_nanos()).unwrap_or(NEVER);
+        let after = |time: Duration| {
+            u64::try_from((wall + time).as_nanos()).ok().filter(|_| self.deadline).unwrap_or(NEVER)
+        };
         (rest >= LAST).then(|| UnblockWindow {
             timeout: self.element.then_some(rest.min(LIT_AT_MOST)),
-            deadline: if self.deadline { deadline() } else { NEVER },
+            deadline: after(rest),
+            deadline_min: after(if self.element { rest.min(LIT_AT_MOST) } else { rest }),
         })
     }
 
@@ -69,6 +72,7 @@ mod tests {
         let moment = Layers::ALL.window(&lease).unwrap();
         assert_eq!(moment.timeout, Some(LIT_AT_MOST));
         assert!((now..=now + 2_100_000_000).contains(&moment.deadline), "{}", moment.deadline - now);
+        assert!((now + 160_000_000..moment.deadline).contains(&moment.deadline_min));
         assert_eq!(Layers::ALL.lifetime(LAST), Some(LAST));
 
         let one = |layer| Layers::only(&[layer]).window(&lease).unwrap();

@@ -6,7 +6,7 @@
 //!
 //! 1. An element in a packet filter set, with a sub-second timeout. It is refreshed many times a second
 //!    during the lease (milliseconds).
-//! 2. A wall-clock deadline in the next rule, written with the element after each renewal. It covers a stall
+//! 2. A wall-clock deadline in the next rule, extended before it would end a window. It covers a stall
 //!    between checking the lease and writing the element (milliseconds).
 //! 3. The lifetime of the address (seconds, or longer on an idle processor). It covers a flush of the packet filter.
 //!

@@ -126,7 +126,11 @@ fn the_deadline_rule_is_rewritten_only_when_it_changes() {
         let mut firewall = Firewall::establish("public", ADDRESS.parse().unwrap(), "lo").unwrap();
         let later = a_window().unwrap().deadline;
         let unblock = |firewall: &mut Firewall, deadline| {
-            assert!(firewall.unblock(|| Some(UnblockWindow { timeout: None, deadline })).unwrap());
+            assert!(
+                firewall
+                    .unblock(|| Some(UnblockWindow { timeout: None, deadline, deadline_min: deadline }))
+                    .unwrap()
+            );
             (locked(&firewall.rule_set).deadlines[&firewall.name] + DEADLINE_MARGIN, passes())
         };
         assert_eq!(unblock(&mut firewall, later), (later, true));
@@ -135,6 +139,11 @@ fn the_deadline_rule_is_rewritten_only_when_it_changes() {
         assert_eq!(unblock(&mut firewall, later), (later, true));
         firewall.block().unwrap();
         assert_eq!(unblock(&mut firewall, later + 1_000), (later + 1_000, true));
+
+        // A renewal leaves a rule that outlasts the timeout.
+        let renewed = UnblockWindow { timeout: None, deadline: 2 * later, deadline_min: later };
+        assert!(firewall.unblock(|| Some(renewed)).unwrap());
+        assert_eq!(locked(&firewall.rule_set).deadlines[&firewall.name] + DEADLINE_MARGIN, later + 1_000);
     });
 }
 
@@ -152,7 +161,7 @@ fn addresses_are_unblocked_in_shared_transactions() {
         assert_eq!(unblock_together(&addresses), (1..=60).map(|n| n != 7).collect::<Vec<_>>());
         assert_eq!((generation() - before, passes()), (3, false));
 
-        addresses[6].1 = &|| Some(UnblockWindow { timeout: None, deadline: u64::MAX });
+        addresses[6].1 = &|| Some(UnblockWindow { timeout: None, deadline: u64::MAX, deadline_min: 0 });
         assert_eq!((unblock_together(&addresses), passes()), (vec![true; 60], true));
 
         firewalls[6].block().unwrap();
