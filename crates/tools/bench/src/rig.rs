@@ -21,7 +21,7 @@ use twinsite_testbed::load::http;
 use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher, ProcessName};
 
 /// Timeout for any expected effect.
-const EFFECT_TIMEOUT: Duration = Duration::from_secs(90);
+pub(crate) const EFFECT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout of one request.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -30,7 +30,7 @@ pub(crate) struct ScaleOptions {
     keep: Option<PathBuf>,
 }
 
-/// Measures each size in a new cluster. Fails if a figure grows faster than the size.
+/// Measures each size in a new cluster. Fails if a figure exceeds its bound.
 pub(crate) fn run(options: &ScaleOptions) -> Result<(), BenchError> {
     let folder = ResultFolder::new(options.keep.as_deref(), "scale");
     let (mut rows, mut failed): (Vec<measure::ScaleRow>, u32) = (folder.earlier(), 0);
@@ -61,6 +61,6 @@ pub(crate) fn run(options: &ScaleOptions) -> Result<(), BenchError> {
     } else if excesses.is_empty() {
         Ok(())
     } else {
-        Err(BenchError::Unexpected(format!("figures grow faster than the size: {}", excesses.join("; "))))
+        Err(BenchError::Unexpected(format!("figures exceed their bounds: {}", excesses.join("; "))))
     }
 }

@@ -16,29 +16,31 @@ use twinsite_testbed::process::ProcessName;
 /// Time over which the idle cluster is measured.
 pub(super) const IDLE: Duration = Duration::from_secs(8);
 /// Number of specifications and of kills, of which the median counts.
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 5;
 /// Number of WebSockets in a room.
 const ROOM_SIZE: usize = 10;
 
-/// The figures of one size. Zero stands for a figure that does not apply.
+/// The figures of one size. A simulated cluster lacks some, and a single address has no spread.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ScaleRow {
     pub(super) series: Series,
     pub(super) size: usize,
-    pub(super) apply_ms: f64,
-    pub(super) decide_ms: f64,
+    pub(super) apply_ms: Option<f64>,
+    pub(super) decide_ms: Option<f64>,
     /// Time from a kill until every address responds.
     pub(super) killed_ms: f64,
-    /// Longest time from the first address until the last, in any takeover.
-    pub(super) spread_ms: f64,
+    /// Time from the first address until the last, after a kill.
+    pub(super) spread_ms: Option<f64>,
+    /// The longest such time in any takeover.
+    pub(super) spread_max_ms: Option<f64>,
     /// Time from a freeze until every address responds.
-    pub(super) frozen_ms: f64,
+    pub(super) frozen_ms: Option<f64>,
     pub(super) start_ms: f64,
     /// Use of a core by the busiest node.
     pub(super) cpu_percent: f64,
     /// Memory of the largest node, without the program's file.
     pub(super) memory_mb: f64,
-    pub(super) traffic_kb_per_second: f64,
+    pub(super) traffic_kb_per_second: Option<f64>,
 }
 
 pub(super) async fn measure(rig: &mut Rig, series: Series, size: usize) -> Result<ScaleRow, BenchError> {
@@ -47,12 +49,16 @@ pub(super) async fn measure(rig: &mut Rig, series: Series, size: usize) -> Resul
     rig.apply(|spec| series.grow(spec, size)).await?;
     rig.settle().await?;
     for _ in 0..ROUNDS {
-        applied.push(rig.apply(|spec| spec.policy.pause_default.0 += Duration::from_secs(1)).await?);
+        let time = rig.apply(|spec| spec.policy.pause_default.0 += Duration::from_secs(1)).await?;
+        applied.push(time);
+        sleep(time * 4).await; // the other nodes still work on this specification, on the same processors
     }
     if series == Series::Rooms {
         fill_redis(rig, size).await?;
     }
     let mut owner = takeover::gather(rig).await?;
+    // The traffic between the sites depends on the leader's place.
+    wait_for_leader_elsewhere(rig, &owner).await?;
     let sockets = if series == Series::Connections { size } else { 0 };
     let mut open = open_sockets(rig, sockets).await?;
     sleep(IDLE / 4).await;
@@ -82,28 +88,34 @@ pub(super) async fn measure(rig: &mut Rig, series: Series, size: usize) -> Resul
         return Err(BenchError::Unexpected(format!("{} processes ended without a fault", rig.ended)));
     }
     let killed = |time: fn(&Takeover) -> Duration| median(takeovers[..ROUNDS].iter().map(time).collect());
+    let (spread, has_spread) =
+        (|it: &Takeover| it.all.saturating_sub(it.first), rig.spec.floating_ips.len() > 1);
+    // The node that has bootstrapped the cluster waits for Raft's start delay, and the others do not.
+    let start = takeovers.iter().map(|it| it.start).min().unwrap_or_default();
     Ok(ScaleRow {
         series,
         size,
-        apply_ms: median(applied),
-        decide_ms: killed(|takeover| takeover.decided),
+        apply_ms: Some(median(applied)),
+        decide_ms: Some(killed(|takeover| takeover.decided)),
         killed_ms: killed(|takeover| takeover.all),
-        spread_ms: takeovers
-            .iter()
-            .map(|it| it.all.saturating_sub(it.first).as_secs_f64() * 1e3)
-            .fold(0.0, f64::max),
-        frozen_ms: takeovers[ROUNDS].all.as_secs_f64() * 1e3,
-        start_ms: killed(|takeover| takeover.start),
+        spread_ms: has_spread.then(|| killed(spread)),
+        spread_max_ms: takeovers.iter().map(spread).max().filter(|_| has_spread).map(millis),
+        frozen_ms: Some(millis(takeovers[ROUNDS].all)),
+        start_ms: millis(start),
         cpu_percent: busiest.unwrap_or_default().as_secs_f64() / seconds * 100.0,
         memory_mb: memory.unwrap_or_default() as f64 / 1e6,
-        traffic_kb_per_second: traffic / 1e3,
+        traffic_kb_per_second: Some(traffic / 1e3),
     })
+}
+
+pub(super) fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
 }
 
 /// Returns the median in milliseconds.
 fn median(mut times: Vec<Duration>) -> f64 {
     times.sort_unstable();
-    times[times.len() / 2].as_secs_f64() * 1e3
+    millis(times[times.len() / 2])
 }
 
 /// Moves the leadership to the other site, where the controller would also place it.

@@ -1,59 +1,62 @@
 //! The table and the plots of the scale benchmark.
 
+use self::Bound::{Fixed, Linear};
 use super::measure::ScaleRow;
 use super::series::Series;
 use crate::plot::{Chart, Line};
 use clap::ValueEnum;
 use std::fmt::Write;
 
-/// A column: its title, its value, and the difference that two runs of one size can have.
-struct Column(&'static str, fn(&ScaleRow) -> f64, f64);
+/// A column: its title, its value, and its bound.
+struct Column(&'static str, fn(&ScaleRow) -> Option<f64>, Bound);
 
-const COLUMNS: [Column; 9] = [
-    Column("apply, ms", |row| row.apply_ms, 20.0),
-    Column("decide, ms", |row| row.decide_ms, 20.0),
-    Column("takeover after a kill, ms", |row| row.killed_ms, 30.0),
-    Column("first to last address, ms", |row| row.spread_ms, 30.0),
-    Column("takeover after a freeze, ms", |row| row.frozen_ms, 200.0),
-    Column("start, ms", |row| row.start_ms, 200.0),
-    Column("idle CPU, %", |row| row.cpu_percent, 1.0),
-    Column("memory, MB", |row| row.memory_mb, 2.0),
-    Column("between sites, kB/s", |row| row.traffic_kb_per_second, 5.0),
+#[derive(Clone, Copy)]
+enum Bound {
+    /// The value grows at most like the size, plus this difference that two runs of one size can have.
+    Linear(f64),
+    /// The value is at most this at any size.
+    Fixed(f64),
+}
+
+const COLUMNS: [Column; 10] = [
+    Column("apply, ms", |row| row.apply_ms, Linear(20.0)),
+    Column("decide, ms", |row| row.decide_ms, Linear(20.0)),
+    Column("takeover after a kill, ms", |row| Some(row.killed_ms), Linear(30.0)),
+    // The clients try each of 100 addresses every 40 ms.
+    Column("first to last address, ms", |row| row.spread_ms, Linear(40.0)),
+    Column("its maximum, ms", |row| row.spread_max_ms, Fixed(300.0)),
+    Column("takeover after a freeze, ms", |row| row.frozen_ms, Linear(200.0)),
+    Column("start, ms", |row| Some(row.start_ms), Linear(200.0)),
+    Column("idle CPU, %", |row| Some(row.cpu_percent), Linear(1.0)),
+    Column("memory, MB", |row| Some(row.memory_mb), Linear(2.0)),
+    Column("between sites, kB/s", |row| row.traffic_kb_per_second, Linear(5.0)),
 ];
 
-/// Returns the figures that grow faster than the size, beyond the noise.
+/// Returns the figures that exceed their bounds.
 pub(super) fn excesses(rows: &[ScaleRow]) -> Vec<String> {
-    let mut found = Vec::new();
-    for (small, large) in
-        rows.iter().zip(rows.iter().skip(1)).filter(|(small, large)| small.series == large.series)
-    {
-        let growth = large.size as f64 / small.size as f64;
-        for Column(title, value, noise) in COLUMNS {
-            let (from, to) = (value(small), value(large));
-            // One address has no spread.
-            if from > 0.0 && to > from * growth + noise {
-                found.push(format!(
-                    "{} to {} {}: {title}: {from:.0} to {to:.0}",
-                    small.size,
-                    large.size,
-                    small.series.title()
-                ));
+    let excess = |at: usize, Column(title, value, bound): &Column| {
+        let (row, to) = (&rows[at], value(&rows[at])?);
+        let (size, of) = (row.size, row.series.title());
+        match *bound {
+            Fixed(limit) => (to > limit).then(|| format!("{size} {of}: {title}: {to:.0}, above {limit}")),
+            Linear(noise) => {
+                let small = rows[..at].last().filter(|small| small.series == row.series)?;
+                let from = value(small)?;
+                (to > from * size as f64 / small.size as f64 + noise)
+                    .then(|| format!("{} to {size} {of}: {title}: {from:.0} to {to:.0}", small.size))
             }
         }
-    }
-    found
+    };
+    (0..rows.len()).flat_map(|at| COLUMNS.iter().filter_map(move |column| excess(at, column))).collect()
 }
 
 pub(super) fn table(rows: &[ScaleRow]) -> String {
     let titles = COLUMNS.map(|column| column.0).join(" | ");
     let mut text = format!("| size | of | {titles} |\n|---:|---|{}\n", "---:|".repeat(COLUMNS.len()));
     for row in rows {
-        let cells = COLUMNS.map(|Column(_, value, noise)| {
-            if value(row) > 0.0 {
-                format!("{:.*}", usize::from(noise < 5.0), value(row))
-            } else {
-                String::new()
-            }
+        let cells = COLUMNS.map(|Column(_, value, bound)| {
+            let decimals = usize::from(matches!(bound, Linear(..5.0)));
+            value(row).map(|value| format!("{value:.decimals$}")).unwrap_or_default()
         });
         writeln!(text, "| {} | {} | {} |", row.size, row.series.title(), cells.join(" | ")).ok();
     }
@@ -75,10 +78,10 @@ pub(super) fn charts(rows: &[ScaleRow]) -> Vec<Vec<Chart>> {
             x_label: series.title().to_owned(),
             lines: vec![Line {
                 name: String::new(),
-                points: rows.iter().map(|row| (row.size as f64, value(row))).collect(),
+                points: rows.iter().filter_map(|row| Some((row.size as f64, value(row)?))).collect(),
             }],
         };
-        (!rows.is_empty()).then(|| [2, 6, 7, 8].iter().map(|column| chart(&COLUMNS[*column])).collect())
+        (!rows.is_empty()).then(|| [2, 7, 8, 9].iter().map(|column| chart(&COLUMNS[*column])).collect())
     };
     Series::value_variants().iter().filter_map(of_series).collect()
 }
@@ -91,15 +94,16 @@ mod tests {
         ScaleRow {
             series,
             size,
-            apply_ms: 1.0,
-            decide_ms: 1.0,
+            apply_ms: None,
+            decide_ms: None,
             killed_ms: 1.0,
-            spread_ms: 0.0,
-            frozen_ms: 1.0,
+            spread_ms: None,
+            spread_max_ms: None,
+            frozen_ms: None,
             start_ms: 1.0,
             cpu_percent: 1.0,
             memory_mb,
-            traffic_kb_per_second: 1.0,
+            traffic_kb_per_second: None,
         }
     }
 
@@ -113,6 +117,13 @@ mod tests {
         ];
         let rows = rows.map(|(series, size, memory)| row(series, size, memory));
         assert_eq!(excesses(&rows), ["20 to 40 routes: memory, MB: 21 to 60"]);
+    }
+
+    #[test]
+    fn the_longest_spread_has_a_fixed_limit() {
+        let with = |spread| [ScaleRow { spread_max_ms: Some(spread), ..row(Series::FloatingIps, 100, 1.0) }];
+        assert!(excesses(&with(300.0)).is_empty());
+        assert_eq!(excesses(&with(301.0)), ["100 floating IPs on loopback: its maximum, ms: 301, above 300"]);
     }
 
     #[test]

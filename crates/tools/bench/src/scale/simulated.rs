@@ -1,6 +1,6 @@
 //! Measures a simulated cluster with many edge nodes.
 
-use super::measure::{IDLE, ScaleRow};
+use super::measure::{IDLE, ScaleRow, millis};
 use super::series::Series;
 use crate::accounting;
 use crate::error::BenchError;
@@ -20,14 +20,15 @@ pub(super) fn measure(edges: usize) -> Result<ScaleRow, BenchError> {
     Ok(ScaleRow {
         series: Series::SimulatedEdges,
         size: edges,
-        killed_ms: times.takeover.as_secs_f64() * 1e3,
-        start_ms: times.start.as_secs_f64() * 1e3,
+        killed_ms: millis(times.takeover),
+        start_ms: millis(times.start),
         cpu_percent: after.saturating_sub(before).div_duration_f64(IDLE) * 100.0 / nodes,
         memory_mb: memory as f64 / 1e6 / nodes,
-        apply_ms: 0.0,
-        decide_ms: 0.0,
-        spread_ms: 0.0,
-        frozen_ms: 0.0,
-        traffic_kb_per_second: 0.0,
+        apply_ms: None,
+        decide_ms: None,
+        spread_ms: None,
+        spread_max_ms: None,
+        frozen_ms: None,
+        traffic_kb_per_second: None,
     })
 }

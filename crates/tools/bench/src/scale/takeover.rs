@@ -1,20 +1,22 @@
 //! Measures one loss of the owner, from outside.
 
 use crate::error::BenchError;
-use crate::rig::{REQUEST_TIMEOUT, Rig, wait_until};
+use crate::rig::{EFFECT_TIMEOUT, REQUEST_TIMEOUT, Rig, wait_until};
 use futures_util::future::try_join_all;
+use futures_util::{StreamExt, stream};
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tokio::time::{sleep, timeout};
 use twinsite_api::v1;
 use twinsite_model::NodeName;
-use twinsite_testbed::load::{IDENTITY_PATH, http};
+use twinsite_testbed::load::IDENTITY_PATH;
+use twinsite_testbed::load::http::{self, KeepAliveConnection};
 use twinsite_testbed::process::ProcessName;
 
-/// Pause between the requests to one address, for each address. The clients share the processors with the cluster.
-const PAUSE_PER_ADDRESS: Duration = Duration::from_micros(200);
+/// Interval between the connection attempts to one address, for each address. The clients share the processors with the cluster.
+const PAUSE_PER_ADDRESS: Duration = Duration::from_micros(400);
 const PAUSE_MIN: Duration = Duration::from_millis(2);
-/// Timeout of one request. A frozen owner accepts connections, and never responds.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The way in which the owner is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,11 +57,11 @@ pub(super) async fn measure(
             OwnerFault::Frozen => rig.cluster.freeze(&process).map_err(BenchError::from),
         }
     };
-    let served = addresses.iter().map(async |address| {
-        let is_served = async || {
-            responder(client, *address, ATTEMPT_TIMEOUT).await.is_some_and(|node| node != owner.as_str())
-        };
-        wait_until(&format!("a takeover of {address}"), pause, is_served).await.map(|_| began.elapsed())
+    let served = addresses.iter().zip(0..).map(async |(address, number)| {
+        sleep(PAUSE_PER_ADDRESS * number).await; // spreads the requests
+        let successor = wait_for_successor(client, *address, owner, pause);
+        let timed_out = |_| BenchError::TimedOut(format!("a takeover of {address}"));
+        timeout(EFFECT_TIMEOUT, successor).await.map(|()| began.elapsed()).map_err(timed_out)
     });
     let ((), times) = tokio::try_join!(biased; inject, try_join_all(served))?;
     rig.cluster.kill(&process).await?;
@@ -78,11 +80,27 @@ pub(super) async fn measure(
     })
 }
 
-/// Returns the node that responds at an address.
-async fn responder(client: IpAddr, at: SocketAddr, timeout: Duration) -> Option<String> {
-    let page =
-        http::get_once(client, at, IDENTITY_PATH, timeout).await.ok().filter(|page| page.status == 200)?;
-    Some(serde_json::from_slice::<serde_json::Value>(&page.body).ok()?.get("node")?.as_str()?.to_owned())
+/// Waits until a node other than `lost` responds.
+async fn wait_for_successor(client: IpAddr, at: SocketAddr, lost: &NodeName, pause: Duration) {
+    loop {
+        let mut connection = connect(client, at, pause).await;
+        let page = connection.get(at, IDENTITY_PATH, REQUEST_TIMEOUT).await.ok();
+        if page.and_then(|page| page.identity).is_some_and(|identity| identity.node != *lost) {
+            return;
+        }
+    }
+}
+
+/// Starts a connection attempt after each pause, until one succeeds. Attempts overlap, because a blocked address is silent.
+async fn connect(client: IpAddr, at: SocketAddr, pause: Duration) -> KeepAliveConnection {
+    let turns = stream::repeat(()).then(|()| sleep(pause));
+    let attempts = turns.map(|()| KeepAliveConnection::open(client, at, REQUEST_TIMEOUT, true));
+    let mut attempts = pin!(attempts.buffer_unordered(usize::MAX));
+    loop {
+        if let Some(Ok(connection)) = attempts.next().await {
+            return connection;
+        }
+    }
 }
 
 /// Returns the start of the last move since `fault`. Checks that the history has a move for each address, and that the
@@ -117,7 +135,9 @@ pub(super) async fn gather(rig: &mut Rig) -> Result<NodeName, BenchError> {
     try_join_all(elsewhere.map(|ip| rig.move_ip(twinsite_model::MoveKind::Switchover, &ip.name, &owner)))
         .await?;
     let (client, at) = (rig.cluster.layout().client(0), rig.cluster.layout().floating);
-    wait_until("the owner", PAUSE_MIN, async || responder(client, at, REQUEST_TIMEOUT).await.is_some())
-        .await?;
+    wait_until("the owner", PAUSE_MIN, async || {
+        http::get_once(client, at, IDENTITY_PATH, REQUEST_TIMEOUT).await.is_ok()
+    })
+    .await?;
     Ok(owner)
 }
