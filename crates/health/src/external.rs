@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_connector::{ConnectTarget, Connector, Purpose};
 use twinsite_model::dial::DialMap;
@@ -21,6 +21,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const OTHER_PORTS_PAUSE: Duration = Duration::from_secs(1);
 /// Time for each address in a round of probes. Many addresses thus lengthen the round, and do not raise the load.
 const TIME_PER_ADDRESS: Duration = Duration::from_millis(20);
+/// Minimum time between the probes of two responding addresses. It delays the last step of 100 moves by up to a second.
+const GAP: Duration = Duration::from_millis(10);
 /// The page at which every node identifies itself.
 const WHO_PATH: &str = "/.well-known/twinsite";
 
@@ -69,6 +71,7 @@ pub struct ExternalProber {
     connector: Arc<Connector>,
     answers: watch::Sender<ExternalProbeResults>,
     running: Mutex<BTreeMap<FloatingIpName, ProbeHandle>>,
+    slots: Arc<ProbeSlots>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +91,8 @@ pub struct ProbePace {
     silent_interval: Duration,
     /// Delay of the first probe after a change of the owner.
     move_delay: Duration,
+    /// [`GAP`], or zero if the probes are not spread.
+    gap: Duration,
     timeout: Duration,
 }
 
@@ -96,7 +101,8 @@ impl ProbePace {
     pub fn of_lease(lease: Duration) -> Self {
         let interval = (lease / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
         let timeout = (lease / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
-        Self { interval, silent_interval: interval / SILENCE_FACTOR, move_delay: Duration::ZERO, timeout }
+        let (move_delay, gap) = (Duration::ZERO, Duration::ZERO);
+        Self { interval, silent_interval: interval / SILENCE_FACTOR, move_delay, gap, timeout }
     }
 
     /// Limits the rate of the probes of this many responding addresses. Silent ones keep their pace, so that a brief
@@ -106,7 +112,22 @@ impl ProbePace {
         let round = TIME_PER_ADDRESS.saturating_mul(u32::try_from(addresses).unwrap_or(u32::MAX));
         // The addresses move together, and the new owner first has to take them all.
         let move_delay = (round.saturating_sub(TIME_PER_ADDRESS) / 8).min(self.interval);
-        Self { interval: self.interval.max(round), move_delay, ..self }
+        let gap = if addresses > 1 { GAP } else { Duration::ZERO };
+        Self { interval: self.interval.max(round), move_delay, gap, ..self }
+    }
+}
+
+/// Hands out the start times of probes, so that the addresses are not probed in one burst.
+#[derive(Default)]
+struct ProbeSlots(Mutex<Option<Instant>>);
+
+impl ProbeSlots {
+    /// Returns the first free time from `now` on, and keeps the `gap` after it free.
+    fn reserve(&self, now: Instant, gap: Duration) -> Instant {
+        let mut free = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot = free.map_or(now, |free| free.max(now));
+        *free = Some(slot + gap);
+        slot
     }
 }
 
@@ -123,6 +144,7 @@ impl ExternalProber {
             connector: Arc::new(Connector::new(dial)),
             answers: watch::Sender::default(),
             running: Mutex::default(),
+            slots: Arc::default(),
         }
     }
 
@@ -150,6 +172,7 @@ impl ExternalProber {
                 Arc::clone(&self.connector),
                 self.answers.clone(),
                 Arc::clone(&soon),
+                Arc::clone(&self.slots),
             );
             let stopped = stop.clone();
             tokio::spawn(async move { stopped.run_until_cancelled(work).await });
@@ -180,6 +203,7 @@ async fn probe(
     connector: Arc<Connector>,
     answers: watch::Sender<ExternalProbeResults>,
     soon: Arc<Notify>,
+    slots: Arc<ProbeSlots>,
 ) {
     let (mut others_due, mut closed) = (Instant::now(), None);
     loop {
@@ -209,6 +233,9 @@ async fn probe(
                     sleep(config.pace.move_delay).await;
                 }
             }
+        }
+        if !silent && !config.pace.gap.is_zero() {
+            sleep_until(slots.reserve(Instant::now(), config.pace.gap)).await;
         }
     }
 }
@@ -271,7 +298,14 @@ mod tests {
         assert_eq!(pace.shared_by(1), pace);
         assert_eq!(pace.shared_by(37).interval, pace.interval);
         let (interval, move_delay) = (Duration::from_secs(2), Duration::from_micros(247_500));
-        assert_eq!(pace.shared_by(100), ProbePace { interval, move_delay, ..pace });
+        assert_eq!(pace.shared_by(100), ProbePace { interval, move_delay, gap: GAP, ..pace });
+    }
+
+    #[test]
+    fn probes_that_are_due_together_start_a_gap_apart() {
+        let (slots, begin, ms) = (ProbeSlots::default(), Instant::now(), Duration::from_millis);
+        let starts = [0, 0, 5, 100, 100].map(|due| slots.reserve(begin + ms(due), ms(10)) - begin);
+        assert_eq!(starts, [0, 10, 20, 100, 110].map(ms));
     }
 
     #[test]
