@@ -168,10 +168,11 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     }
 
     fn follow_timing(&mut self, holder: &mut LeaseClient) {
-        let timing = self.raft.state().spec.as_ref().map(|spec| spec.timing());
-        if let Some(timing) = timing
-            && timing != self.timing
-        {
+        let state = self.raft.state();
+        let Some(spec) = &state.spec else { return };
+        holder.set_address_count(spec.floating_ips.len());
+        let timing = spec.timing();
+        if timing != self.timing {
             self.timing = timing;
             holder.set_timing(timing);
         }

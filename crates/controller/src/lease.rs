@@ -8,6 +8,8 @@ use twinsite_model::{
     BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Owner, Timing, Token,
 };
 
+/// Number of floating IPs from which their renewals are aligned.
+const ALIGNED_ADDRESSES_MIN: usize = 10;
 /// Maximum number of unanswered renewals. Older ones are dropped, and their responses are ignored.
 const OUTSTANDING_MAX: usize = 64;
 
@@ -129,6 +131,8 @@ pub struct LeaseClient {
     /// Send times of the unanswered renewals.
     sent: BTreeMap<u64, BootTime>,
     last_sent: Option<BootTime>,
+    /// Whether a held lease is renewed at the multiples of the interval.
+    is_aligned: bool,
     /// The number of the newest stop.
     stops: u64,
     shutting_down: bool,
@@ -148,6 +152,7 @@ impl LeaseClient {
             seq: 0,
             sent: BTreeMap::new(),
             last_sent: None,
+            is_aligned: false,
             stops: 0,
             shutting_down: false,
             faults: DisabledRules::for_thread(),
@@ -157,6 +162,12 @@ impl LeaseClient {
     /// Sets the timing. Leases already granted are unchanged.
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
+    }
+
+    /// Sets the number of floating IPs in the cluster. Many addresses renew at the same times, so that their renewals
+    /// share packets and quorum rounds.
+    pub fn set_address_count(&mut self, count: usize) {
+        self.is_aligned = count >= ALIGNED_ADDRESSES_MIN;
     }
 
     /// Processes one input and returns the resulting actions. `now` is this machine's monotonic clock.
@@ -341,7 +352,7 @@ impl LeaseClient {
     }
 
     fn send(&mut self, now: BootTime, out: &mut Vec<LeaseClientAction>) {
-        if self.last_sent.is_some_and(|sent| now.since(sent) < self.timing.renew) {
+        if now < self.next_send() {
             return;
         }
         match self.phase {
@@ -375,9 +386,18 @@ impl LeaseClient {
         }
     }
 
+    /// Returns the time of the next renewal or release. Alignment only makes it earlier.
+    fn next_send(&self) -> BootTime {
+        let Some(sent) = self.last_sent else { return BootTime::default() };
+        let is_aligned = self.is_aligned && matches!(self.phase, Phase::Holding { .. });
+        let offset = sent.0.as_nanos().checked_rem(self.timing.renew.as_nanos()).filter(|_| is_aligned);
+        let offset = offset.and_then(|nanos| u64::try_from(nanos).ok()).unwrap_or_default();
+        sent + self.timing.renew.saturating_sub(Duration::from_nanos(offset))
+    }
+
     /// Returns the deadline for the next [`LeaseClientInput::Tick`].
     pub fn next_wake(&self) -> Option<BootTime> {
-        let next = self.last_sent.map_or(BootTime::default(), |sent| sent + self.timing.renew);
+        let next = self.next_send();
         match self.phase {
             Phase::Idle | Phase::Ending { .. } => None,
             Phase::Acquiring { .. } | Phase::Released { .. } => Some(next),
@@ -432,6 +452,28 @@ mod tests {
 
     fn at(millis: u64) -> BootTime {
         BootTime(Duration::from_millis(millis))
+    }
+
+    /// Returns the times in milliseconds of the first three renewals, each of which is granted at once.
+    fn renewal_times(addresses: usize, first: u64) -> [u128; 3] {
+        let (mut holder, token, lease) = (holder(), Token::new(1, 1), Duration::from_millis(320));
+        holder.set_address_count(addresses);
+        let mut now = at(first);
+        [1, 2, 3].map(|seq| {
+            let (sent, actions) = (now, holder.step(now, mine(1)));
+            assert!(matches!(&actions[..], [LeaseClientAction::SendRenew(renewal)] if renewal.seq == seq));
+            holder.step(now, LeaseClientInput::Granted { token, seq, lease });
+            now = holder.next_wake().unwrap();
+            sent.0.as_millis()
+        })
+    }
+
+    #[test]
+    fn many_addresses_renew_together_and_never_later_than_one() {
+        assert_eq!(renewal_times(9, 1_007), [1_007, 1_032, 1_057]);
+        for first in 1_000..1_025 {
+            assert_eq!(renewal_times(10, first), [first.into(), 1_025, 1_050]);
+        }
     }
 
     /// A token that cannot be held is given up permanently, but the next token is still accepted.
