@@ -232,7 +232,7 @@ impl Connections {
 
     /// Returns the next update for a peer, for one of the addresses that it may hold. Picks the log that was
     /// sent longest ago, so that a busy one cannot starve the others.
-    fn next(&self, to: NodeId, of: &[FloatingIpName], now: BootTime) -> Option<SyncMessage> {
+    fn next(&self, to: NodeId, of: &BTreeSet<FloatingIpName>, now: BootTime) -> Option<SyncMessage> {
         let mut known = self.lock();
         let connection_logs = known.connection_logs.iter_mut().filter(|((ip, _), _)| of.contains(ip));
         let due = connection_logs.filter_map(|(key, LocalLog { connection_log, listeners, .. })| {
@@ -307,10 +307,10 @@ impl<S: OpenConnections, L: SyncTargets, W: ConnectionSync> ConnectionReplicator
     }
 
     fn send_to_all_peers<M: NodeRuntime>(&self, busy: &Arc<Mutex<BTreeSet<NodeId>>>) {
-        let mut of: BTreeMap<NodeId, Vec<FloatingIpName>> = BTreeMap::new();
+        let mut of: BTreeMap<NodeId, BTreeSet<FloatingIpName>> = BTreeMap::new();
         for ip in self.connections.addresses() {
             for node in self.listeners.of(&ip) {
-                of.entry(node).or_default().push(ip.clone());
+                of.entry(node).or_default().insert(ip.clone());
             }
         }
         for (node, ips) in of {
@@ -331,7 +331,7 @@ async fn send_updates<M: NodeRuntime, W: ConnectionSync>(
     connections: &Connections,
     way: &W,
     node: NodeId,
-    ips: &[FloatingIpName],
+    ips: &BTreeSet<FloatingIpName>,
 ) {
     while let Some(call) = connections.next(node, ips, M::boot_now()) {
         let has = way.send_updates(node, call.clone(), NOTIFY_TIMEOUT).await;
