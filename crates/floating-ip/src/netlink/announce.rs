@@ -25,11 +25,13 @@ const BURST: [Duration; 5] = [
     Duration::from_secs(1),
     Duration::from_secs(5),
 ];
+/// Time of the first conflict probe after a takeover.
+const FIRST_PROBE: Duration = BURST[2];
 /// Interval between later announcements.
 const AGAIN: Duration = Duration::from_secs(30);
 /// Interval between two rounds of work, while tickle ACKs or probes are pending.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
-/// The same interval at other times.
+/// The longest such interval at other times.
 const IDLE_LOOK_EVERY: Duration = Duration::from_millis(250);
 
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
@@ -95,16 +97,19 @@ impl AddressAnnouncer {
             if unblocked && let Err(error) = tickling.send_due(began.elapsed(), &may) {
                 tracing::warn!(ip = %self.address, %error, "sending tickle ACKs failed");
             }
+            // The first announcements leave the network to the clients, so they carry no probe.
             if let Some(listening) = listening.as_mut().filter(|_| unblocked)
-                && let Err(error) = check_for_conflicts(listening, is_due)
+                && let Err(error) = check_for_conflicts(listening, is_due && began.elapsed() >= FIRST_PROBE)
             {
                 tracing::debug!(ip = %self.address, %error, "conflict probe for a floating IP failed");
             }
             stranger(listening.as_ref().and_then(ConflictDetector::conflicting_host));
-            let is_idle = unblocked
-                && tickling.is_done()
-                && !listening.as_ref().is_some_and(ConflictDetector::has_suspect);
-            thread::park_timeout(if is_idle { IDLE_LOOK_EVERY } else { LOOK_EVERY });
+            let is_busy = !unblocked
+                || tickling.is_sending()
+                || listening.as_ref().is_some_and(ConflictDetector::has_suspect);
+            let next = due.peek().copied().into_iter().chain(tickling.next_round()).min();
+            let idle = next.map_or(IDLE_LOOK_EVERY, |next| next.saturating_sub(began.elapsed()));
+            thread::park_timeout(if is_busy { LOOK_EVERY } else { idle.min(IDLE_LOOK_EVERY) });
         }
         stranger(None); // the next holder probes again
     }

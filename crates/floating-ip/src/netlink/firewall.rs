@@ -4,6 +4,7 @@
 //! it expects. The kernel rejects it if another program has changed a rule since (`nft flush ruleset`, a
 //! firewall restart). The rules are then verified, and the address is unblocked only if they are complete.
 
+use super::leftover_tables::TABLE_PREFIX;
 use super::nftables::{self, Batch, Change};
 use super::rule_set::{Installation, Period, RuleSet};
 use super::rules::{Chain, DEADLINE, HookPoint, Rule, Table, UNBLOCKED_SET, before, tables};
@@ -108,7 +109,7 @@ impl Firewall {
     /// Opens a handle to any existing tables without changing them. It can only block.
     pub(super) fn open(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
         Ok(Self {
-            name: format!("twinsite-{name}"),
+            name: format!("{TABLE_PREFIX}{name}"),
             address,
             interface: interface.to_owned(),
             tables: tables(address, interface, true).into(),
@@ -134,9 +135,10 @@ impl Firewall {
         }
         // The name may have been used for an address of the other family, or on another kernel.
         let unused = |family: &NetfilterProtoFamily| self.tables.iter().all(|table| table.family != *family);
-        for family in FAMILIES.into_iter().filter(unused).collect::<Vec<_>>() {
-            self.remove_table(family)?;
+        for family in FAMILIES.into_iter().filter(unused) {
+            remove_table(&mut locked(&self.rule_set), family, &self.name)?;
         }
+        self.remove_former_names()?;
         if self.verify()? {
             Ok(())
         } else {
@@ -144,6 +146,20 @@ impl Firewall {
                 "the rules are missing right after their creation: check whether something else removes them",
             ))
         }
+    }
+
+    /// Deletes the tables of a floating IP that had this address under another name, because they would keep blocking it.
+    /// The tables of this name must exist, so that the address is never without rules.
+    fn remove_former_names(&self) -> io::Result<()> {
+        let mut rule_set = locked(&self.rule_set);
+        if rule_set.installation(&self.name).is_none() {
+            return Ok(()); // the other name has just replaced this one
+        }
+        for name in rule_set.other_names(&self.name, self.address)? {
+            FAMILIES.into_iter().try_for_each(|family| remove_table(&mut rule_set, family, &name))?;
+            rule_set.forget(&name);
+        }
+        Ok(())
     }
 
     fn make(&mut self, has_egress: bool) -> io::Result<()> {
@@ -280,14 +296,6 @@ impl Firewall {
         self.address.is_ipv6() || self.tables.iter().any(|table| table.family == NetfilterProtoFamily::NetDev)
     }
 
-    fn remove_table(&self, family: NetfilterProtoFamily) -> io::Result<()> {
-        let delete = NfTablesMessage::DeleteTable(self.named());
-        match nftables::commit(&mut locked(&self.rule_set).line, None, vec![(family, delete, 0)]) {
-            Err(error) if !is_errno(&error, Errno::NOENT) => Err(error),
-            _ => Ok(()),
-        }
-    }
-
     /// Whether the tables contain exactly the expected rules, in order.
     pub(super) fn is_complete(&self) -> io::Result<bool> {
         let line = &mut locked(&self.rule_set).line;
@@ -378,6 +386,14 @@ impl Firewall {
             RuleAttribute::UserData(self.comment(rule)),
         ];
         NfTablesMessage::NewRule(RuleMessage { attributes })
+    }
+}
+
+fn remove_table(rule_set: &mut RuleSet, family: NetfilterProtoFamily, name: &str) -> io::Result<()> {
+    let delete = NfTablesMessage::DeleteTable(nftables::named(name));
+    match nftables::commit(&mut rule_set.line, None, vec![(family, delete, 0)]) {
+        Err(error) if !is_errno(&error, Errno::NOENT) => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -5,7 +5,7 @@
 //! the address's lifetime and for announcements. They wait for the lock over all interfaces, or for a grace
 //! period when a raw socket closes. That took seconds on a busy machine.
 //!
-//! While nothing changes, the thread leaves the refreshes to the group of all addresses (`refresh_group.rs`).
+//! Between two commands, the thread leaves the refreshes to the group of all addresses (`refresh_group.rs`).
 
 use super::address::AddressHandle;
 use super::announce::AddressAnnouncer;

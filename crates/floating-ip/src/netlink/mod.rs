@@ -26,11 +26,13 @@ mod forwarding;
 mod forwarding_rules;
 mod interface_address;
 mod layers;
+mod leftover_tables;
 mod listeners;
 mod nftables;
 mod preflight;
 mod refresh_group;
 mod route_message;
+mod rule_label;
 mod rule_set;
 mod rules;
 mod socket;
@@ -322,8 +324,8 @@ pub fn take_over(
     ready.map_err(|error| refused(&place, &error))
 }
 
-/// Installs the blocking rules ahead of the first hold, which then takes less time. Does nothing if this process has
-/// installed rules under the name, or if the host has the address.
+/// Installs the blocking rules ahead of the first hold, which then takes less time. Skips a name under which this
+/// process has installed rules, and an address that the host has.
 pub fn install_rules(
     name: &FloatingIpName,
     ip: IpAddr,

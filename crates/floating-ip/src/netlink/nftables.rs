@@ -1,5 +1,6 @@
 //! nftables requests shared by the firewall and media forwarding.
 
+use super::rule_label::RuleLabel;
 use super::socket::{NetlinkSocket, encode, is_errno};
 use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_REQUEST};
 use netlink_packet_netfilter::nftables::{
@@ -84,24 +85,8 @@ pub(super) fn rules(
     table: &str,
 ) -> io::Result<Vec<(String, Vec<u8>)>> {
     let of_table = RuleMessage { attributes: vec![RuleAttribute::Table(table.to_owned())] };
-    let answers = line.list(message(family, NfTablesMessage::GetRule(of_table)))?;
-    let rules = answers.into_iter().filter_map(|answer| match answer.inner {
-        NetfilterMessageInner::NfTables(NfTablesMessage::NewRule(rule)) => Some(rule.attributes),
-        _ => None,
-    });
-    let rules = rules.filter_map(|attributes| {
-        let (mut ours, mut chain, mut name) = (false, String::new(), Vec::new());
-        for attribute in attributes {
-            match attribute {
-                RuleAttribute::Table(of) => ours = of == table,
-                RuleAttribute::Chain(of) => chain = of,
-                RuleAttribute::UserData(data) => name = data,
-                _ => {}
-            }
-        }
-        ours.then_some((chain, name))
-    });
-    Ok(rules.collect())
+    let rules: Vec<RuleLabel> = line.list(message(family, NfTablesMessage::GetRule(of_table)))?;
+    Ok(rules.into_iter().filter(|rule| rule.table == table).map(|rule| (rule.chain, rule.comment)).collect())
 }
 
 /// Whether a table is missing or dormant.

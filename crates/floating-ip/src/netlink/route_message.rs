@@ -5,9 +5,9 @@
 
 use netlink_packet_core::{
     DecodeError, DefaultNla, Emitable, NetlinkDeserializable, NetlinkHeader, NetlinkSerializable,
-    NlasIterator, Parseable,
+    NlasIterator,
 };
-use netlink_packet_route::address::AddressMessage;
+use netlink_packet_route::address::{AddressAttribute, AddressHeader, AddressMessage};
 use netlink_packet_route::link::LinkHeader;
 use netlink_packet_route::route::RouteHeader;
 use std::net::IpAddr;
@@ -20,7 +20,9 @@ const RTM_DELADDR: u16 = 21;
 const RTM_GETADDR: u16 = 22;
 const RTM_NEWROUTE: u16 = 24;
 const RTM_GETROUTE: u16 = 26;
-// Attribute types, from the same file and `if_link.h`.
+// Attribute types, from the same file, `if_addr.h` and `if_link.h`.
+const IFA_ADDRESS: u16 = 1;
+const IFA_LOCAL: u16 = 2;
 const IFLA_ADDRESS: u16 = 1;
 const IFLA_IFNAME: u16 = 3;
 const RTA_DST: u16 = 1;
@@ -107,11 +109,28 @@ impl NetlinkDeserializable for RouteMessage {
     fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> Result<Self, DecodeError> {
         match header.message_type {
             RTM_NEWLINK => link(payload).map(Self::NewLink),
-            RTM_NEWADDR => AddressMessage::parse(payload).map(Self::NewAddress),
+            RTM_NEWADDR => address(payload).map(Self::NewAddress),
             RTM_NEWROUTE => RouteHeader::parse(payload).map(Self::NewRoute),
             other => Err(format!("unexpected message type {other}").into()),
         }
     }
+}
+
+/// Reads only the addresses, because every release and takeover lists all addresses of the host.
+fn address(payload: &[u8]) -> Result<AddressMessage, DecodeError> {
+    let mut message = AddressMessage::default();
+    message.header = AddressHeader::parse(payload)?;
+    for attribute in NlasIterator::new(payload.get(message.header.buffer_len()..).unwrap_or_default()) {
+        let attribute = attribute?;
+        let v4 = <[u8; 4]>::try_from(attribute.value()).map(IpAddr::from);
+        let ip = v4.or_else(|_| <[u8; 16]>::try_from(attribute.value()).map(IpAddr::from));
+        match (attribute.kind(), ip) {
+            (IFA_ADDRESS, Ok(ip)) => message.attributes.push(AddressAttribute::Address(ip)),
+            (IFA_LOCAL, Ok(ip)) => message.attributes.push(AddressAttribute::Local(ip)),
+            _ => {}
+        }
+    }
+    Ok(message)
 }
 
 fn link(payload: &[u8]) -> Result<Link, DecodeError> {
@@ -156,8 +175,31 @@ mod tests {
         assert_eq!((link.header.index, link.name.as_deref(), link.hardware), (7, Some("eth0"), Some([2; 6])));
     }
 
+    fn assignment(ip: &str) -> AddressMessage {
+        let (mut message, ip) = (AddressMessage::default(), ip.parse().unwrap());
+        (message.header.index, message.header.prefix_len) = (7, 24);
+        message.attributes = vec![AddressAttribute::Address(ip), AddressAttribute::Local(ip)];
+        message
+    }
+
+    #[test]
+    fn an_assignment_keeps_its_header_and_addresses() {
+        for expected in ["192.0.2.7", "2001:db8::7"].map(assignment) {
+            let mut labelled = expected.clone();
+            labelled.attributes.insert(1, AddressAttribute::Label("eth".to_owned())); // four bytes, like an address
+            assert_eq!(address(&RouteMessage::NewAddress(labelled).encode()).unwrap(), expected);
+        }
+    }
+
     proptest! {
         #![proptest_config(config())]
+
+        #[test]
+        fn fuzz_addresses(bytes in mutated(vec![RouteMessage::NewAddress(assignment("192.0.2.7")).encode()])) {
+            if let Ok(message) = address(&bytes) {
+                prop_assert_eq!(address(&RouteMessage::NewAddress(message.clone()).encode()).ok(), Some(message));
+            }
+        }
 
         #[test]
         fn fuzz_links(bytes in mutated(vec![sample()])) {

@@ -4,9 +4,9 @@
 //! it. The addresses therefore share the expected number. Otherwise each transaction would make all other
 //! addresses verify their rules.
 
-use super::locked;
 use super::nftables::{self, Batch, Change, message};
 use super::socket::{NetlinkSocket, network_namespace};
+use super::{leftover_tables, locked};
 use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage, NfTablesMessage};
 use netlink_packet_netfilter::{NetfilterMessageInner, NetfilterProtoFamily};
 use netlink_sys::protocols::NETLINK_NETFILTER;
@@ -41,6 +41,8 @@ pub(super) struct RuleSet {
     period: Period,
     /// By table name.
     installations: BTreeMap<String, Installation>,
+    /// The addresses that the tables of earlier processes block, by table name. `None` until they are read.
+    leftovers: Option<BTreeMap<String, IpAddr>>,
     /// The deadline in the rules of each unblocked table, if it was written in this period.
     pub(super) deadlines: BTreeMap<String, u64>,
 }
@@ -56,6 +58,7 @@ impl RuleSet {
                 generation: 0,
                 period: Period::default(),
                 installations: BTreeMap::new(),
+                leftovers: None,
                 deadlines: BTreeMap::new(),
             }))),
         }))
@@ -100,6 +103,28 @@ impl RuleSet {
         if replaced.is_some_and(|replaced| replaced != installation) {
             self.begin_period();
         }
+    }
+
+    /// Returns the names other than `table` whose tables block this address.
+    pub(super) fn other_names(&mut self, table: &str, address: IpAddr) -> io::Result<Vec<String>> {
+        if self.leftovers.is_none() {
+            self.leftovers = Some(leftover_tables::list(&mut self.line)?);
+        }
+        let leftovers =
+            self.leftovers.iter().flatten().filter(|(name, _)| !self.installations.contains_key(*name));
+        let installed = self.installations.iter().map(|(name, it)| (name, &it.address));
+        let others =
+            leftovers.chain(installed).filter(|(name, blocked)| **blocked == address && *name != table);
+        Ok(others.map(|(name, _)| name.clone()).collect())
+    }
+
+    /// Records that the tables with this name are deleted.
+    pub(super) fn forget(&mut self, table: &str) {
+        self.installations.remove(table);
+        if let Some(leftovers) = &mut self.leftovers {
+            leftovers.remove(table);
+        }
+        self.begin_period();
     }
 
     fn begin_period(&mut self) {

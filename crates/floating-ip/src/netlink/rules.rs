@@ -17,6 +17,8 @@ use std::net::IpAddr;
 pub(super) const UNBLOCKED_SET: &str = "lit";
 /// The chain that accepts packets until a deadline.
 pub(super) const DEADLINE: &str = "deadline";
+/// Name of the rule that gates the packets to the address.
+pub(super) const INPUT_RULE: &str = "to the address";
 
 /// Payload bases (`enum nft_payload_bases`).
 const NETWORK_HEADER: u32 = 1;
@@ -125,7 +127,7 @@ fn ipv4(key: Vec<u8>) -> Table {
     let to_us = [&version[..], &[load(IPV4_DESTINATION), equals(&key), jump("gate-in")]].concat();
     let mut rules = vec![
         Rule { chain: "out", name: "from the address", expressions: out },
-        Rule { chain: "in", name: "to the address", expressions: to_us },
+        Rule { chain: "in", name: INPUT_RULE, expressions: to_us },
     ];
     rules.extend(gate("gate-out", IPV4_SOURCE));
     rules.extend(gate("gate-in", IPV4_DESTINATION));
@@ -189,7 +191,7 @@ fn ipv6(key: Vec<u8>) -> Table {
         Rule { chain: "out", name: "advertised", expressions: advertised },
         Rule { chain: "out", name: "asked whether it is a duplicate", expressions: duplicate },
         Rule { chain: "out", name: "from the address", expressions: out },
-        Rule { chain: "in", name: "to the address", expressions: to_us },
+        Rule { chain: "in", name: INPUT_RULE, expressions: to_us },
     ];
     rules.extend(gate("gate-target", ND_TARGET));
     rules.extend(gate("gate-out", IPV6_SOURCE));

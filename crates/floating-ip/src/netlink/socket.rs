@@ -49,10 +49,10 @@ impl NetlinkSocket {
     }
 
     /// Requests a dump of all objects of a kind.
-    pub(super) fn list<M>(&mut self, message: M) -> io::Result<Vec<M>>
-    where
-        M: NetlinkSerializable + NetlinkDeserializable,
-    {
+    pub(super) fn list<M: NetlinkDeserializable>(
+        &mut self,
+        message: impl NetlinkSerializable,
+    ) -> io::Result<Vec<M>> {
         self.send(message, NLM_F_REQUEST | NLM_F_DUMP)?;
         self.responses()
     }

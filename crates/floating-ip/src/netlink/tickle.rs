@@ -96,9 +96,14 @@ impl TickleSender {
         Ok(())
     }
 
-    /// Whether all rounds have ended.
-    pub(super) fn is_done(&self) -> bool {
-        self.begun == ROUNDS.len() && self.left.is_empty()
+    /// Whether the current round has connections left.
+    pub(super) fn is_sending(&self) -> bool {
+        !self.left.is_empty()
+    }
+
+    /// Returns the start of the next round, counted from the unblocking.
+    pub(super) fn next_round(&self) -> Option<Duration> {
+        ROUNDS.get(self.begun).copied()
     }
 
     fn send(&mut self, socket: &Socket, may: &dyn Fn() -> bool) {

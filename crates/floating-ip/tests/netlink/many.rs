@@ -2,6 +2,7 @@
 
 use crate::hosts::{Hosts, PORT, hosts_or_return};
 use crate::{SOON, eth0};
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -131,4 +132,26 @@ fn a_quick_second_hold_destroys_the_connections_of_the_first() {
     owner.hold(0, 2);
     let error = owner.service.0.lock().unwrap()[0].take_error().unwrap();
     assert_eq!(error.map(|error| error.kind()), Some(std::io::ErrorKind::ConnectionAborted));
+}
+
+#[test]
+fn the_tables_of_a_former_name_are_deleted() {
+    let hosts = hosts_or_return!("the_tables_of_a_former_name_are_deleted");
+    // The first table stands for a leftover of an earlier process. The second is for another address.
+    for (table, number) in [("twinsite-left", 0), ("twinsite-kept", 1)] {
+        let ip = address(number);
+        hosts.at("a", &format!("nft add table inet {table}"));
+        hosts.at("a", &format!("nft add chain inet {table} in {{ type filter hook input priority 0 ; }}"));
+        hosts.at(
+            "a",
+            &format!("nft add rule inet {table} in ip daddr {ip} drop comment \"to the address {ip}\""),
+        );
+    }
+    hosts.inside("a", || install_rules(&name(9), address(0), &eth0()).unwrap());
+    let owner = Owner::new(&hosts, 1);
+    owner.hold(0, 1);
+    assert_eq!(hosts.served_within(address(0), SOON), Some("a".to_owned()));
+    let tables = hosts.at("a", "nft list tables");
+    let names: BTreeSet<_> = tables.lines().filter_map(|line| line.split(' ').next_back()).collect();
+    assert_eq!(names, ["twinsite-ip-0", "twinsite-kept"].into());
 }

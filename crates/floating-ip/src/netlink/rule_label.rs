@@ -1,0 +1,83 @@
+//! Reads the table, chain and comment of a listed rule.
+//!
+//! The library's message type also decodes the expressions. That takes longer than the kernel needs to list the rules.
+
+use netlink_packet_core::{DecodeError, NetlinkDeserializable, NetlinkHeader, NlasIterator};
+
+/// Length of `struct nfgenmsg`, which precedes the attributes (`include/uapi/linux/netfilter/nfnetlink.h`).
+const HEADER_BYTES: usize = 4;
+// Attribute types, from `include/uapi/linux/netfilter/nf_tables.h`.
+const NFTA_RULE_TABLE: u16 = 1;
+const NFTA_RULE_CHAIN: u16 = 2;
+const NFTA_RULE_USERDATA: u16 = 7;
+
+/// The attributes that identify a rule.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct RuleLabel {
+    pub(super) table: String,
+    pub(super) chain: String,
+    /// The user data, which contains the comment.
+    pub(super) comment: Vec<u8>,
+}
+
+impl NetlinkDeserializable for RuleLabel {
+    type Error = DecodeError;
+    fn deserialize(_: &NetlinkHeader, payload: &[u8]) -> Result<Self, DecodeError> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned();
+        let mut label = Self::default();
+        for attribute in NlasIterator::new(payload.get(HEADER_BYTES..).unwrap_or_default()) {
+            let attribute = attribute?;
+            let value = attribute.value();
+            match attribute.kind() {
+                NFTA_RULE_TABLE => label.table = text(value),
+                NFTA_RULE_CHAIN => label.chain = text(value),
+                NFTA_RULE_USERDATA => label.comment = value.to_vec(),
+                _ => {}
+            }
+        }
+        Ok(label)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::nftables::{comment, message};
+    use super::super::rules::before;
+    use super::*;
+    use netlink_packet_core::NetlinkSerializable;
+    use netlink_packet_netfilter::NetfilterProtoFamily;
+    use netlink_packet_netfilter::nftables::{ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage};
+    use proptest::prelude::*;
+    use twinsite_fuzz::{config, mutated};
+
+    fn sample() -> Vec<u8> {
+        let attributes = vec![
+            RuleAttribute::Table("twinsite-public".to_owned()),
+            RuleAttribute::Chain("in".to_owned()),
+            RuleAttribute::Expressions(before(7).expressions.into_iter().map(ListAttribute::from).collect()),
+            RuleAttribute::UserData(comment("to the address")),
+        ];
+        let rule = message(NetfilterProtoFamily::Inet, NfTablesMessage::NewRule(RuleMessage { attributes }));
+        let mut bytes = vec![0; NetlinkSerializable::buffer_len(&rule)];
+        rule.serialize(&mut bytes);
+        bytes
+    }
+
+    #[test]
+    fn a_rule_has_its_table_chain_and_comment() {
+        let RuleLabel { table, chain, comment: found } =
+            RuleLabel::deserialize(&NetlinkHeader::default(), &sample()).unwrap();
+        assert_eq!((&*table, &*chain, found), ("twinsite-public", "in", comment("to the address")));
+    }
+
+    proptest! {
+        #![proptest_config(config())]
+
+        #[test]
+        fn fuzz_rule_labels(bytes in mutated(vec![sample()])) {
+            if let Ok(label) = RuleLabel::deserialize(&NetlinkHeader::default(), &bytes) {
+                prop_assert!(!label.chain.ends_with('\0') && label.comment.len() <= bytes.len());
+            }
+        }
+    }
+}
