@@ -1,6 +1,7 @@
 //! External probes of floating IPs. Their result is authoritative, because they take the same path as clients.
 
 use crate::exchange::get;
+use crate::probe_slots::ProbeSlots;
 use http::HeaderValue;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -71,7 +72,7 @@ pub struct ExternalProber {
     connector: Arc<Connector>,
     answers: watch::Sender<ExternalProbeResults>,
     running: Mutex<BTreeMap<FloatingIpName, ProbeHandle>>,
-    slots: Arc<ProbeSlots>,
+    slots: Arc<Mutex<ProbeSlots>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,7 +90,7 @@ pub struct ProbePace {
     interval: Duration,
     /// Interval while it is silent.
     silent_interval: Duration,
-    /// Delay of the first probe after a change of the owner.
+    /// Delay of the first probe after a change of the owner. The other responding addresses pause for the same time.
     move_delay: Duration,
     /// [`GAP`], or zero if the probes are not spread.
     gap: Duration,
@@ -111,23 +112,9 @@ impl ProbePace {
     pub fn shared_by(self, addresses: usize) -> Self {
         let round = TIME_PER_ADDRESS.saturating_mul(u32::try_from(addresses).unwrap_or(u32::MAX));
         // The addresses move together, and the new owner first has to take them all.
-        let move_delay = (round.saturating_sub(TIME_PER_ADDRESS) / 8).min(self.interval);
+        let move_delay = (round.saturating_sub(TIME_PER_ADDRESS) / 4).min(self.interval);
         let gap = if addresses > 1 { GAP } else { Duration::ZERO };
         Self { interval: self.interval.max(round), move_delay, gap, ..self }
-    }
-}
-
-/// Hands out the start times of probes, so that the addresses are not probed in one burst.
-#[derive(Default)]
-struct ProbeSlots(Mutex<Option<Instant>>);
-
-impl ProbeSlots {
-    /// Returns the first free time from `now` on, and keeps the `gap` after it free.
-    fn reserve(&self, now: Instant, gap: Duration) -> Instant {
-        let mut free = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let slot = free.map_or(now, |free| free.max(now));
-        *free = Some(slot + gap);
-        slot
     }
 }
 
@@ -188,12 +175,28 @@ impl ExternalProber {
     /// Probes this address soon, because its state has changed.
     pub fn probe_soon(&self, ip: &FloatingIpName) {
         if let Some(probe) = self.running().get(ip) {
+            let ProbePace { move_delay, interval, .. } = probe.config.pace;
+            locked(&self.slots).pause(Instant::now(), move_delay, interval);
             probe.soon.notify_one();
         }
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, ProbeHandle>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.running)
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn wait_for_slot(slots: &Mutex<ProbeSlots>, gap: Duration) {
+    loop {
+        let slot = locked(slots).reserve(Instant::now(), gap);
+        sleep_until(slot).await;
+        if !locked(slots).is_paused(Instant::now()) {
+            return;
+        }
     }
 }
 
@@ -203,7 +206,7 @@ async fn probe(
     connector: Arc<Connector>,
     answers: watch::Sender<ExternalProbeResults>,
     soon: Arc<Notify>,
-    slots: Arc<ProbeSlots>,
+    slots: Arc<Mutex<ProbeSlots>>,
 ) {
     let (mut others_due, mut closed) = (Instant::now(), None);
     loop {
@@ -235,7 +238,7 @@ async fn probe(
             }
         }
         if !silent && !config.pace.gap.is_zero() {
-            sleep_until(slots.reserve(Instant::now(), config.pace.gap)).await;
+            wait_for_slot(&slots, config.pace.gap).await;
         }
     }
 }
@@ -297,15 +300,8 @@ mod tests {
         let pace = ProbePace::of_lease(Duration::from_secs(3));
         assert_eq!(pace.shared_by(1), pace);
         assert_eq!(pace.shared_by(37).interval, pace.interval);
-        let (interval, move_delay) = (Duration::from_secs(2), Duration::from_micros(247_500));
+        let (interval, move_delay) = (Duration::from_secs(2), Duration::from_millis(495));
         assert_eq!(pace.shared_by(100), ProbePace { interval, move_delay, gap: GAP, ..pace });
-    }
-
-    #[test]
-    fn probes_that_are_due_together_start_a_gap_apart() {
-        let (slots, begin, ms) = (ProbeSlots::default(), Instant::now(), Duration::from_millis);
-        let starts = [0, 0, 5, 100, 100].map(|due| slots.reserve(begin + ms(due), ms(10)) - begin);
-        assert_eq!(starts, [0, 10, 20, 100, 110].map(ms));
     }
 
     #[test]

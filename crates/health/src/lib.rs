@@ -12,6 +12,7 @@ mod cookies;
 mod exchange;
 mod external;
 mod media;
+mod probe_slots;
 mod rise_fall;
 mod upstream;
 
