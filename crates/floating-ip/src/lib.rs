@@ -25,8 +25,8 @@ pub use loopback::{Loopback, address_is_free};
 pub use netlink::Layer;
 pub use netlink::{
     ForwardedAddress, ForwardingError, HostFinding, HostListener, HostListeners, LIT_AT_MOST, Netlink,
-    Program, clear, forward_media, install_rules, is_local, obstacle, packets_are_not_forwarded,
-    preflight_check, take_over,
+    Program, TableSharing, clear, forward_media, install_rules, is_local, obstacle,
+    packets_are_not_forwarded, preflight_check, take_over,
 };
 pub use provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,

@@ -4,18 +4,19 @@
 //! it expects. The kernel rejects it if another program has changed a rule since (`nft flush ruleset`, a
 //! firewall restart). The rules are then verified, and the address is unblocked only if they are complete.
 
-use super::leftover_tables::TABLE_PREFIX;
+mod installation;
+
 use super::nftables::{self, Batch, Change};
-use super::rule_set::{Installation, Period, RuleSet};
-use super::rules::{Chain, DEADLINE, HookPoint, Rule, Table, UNBLOCKED_SET, before, tables};
+use super::placement::{OWN_PREFIX, Placement, TableSharing};
+use super::rule_set::{Period, RuleSet};
+use super::rules::{DEADLINE, Rule, Table, UNBLOCKED_SET, before, tables};
 use super::socket::is_errno;
 use super::{LIT_AT_MOST, locked};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, DataAttribute, DevHookNumber, Hook, HookNumber, InetHookNumber,
-    ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute, SetElementAttribute,
-    SetElementList, SetElementMessage, SetFlags, SetMessage, TableMessage,
+    DataAttribute, ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, SetElementAttribute,
+    SetElementList, SetElementMessage,
 };
 use rustix::io::Errno;
 use std::io;
@@ -23,13 +24,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// `include/uapi/linux/netfilter_arp.h`.
-const NF_ARP_OUT: u32 = 1;
-/// Ahead of other filters, so that they never see packets of a blocked address (`NF_IP_PRI_RAW`).
-const PRIORITY: i32 = -300;
-/// The families in which this program may have tables.
-const FAMILIES: [NetfilterProtoFamily; 3] =
-    [NetfilterProtoFamily::Inet, NetfilterProtoFamily::NetDev, NetfilterProtoFamily::ARP];
 /// Number of attempts while other programs keep changing the rule set.
 const TRIES: usize = 5;
 /// A deadline is written this much early, in nanoseconds. The rule can then stay until the lease is renewed, although
@@ -66,10 +60,14 @@ pub(super) struct UnblockWindow {
 /// Returns an address's window immediately before the write; `None` if the address must not be unblocked.
 type WindowSource<'a> = &'a dyn Fn() -> Option<UnblockWindow>;
 
-/// The tables of one address.
+/// The rules of one address.
 #[derive(Clone)]
 pub(super) struct Firewall {
+    /// Name of the own tables, also if the address has none.
     name: String,
+    placement: Placement,
+    /// [`Placement::key`].
+    key: String,
     address: IpAddr,
     interface: String,
     tables: Arc<[Table]>,
@@ -91,25 +89,64 @@ impl Firewall {
         match installed.filter(|it| it.address == address && it.interface == interface) {
             Some(installed) => {
                 drop(installing);
+                if installed.is_shared {
+                    firewall.share_tables();
+                }
                 firewall.select_tables(installed.has_egress);
                 firewall.block()?;
             }
-            None => firewall.rebuild()?,
+            None => firewall.install()?,
         }
         Ok(firewall)
     }
 
-    /// Creates the tables in the blocked state, unless this process has created tables with this name.
-    pub(super) fn install_once(name: &str, address: IpAddr, interface: &str) -> io::Result<()> {
+    /// Creates the rules in the blocked state, unless this process has created rules with this name.
+    ///
+    /// Skips an address that should share its tables and may not do so yet.
+    pub(super) fn install_once(
+        name: &str,
+        address: IpAddr,
+        interface: &str,
+        sharing: TableSharing,
+    ) -> io::Result<()> {
         let (mut firewall, _installing) = (Self::open(name, address, interface)?, locked(&INSTALLING));
-        let is_installed = locked(&firewall.rule_set).installation(&firewall.name).is_some();
-        if is_installed { Ok(()) } else { firewall.rebuild() }
+        let mut rule_set = locked(&firewall.rule_set);
+        rule_set.may_share |= sharing == TableSharing::Allowed;
+        let has_place = rule_set.may_share || rule_set.has_room_for_own_tables();
+        let is_due = has_place && rule_set.installation(&firewall.name).is_none();
+        drop(rule_set);
+        if is_due { firewall.install() } else { Ok(()) }
     }
 
-    /// Opens a handle to any existing tables without changing them. It can only block.
-    pub(super) fn open(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
+    /// Chooses own or shared tables, and creates the rules. A name that has own tables keeps them.
+    fn install(&mut self) -> io::Result<()> {
+        let rule_set = locked(&self.rule_set);
+        let has_own = rule_set.installation(&self.name).is_some_and(|it| !it.is_shared);
+        let is_shared = rule_set.may_share && !has_own && !rule_set.has_room_for_own_tables();
+        drop(rule_set);
+        if is_shared {
+            self.share_tables();
+        }
+        self.rebuild()
+    }
+
+    /// Blocks an address that another process has held, in own and in shared tables.
+    pub(super) fn block_existing(name: &str, address: IpAddr, interface: &str) -> io::Result<()> {
+        let own = Self::open(name, address, interface)?;
+        let mut shared = own.clone();
+        shared.share_tables();
+        // A transaction on a missing table would wait for the kernel.
+        let block = |firewall: &Self| if firewall.exists()? { firewall.block() } else { Ok(()) };
+        block(&own).and(block(&shared))
+    }
+
+    fn open(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
+        let name = format!("{OWN_PREFIX}{name}");
+        let placement = Placement::own(&name);
         Ok(Self {
-            name: format!("{TABLE_PREFIX}{name}"),
+            name,
+            key: placement.key(),
+            placement,
             address,
             interface: interface.to_owned(),
             tables: tables(address, interface, true).into(),
@@ -119,74 +156,14 @@ impl Firewall {
         })
     }
 
+    fn share_tables(&mut self) {
+        self.placement = Placement::shared(self.address, &self.interface);
+        self.key = self.placement.key();
+    }
+
     fn select_tables(&mut self, has_egress: bool) {
         self.tables = tables(self.address, &self.interface, has_egress).into();
         self.usual_window = self.element_changes(Some(LIT_AT_MOST));
-    }
-
-    /// Recreates the tables in the blocked state.
-    pub(super) fn rebuild(&mut self) -> io::Result<()> {
-        match self.make(true) {
-            // The kernel is older than Linux 5.16, or built without the egress hook.
-            Err(error) if is_errno(&error, Errno::OPNOTSUPP) || is_errno(&error, Errno::AFNOSUPPORT) => {
-                self.make(false)?;
-            }
-            made => made?,
-        }
-        // The name may have been used for an address of the other family, or on another kernel.
-        let unused = |family: &NetfilterProtoFamily| self.tables.iter().all(|table| table.family != *family);
-        for family in FAMILIES.into_iter().filter(unused) {
-            remove_table(&mut locked(&self.rule_set), family, &self.name)?;
-        }
-        self.remove_former_names()?;
-        if self.verify()? {
-            Ok(())
-        } else {
-            Err(io::Error::other(
-                "the rules are missing right after their creation: check whether something else removes them",
-            ))
-        }
-    }
-
-    /// Deletes the tables of a floating IP that had this address under another name, because they would keep blocking it.
-    /// The tables of this name must exist, so that the address is never without rules.
-    fn remove_former_names(&self) -> io::Result<()> {
-        let mut rule_set = locked(&self.rule_set);
-        if rule_set.installation(&self.name).is_none() {
-            return Ok(()); // the other name has just replaced this one
-        }
-        for name in rule_set.other_names(&self.name, self.address)? {
-            FAMILIES.into_iter().try_for_each(|family| remove_table(&mut rule_set, family, &name))?;
-            rule_set.forget(&name);
-        }
-        Ok(())
-    }
-
-    fn make(&mut self, has_egress: bool) -> io::Result<()> {
-        self.select_tables(has_egress);
-        let mut batch = Vec::new();
-        for table in &*self.tables {
-            // Create the table first, so that deleting it cannot fail.
-            for fresh in [true, false] {
-                batch.push((table.family, self.table(), NLM_F_CREATE));
-                if fresh {
-                    batch.push((table.family, NfTablesMessage::DeleteTable(self.named()), 0));
-                }
-            }
-            batch.push((table.family, self.set(table), NLM_F_CREATE));
-            for chain in &table.chains {
-                batch.push((table.family, self.chain(chain), NLM_F_CREATE));
-            }
-            for rule in &table.rules {
-                batch.push((table.family, self.rule(rule), NLM_F_CREATE | NLM_F_APPEND));
-            }
-        }
-        let mut rule_set = locked(&self.rule_set);
-        rule_set.commit(batch)?;
-        let installation =
-            Installation { address: self.address, interface: self.interface.clone(), has_egress };
-        rule_set.record(&self.name, installation);
-        Ok(())
     }
 
     /// Unblocks the address for the window that `moment` returns immediately before the write. Returns false
@@ -222,10 +199,10 @@ impl Firewall {
             timeout => batch.append(&self.element_changes(timeout)),
         }
         let sufficient = window.deadline_min.saturating_sub(2 * DEADLINE_MARGIN)..=window.deadline;
-        rule_set.deadlines.remove(&self.name).filter(|written| sufficient.contains(written)).unwrap_or_else(
+        rule_set.deadlines.remove(&self.key).filter(|written| sufficient.contains(written)).unwrap_or_else(
             || {
                 let deadline = window.deadline.saturating_sub(DEADLINE_MARGIN);
-                let replace = |table| [self.no_deadline(table), self.deadline(table, deadline)];
+                let replace = |table| [self.no_rules(table, DEADLINE), self.deadline(table, deadline)];
                 batch.append(&self.tables.iter().flat_map(replace).collect::<Vec<_>>().into());
                 deadline
             },
@@ -254,7 +231,7 @@ impl Firewall {
         let passed = self.tables.first().map(|table| self.deadline(table, 0));
         let batch = passed.into_iter().chain(self.block_changes()).collect();
         let mut rule_set = locked(&self.rule_set);
-        rule_set.deadlines.remove(&self.name);
+        rule_set.deadlines.remove(&self.key);
         match rule_set.commit(batch) {
             // One table is missing; the others must still be blocked.
             Err(error) if is_errno(&error, Errno::NOENT) => {
@@ -271,24 +248,30 @@ impl Firewall {
     }
 
     fn deadline(&self, table: &Table, deadline: u64) -> Change {
-        (table.family, self.rule(&before(deadline)), NLM_F_CREATE | NLM_F_APPEND)
+        self.rule(table, &before(deadline))
     }
 
-    fn no_deadline(&self, table: &Table) -> Change {
-        let chain = vec![RuleAttribute::Table(self.name.clone()), RuleAttribute::Chain(DEADLINE.to_owned())];
-        (table.family, NfTablesMessage::DeleteRule(RuleMessage { attributes: chain }), 0)
+    fn no_rules(&self, table: &Table, chain: &str) -> Change {
+        let attributes = vec![
+            RuleAttribute::Table(self.table_name(table)),
+            RuleAttribute::Chain(self.placement.object(chain)),
+        ];
+        (table.family, NfTablesMessage::DeleteRule(RuleMessage { attributes }), 0)
     }
 
     fn no_elements(&self, table: &Table) -> Change {
         (
             table.family,
-            NfTablesMessage::DeleteSetElement(SetElementMessage { attributes: self.set_named() }),
+            NfTablesMessage::DeleteSetElement(SetElementMessage { attributes: self.set_named(table) }),
             0,
         )
     }
 
     fn block_changes(&self) -> Vec<Change> {
-        self.tables.iter().flat_map(|table| [self.no_elements(table), self.no_deadline(table)]).collect()
+        self.tables
+            .iter()
+            .flat_map(|table| [self.no_elements(table), self.no_rules(table, DEADLINE)])
+            .collect()
     }
 
     /// Whether the rules also drop raw frames sent by programs.
@@ -296,55 +279,20 @@ impl Firewall {
         self.address.is_ipv6() || self.tables.iter().any(|table| table.family == NetfilterProtoFamily::NetDev)
     }
 
-    /// Whether the tables contain exactly the expected rules, in order.
-    pub(super) fn is_complete(&self) -> io::Result<bool> {
-        let line = &mut locked(&self.rule_set).line;
-        for table in &*self.tables {
-            let family = table.family;
-            let mut wanted: Vec<_> =
-                table.rules.iter().map(|rule| (rule.chain.to_owned(), self.comment(rule))).collect();
-            wanted.sort_by(|one, other| one.0.cmp(&other.0)); // stable sort: keeps the order within a chain
-            let mut found = match nftables::rules(line, family, &self.name) {
-                Err(error) if is_errno(&error, Errno::NOENT) => return Ok(false),
-                found => found?,
-            };
-            found.retain(|(chain, _)| chain != DEADLINE);
-            found.sort_by(|one, other| one.0.cmp(&other.0));
-            if found != wanted || nftables::is_dormant(line, family, &self.name)? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
     /// A rule's name plus the address, so that rules for another address do not match.
     fn comment(&self, rule: &Rule) -> Vec<u8> {
         nftables::comment(&format!("{} {}", rule.name, self.address))
     }
 
-    fn named(&self) -> TableMessage {
-        nftables::named(&self.name)
+    fn table_name(&self, table: &Table) -> String {
+        self.placement.table(table.family).to_owned()
     }
 
-    fn table(&self) -> NfTablesMessage {
-        NfTablesMessage::NewTable(self.named())
-    }
-
-    fn set_named(&self) -> Vec<SetElementList> {
-        vec![SetElementList::Table(self.name.clone()), SetElementList::Set(UNBLOCKED_SET.to_owned())]
-    }
-
-    fn set(&self, table: &Table) -> NfTablesMessage {
-        let length = u32::try_from(table.key.len()).unwrap_or_default();
-        let attributes = vec![
-            SetAttribute::Table(self.name.clone()),
-            SetAttribute::Name(UNBLOCKED_SET.to_owned()),
-            SetAttribute::Flags(SetFlags::Timeout),
-            SetAttribute::KeyType(table.key_type),
-            SetAttribute::KeyLen(length),
-            SetAttribute::Id(1),
-        ];
-        NfTablesMessage::NewSet(SetMessage { attributes })
+    fn set_named(&self, table: &Table) -> Vec<SetElementList> {
+        vec![
+            SetElementList::Table(self.table_name(table)),
+            SetElementList::Set(self.placement.object(UNBLOCKED_SET)),
+        ]
     }
 
     fn element(&self, table: &Table, timeout: Option<Duration>) -> NfTablesMessage {
@@ -353,47 +301,21 @@ impl Firewall {
             // A timeout of zero would mean no timeout.
             SetElementAttribute::Timeout(u64::try_from(timeout.as_millis()).unwrap_or_default().max(1))
         }));
-        let mut attributes = self.set_named();
+        let mut attributes = self.set_named(table);
         attributes.push(SetElementList::Elements(vec![ListAttribute::Element(element)]));
         NfTablesMessage::NewSetElement(SetElementMessage { attributes })
     }
 
-    fn chain(&self, chain: &Chain) -> NfTablesMessage {
-        let mut attributes =
-            vec![ChainAttribute::Table(self.name.clone()), ChainAttribute::Name(chain.name.to_owned())];
-        if let Some(seen) = &chain.seen {
-            let mut hook = match seen {
-                HookPoint::Input => vec![Hook::Number(InetHookNumber::LocalIn.into())],
-                HookPoint::Output => vec![Hook::Number(InetHookNumber::LocalOut.into())],
-                HookPoint::ArpOutput => vec![Hook::Number(HookNumber::Other(NF_ARP_OUT))],
-                HookPoint::Egress(interface) => {
-                    vec![Hook::Number(DevHookNumber::Egress.into()), Hook::NetDeviceName(interface.clone())]
-                }
-            };
-            hook.push(Hook::Priority(PRIORITY.cast_unsigned()));
-            attributes.push(ChainAttribute::Hook(hook));
-            attributes.push(ChainAttribute::Type("filter".to_owned()));
-        }
-        NfTablesMessage::NewChain(ChainMessage { attributes })
-    }
-
-    fn rule(&self, rule: &Rule) -> NfTablesMessage {
-        let expressions = rule.expressions.iter().cloned().map(ListAttribute::from).collect();
+    fn rule(&self, table: &Table, rule: &Rule) -> Change {
+        let expressions =
+            rule.expressions.iter().map(|it| ListAttribute::from(self.placement.resolve(it.clone())));
         let attributes = vec![
-            RuleAttribute::Table(self.name.clone()),
-            RuleAttribute::Chain(rule.chain.to_owned()),
-            RuleAttribute::Expressions(expressions),
+            RuleAttribute::Table(self.table_name(table)),
+            RuleAttribute::Chain(self.placement.object(rule.chain)),
+            RuleAttribute::Expressions(expressions.collect()),
             RuleAttribute::UserData(self.comment(rule)),
         ];
-        NfTablesMessage::NewRule(RuleMessage { attributes })
-    }
-}
-
-fn remove_table(rule_set: &mut RuleSet, family: NetfilterProtoFamily, name: &str) -> io::Result<()> {
-    let delete = NfTablesMessage::DeleteTable(nftables::named(name));
-    match nftables::commit(&mut rule_set.line, None, vec![(family, delete, 0)]) {
-        Err(error) if !is_errno(&error, Errno::NOENT) => Err(error),
-        _ => Ok(()),
+        (table.family, NfTablesMessage::NewRule(RuleMessage { attributes }), NLM_F_CREATE | NLM_F_APPEND)
     }
 }
 
@@ -420,7 +342,7 @@ fn write_windows(
         let window = (firewall.verified == Some(rule_set.period())).then(window).flatten();
         unblocked.push(window.is_some());
         if let Some(window) = window {
-            deadlines.push((firewall.name.clone(), firewall.append_window(window, rule_set, &mut batch)));
+            deadlines.push((firewall.key.clone(), firewall.append_window(window, rule_set, &mut batch)));
         }
     }
     // An empty transaction would keep the kernel's generation.

@@ -105,8 +105,7 @@ pub(super) fn take_over(place: &InterfaceBinding) -> io::Result<(AddressHandle, 
 
 /// Cleans up after an exited process: blocks the address, removes it, and verifies the removal.
 pub(super) fn clear(place: &InterfaceBinding) -> io::Result<()> {
-    let darkened =
-        Firewall::open(&place.name, place.address, &place.interface).and_then(|firewall| firewall.block());
+    let darkened = Firewall::block_existing(&place.name, place.address, &place.interface);
     // Remove the address even if blocking failed.
     AddressHandle::open(place.address, &place.interface)?.clear()?;
     darkened

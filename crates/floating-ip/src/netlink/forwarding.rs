@@ -62,14 +62,11 @@ pub fn forward_media(wanted: &[ForwardedAddress]) -> Result<bool, ForwardingErro
 fn reconcile(wanted: &[ForwardedAddress]) -> io::Result<bool> {
     let wanted = rules(wanted);
     let mut line = NetlinkSocket::open(NETLINK_NETFILTER)?;
-    let found = match nftables::rules(&mut line, FAMILY, TABLE) {
-        Err(error) if is_errno(&error, Errno::NOENT) => None,
-        found => Some(found?),
-    };
+    let found = nftables::labels(&mut line, FAMILY, TABLE)?;
     // An empty table does not appear in a list of rules.
     let is_there = |line: &mut NetlinkSocket| is_dormant(line, FAMILY, TABLE).map(|dormant| !dormant);
     if wanted.is_empty() {
-        if found.is_none_or(|found| found.is_empty()) && !is_there(&mut line)? {
+        if found.is_empty() && !is_there(&mut line)? {
             return Ok(false);
         }
         return match commit(&mut line, None, vec![(FAMILY, delete(), 0)]) {
@@ -77,7 +74,9 @@ fn reconcile(wanted: &[ForwardedAddress]) -> io::Result<bool> {
             removed => removed.map(|()| true),
         };
     }
-    if found.is_some_and(|found| is_same(found, &wanted)) && is_there(&mut line)? {
+    if is_same(found.into_iter().map(|rule| (rule.chain, rule.comment)).collect(), &wanted)
+        && is_there(&mut line)?
+    {
         return Ok(false);
     }
     commit(&mut line, None, replacement(&wanted))?;

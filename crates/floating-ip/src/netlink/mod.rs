@@ -29,6 +29,7 @@ mod layers;
 mod leftover_tables;
 mod listeners;
 mod nftables;
+mod placement;
 mod preflight;
 mod refresh_group;
 mod route_message;
@@ -43,6 +44,7 @@ pub use firewall_refresher::LIT_AT_MOST;
 pub use forwarding::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
 pub use layers::Layer;
 pub use listeners::{HostListener, HostListeners, Program};
+pub use placement::TableSharing;
 pub use preflight::{HostFinding, obstacle, preflight_check};
 
 use crate::clock::Lease;
@@ -56,6 +58,7 @@ use address::AddressHandle;
 use firewall::Firewall;
 use firewall_refresher::{EarlierConnections, FirewallRefresher, InterfaceBinding};
 use layers::Layers;
+use rule_set::RuleSet;
 use rustix::io::Errno;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -313,15 +316,24 @@ impl Drop for Netlink {
 
 /// Prepares this host to hold the address: installs the blocking rules and removes leftovers of an earlier
 /// incarnation. The error names the missing interface, capability or nftables support.
+///
+/// Leaves the rules to [`install_rules`] if the address may have to share its tables.
 pub fn take_over(
     name: &FloatingIpName,
     ip: IpAddr,
     interface: &InterfaceName,
 ) -> Result<(), AddressProviderError> {
     let place = binding(name, ip, interface);
-    // Check this first, because without announcements clients would stay with the earlier owner.
-    let ready = announce::check_permission(ip).and_then(|()| firewall_refresher::take_over(&place).map(drop));
-    ready.map_err(|error| refused(&place, &error))
+    let prepare = || {
+        // Check this first, because without announcements clients would stay with the earlier owner.
+        announce::check_permission(ip)?;
+        if locked(&*RuleSet::of_this_namespace()?).has_room_for_own_tables() {
+            return firewall_refresher::take_over(&place).map(drop);
+        }
+        AddressHandle::open(ip, &place.interface)?.interface()?;
+        firewall_refresher::clear(&place)
+    };
+    prepare().map_err(|error| refused(&place, &error))
 }
 
 /// Installs the blocking rules ahead of the first hold, which then takes less time. Skips a name under which this
@@ -330,10 +342,15 @@ pub fn install_rules(
     name: &FloatingIpName,
     ip: IpAddr,
     interface: &InterfaceName,
+    sharing: TableSharing,
 ) -> Result<(), AddressProviderError> {
     let place = binding(name, ip, interface);
     let install = || {
-        if is_local(ip)? { Ok(()) } else { Firewall::install_once(&place.name, ip, &place.interface) }
+        if is_local(ip)? {
+            Ok(())
+        } else {
+            Firewall::install_once(&place.name, ip, &place.interface, sharing)
+        }
     };
     install().map_err(|error| refused(&place, &error))
 }

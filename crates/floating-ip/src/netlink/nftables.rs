@@ -4,7 +4,8 @@ use super::rule_label::RuleLabel;
 use super::socket::{NetlinkSocket, encode, is_errno};
 use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_REQUEST};
 use netlink_packet_netfilter::nftables::{
-    NfTablesMessage, RuleAttribute, RuleMessage, TableAttribute, TableFlags, TableMessage,
+    NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute, SetMessage, TableAttribute, TableFlags,
+    TableMessage,
 };
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
@@ -78,15 +79,31 @@ pub(super) fn commit(
     line.transact::<NetfilterMessage>(&bytes)
 }
 
-/// Every rule of a table: its chain, and its name as [`comment`] wrote it. Fails with `ENOENT` without the table.
-pub(super) fn rules(
+/// Returns the rules of a table; none if the table is missing.
+pub(super) fn labels(
     line: &mut NetlinkSocket,
     family: NetfilterProtoFamily,
     table: &str,
-) -> io::Result<Vec<(String, Vec<u8>)>> {
+) -> io::Result<Vec<RuleLabel>> {
     let of_table = RuleMessage { attributes: vec![RuleAttribute::Table(table.to_owned())] };
-    let rules: Vec<RuleLabel> = line.list(message(family, NfTablesMessage::GetRule(of_table)))?;
-    Ok(rules.into_iter().filter(|rule| rule.table == table).map(|rule| (rule.chain, rule.comment)).collect())
+    match line.list::<RuleLabel>(message(family, NfTablesMessage::GetRule(of_table))) {
+        Err(error) if is_errno(&error, Errno::NOENT) => Ok(Vec::new()),
+        rules => Ok(rules?.into_iter().filter(|rule| rule.table == table).collect()),
+    }
+}
+
+/// Whether a table has a set.
+pub(super) fn has_set(
+    line: &mut NetlinkSocket,
+    family: NetfilterProtoFamily,
+    table: &str,
+    set: &str,
+) -> io::Result<bool> {
+    let attributes = vec![SetAttribute::Table(table.to_owned()), SetAttribute::Name(set.to_owned())];
+    match line.look_up(message(family, NfTablesMessage::GetSet(SetMessage { attributes }))) {
+        Err(error) if is_errno(&error, Errno::NOENT) => Ok(false),
+        found => found.map(|()| true),
+    }
 }
 
 /// Whether a table is missing or dormant.

@@ -5,6 +5,7 @@
 //! addresses verify their rules.
 
 use super::nftables::{self, Batch, Change, message};
+use super::placement::OWN_MAX;
 use super::socket::{NetlinkSocket, network_namespace};
 use super::{leftover_tables, locked};
 use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage, NfTablesMessage};
@@ -23,13 +24,15 @@ static RULE_SETS: Mutex<BTreeMap<u64, Arc<Mutex<RuleSet>>>> = Mutex::new(BTreeMa
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Period(u64);
 
-/// The tables of one address, as this process created them.
+/// The rules of one address, as this process created them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Installation {
     pub(super) address: IpAddr,
     pub(super) interface: String,
     /// Whether the kernel has the egress hook.
     pub(super) has_egress: bool,
+    /// Whether the rules are in shared tables.
+    pub(super) is_shared: bool,
 }
 
 /// This process's access to the rule set of one network namespace.
@@ -39,11 +42,13 @@ pub(super) struct RuleSet {
     /// The kernel's generation, unless another program has changed a rule.
     generation: u32,
     period: Period,
-    /// By table name.
+    /// Whether a caller has allowed shared tables.
+    pub(super) may_share: bool,
+    /// By the name of the own tables.
     installations: BTreeMap<String, Installation>,
     /// The addresses that the tables of earlier processes block, by table name. `None` until they are read.
     leftovers: Option<BTreeMap<String, IpAddr>>,
-    /// The deadline in the rules of each unblocked table, if it was written in this period.
+    /// The deadline in the rules of each unblocked address, if it was written in this period.
     pub(super) deadlines: BTreeMap<String, u64>,
 }
 
@@ -58,6 +63,7 @@ impl RuleSet {
                 generation: 0,
                 period: Period::default(),
                 installations: BTreeMap::new(),
+                may_share: false,
                 leftovers: None,
                 deadlines: BTreeMap::new(),
             }))),
@@ -96,38 +102,51 @@ impl RuleSet {
         self.installations.get(table)
     }
 
-    /// Records new tables. A new period begins if they replace the tables of another address or interface.
+    /// Whether fewer addresses than the maximum have their own tables.
+    pub(super) fn has_room_for_own_tables(&self) -> bool {
+        self.installations.values().filter(|it| !it.is_shared).count() < OWN_MAX
+    }
+
+    /// Reads the own tables of earlier processes, once. Call it before this process creates a table.
+    pub(super) fn read_leftovers(&mut self) -> io::Result<()> {
+        if self.leftovers.is_none() {
+            self.leftovers = Some(leftover_tables::list(&mut self.line)?);
+        }
+        Ok(())
+    }
+
+    /// Records new rules. A new period begins if they replace the rules of another address or interface.
     pub(super) fn record(&mut self, table: &str, installation: Installation) {
-        self.deadlines.remove(table);
+        if let Some(leftovers) = self.leftovers.as_mut().filter(|_| !installation.is_shared) {
+            leftovers.remove(table);
+        }
         let replaced = self.installations.insert(table.to_owned(), installation.clone());
         if replaced.is_some_and(|replaced| replaced != installation) {
             self.begin_period();
         }
     }
 
-    /// Returns the names other than `table` whose tables block this address.
-    pub(super) fn other_names(&mut self, table: &str, address: IpAddr) -> io::Result<Vec<String>> {
-        if self.leftovers.is_none() {
-            self.leftovers = Some(leftover_tables::list(&mut self.line)?);
-        }
+    /// Returns the own tables that the rules just recorded for this name and address replace.
+    pub(super) fn replaced_tables(&self, table: &str, address: IpAddr) -> Vec<String> {
         let leftovers =
-            self.leftovers.iter().flatten().filter(|(name, _)| !self.installations.contains_key(*name));
-        let installed = self.installations.iter().map(|(name, it)| (name, &it.address));
-        let others =
-            leftovers.chain(installed).filter(|(name, blocked)| **blocked == address && *name != table);
-        Ok(others.map(|(name, _)| name.clone()).collect())
+            self.leftovers.iter().flatten().filter(|(name, blocked)| *name == table || **blocked == address);
+        let renamed = self
+            .installations
+            .iter()
+            .filter(|(name, it)| *name != table && !it.is_shared && it.address == address);
+        leftovers.map(|(name, _)| name).chain(renamed.map(|(name, _)| name)).cloned().collect()
     }
 
-    /// Records that the tables with this name are deleted.
+    /// Records that the own tables with this name are deleted.
     pub(super) fn forget(&mut self, table: &str) {
-        self.installations.remove(table);
-        if let Some(leftovers) = &mut self.leftovers {
-            leftovers.remove(table);
+        if self.leftovers.as_mut().and_then(|leftovers| leftovers.remove(table)).is_none() {
+            self.installations.remove(table);
         }
         self.begin_period();
     }
 
-    fn begin_period(&mut self) {
+    /// Makes every address verify its rules before its next window.
+    pub(super) fn begin_period(&mut self) {
         self.period.0 += 1;
         self.deadlines.clear();
     }

@@ -17,8 +17,14 @@ use std::net::IpAddr;
 pub(super) const UNBLOCKED_SET: &str = "lit";
 /// The chain that accepts packets until a deadline.
 pub(super) const DEADLINE: &str = "deadline";
-/// Name of the rule that gates the packets to the address.
-pub(super) const INPUT_RULE: &str = "to the address";
+/// Names of the rules in the base chains, which lead the packets of an address to its gates.
+pub(super) const ENTRY_RULES: [&str; 5] = [
+    "to the address",
+    "from the address",
+    "ARP from the address",
+    "advertised",
+    "asked whether it is a duplicate",
+];
 
 /// Payload bases (`enum nft_payload_bases`).
 const NETWORK_HEADER: u32 = 1;
@@ -106,6 +112,11 @@ pub(super) struct Table {
     pub(super) rules: Vec<Rule>,
 }
 
+/// Whether the chain with this name has a hook.
+pub(super) fn is_base_chain(name: &str) -> bool {
+    matches!(name, "in" | "out")
+}
+
 /// Returns all tables for an address on an interface. With `egress` (since Linux 5.16) they also drop raw
 /// frames, such as a gratuitous ARP from a process that froze before sending it.
 pub(super) fn tables(address: IpAddr, interface: &str, egress: bool) -> Vec<Table> {
@@ -127,7 +138,7 @@ fn ipv4(key: Vec<u8>) -> Table {
     let to_us = [&version[..], &[load(IPV4_DESTINATION), equals(&key), jump("gate-in")]].concat();
     let mut rules = vec![
         Rule { chain: "out", name: "from the address", expressions: out },
-        Rule { chain: "in", name: INPUT_RULE, expressions: to_us },
+        Rule { chain: "in", name: "to the address", expressions: to_us },
     ];
     rules.extend(gate("gate-out", IPV4_SOURCE));
     rules.extend(gate("gate-in", IPV4_DESTINATION));
@@ -191,7 +202,7 @@ fn ipv6(key: Vec<u8>) -> Table {
         Rule { chain: "out", name: "advertised", expressions: advertised },
         Rule { chain: "out", name: "asked whether it is a duplicate", expressions: duplicate },
         Rule { chain: "out", name: "from the address", expressions: out },
-        Rule { chain: "in", name: INPUT_RULE, expressions: to_us },
+        Rule { chain: "in", name: "to the address", expressions: to_us },
     ];
     rules.extend(gate("gate-target", ND_TARGET));
     rules.extend(gate("gate-out", IPV6_SOURCE));
@@ -292,6 +303,15 @@ mod tests {
                     let chains: BTreeSet<_> = table.chains.iter().map(|chain| chain.name).collect();
                     assert_eq!(chains.len(), table.chains.len());
                     assert!(table.rules.iter().all(|rule| chains.contains(rule.chain)));
+                    assert!(
+                        table.chains.iter().all(|chain| is_base_chain(chain.name) == chain.seen.is_some())
+                    );
+                    assert!(
+                        table
+                            .rules
+                            .iter()
+                            .all(|rule| is_base_chain(rule.chain) == ENTRY_RULES.contains(&rule.name))
+                    );
                     let gates: Vec<_> = chains.iter().filter(|name| name.starts_with("gate")).collect();
                     assert!(!gates.is_empty());
                     for gate in gates {

@@ -9,6 +9,7 @@ use netlink_packet_core::{
 };
 use netlink_sys::{Socket, SocketAddr};
 use rustix::io::Errno;
+use std::convert::Infallible;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
@@ -46,6 +47,12 @@ impl NetlinkSocket {
     {
         self.send(message, NLM_F_REQUEST | NLM_F_ACK)?;
         self.responses()
+    }
+
+    /// Requests one object, and does not decode it. Fails with `ENOENT` if it is missing.
+    pub(super) fn look_up(&mut self, message: impl NetlinkSerializable) -> io::Result<()> {
+        self.send(message, NLM_F_REQUEST | NLM_F_ACK)?;
+        self.responses::<UndecodedMessage>().map(drop)
     }
 
     /// Requests a dump of all objects of a kind.
@@ -115,6 +122,15 @@ impl NetlinkSocket {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
             Err(error) => Err(error),
         }
+    }
+}
+
+struct UndecodedMessage;
+
+impl NetlinkDeserializable for UndecodedMessage {
+    type Error = Infallible;
+    fn deserialize(_: &NetlinkHeader, _: &[u8]) -> Result<Self, Infallible> {
+        Ok(Self)
     }
 }
 

@@ -1,7 +1,7 @@
 //! A holder in a separate process that can be frozen and killed: this test program, run again on a host.
 
 use crate::hosts::{Hosts, PORT};
-use crate::{eth0, name};
+use crate::{SHARED, eth0, name};
 use rustix::process::{Pid, Signal, kill_process};
 use socket2::Socket;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use twinsite_floating_ip::{
-    AddressProvider, ConnectionAcceptor, ConnectionTuple, Layer, Lease, Netlink, boot_now,
+    AddressProvider, ConnectionAcceptor, ConnectionTuple, Layer, Lease, Netlink, TableSharing, boot_now,
+    install_rules,
 };
 use twinsite_model::Token;
 
@@ -175,6 +176,12 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
         let orphans = Arc::clone(&orphans);
         move |_| orphans.lock().unwrap().clone()
     };
+    if SHARED.contains(&address) {
+        for number in 0..10 {
+            let other = format!("other-{number}").parse().unwrap();
+            install_rules(&other, [192, 0, 2, number].into(), &eth0(), TableSharing::Allowed).unwrap();
+        }
+    }
     let netlink = Netlink::new(&name(), address, &eth0(), &[PORT], accepted, earlier);
     #[allow(clippy::disallowed_methods, reason = "this is the test that it is for")]
     let netlink = Arc::new(if *layers == ALL { netlink } else { netlink.with_layers_only(layers) });

@@ -4,7 +4,7 @@ use crate::holder::{self, ALL, HolderProcess, LEASE};
 use crate::hosts::{Hosts, left_out};
 use crate::measured::{Times, count};
 use crate::outside::{FrameKind, Watch};
-use crate::{GRANULARITY, LIT_AT_MOST, V4, V6};
+use crate::{ALL_KINDS, GRANULARITY, LIT_AT_MOST, V4, V6};
 use std::fmt::Debug;
 use std::net::{IpAddr, TcpStream};
 use std::thread::{self, sleep};
@@ -77,7 +77,7 @@ fn the_kernel_blocks_a_frozen_holder() {
     if holder::run_if_child() {
         return;
     }
-    run_concurrently("the_kernel_blocks_a_frozen_holder", &[V4, V6], |hosts, address| {
+    run_concurrently("the_kernel_blocks_a_frozen_holder", &ALL_KINDS, |hosts, address| {
         let watch = Watch::start(hosts, address);
         let mut holder = HolderProcess::start(hosts, "a", address);
         let limit = LIT_AT_MOST + GRANULARITY;
@@ -120,7 +120,7 @@ fn each_layer_alone_ends_a_frozen_holder() {
     }
     let limits = [LIT_AT_MOST + GRANULARITY, LEASE + GRANULARITY, ADDRESS_OUTLIVES];
     let layers = ALL.into_iter().zip(limits);
-    let kinds: Vec<_> = layers.flat_map(|layer| [V4, V6].map(|address| (address, layer))).collect();
+    let kinds: Vec<_> = layers.flat_map(|layer| ALL_KINDS.map(|address| (address, layer))).collect();
     run_concurrently("each_layer_alone_ends_a_frozen_holder", &kinds, |hosts, (address, (layer, limit))| {
         let watch = Watch::start(hosts, address);
         let what = format!("{address}: spoke after its holder was frozen, {layer:?} alone");

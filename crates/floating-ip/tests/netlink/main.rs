@@ -27,6 +27,11 @@ use twinsite_model::{FloatingIpName, InterfaceName};
 
 const V4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
 const V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x100));
+/// The holder of these addresses puts their rules into shared tables.
+const SHARED: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(10, 77, 0, 101)), IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x101))];
+/// Both families, in own and in shared tables.
+const ALL_KINDS: [IpAddr; 4] = [V4, V6, SHARED[0], SHARED[1]];
 /// Tolerance for kernel ticks and the scheduler of a busy machine.
 const GRANULARITY: Duration = Duration::from_millis(20);
 const SOON: Duration = Duration::from_secs(5);
@@ -152,7 +157,7 @@ fn leftovers_of_a_killed_holder_are_removed() {
         return;
     }
     let hosts = hosts_or_return!("leftovers_of_a_killed_holder_are_removed");
-    for address in [V4, V6] {
+    for address in ALL_KINDS {
         let watch = Watch::start(&hosts, address);
         let mut holder = HolderProcess::start(&hosts, "a", address);
         holder.hold(1);

@@ -1,13 +1,15 @@
 //! Many addresses in one process, which share their transactions, their ARP socket and their lists of connections.
 
+use crate::holder::{self, HolderProcess};
 use crate::hosts::{Hosts, PORT, hosts_or_return};
-use crate::{SOON, eth0};
+use crate::{SHARED, SOON, eth0};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::net::{IpAddr, TcpStream};
+use std::net::{IpAddr, TcpStream, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
+use twinsite_floating_ip::TableSharing::{Allowed, Forbidden};
 use twinsite_floating_ip::{AddressProvider, ConnectionAcceptor, Netlink, boot_now, install_rules};
 use twinsite_model::{FloatingIpName, Token};
 
@@ -98,8 +100,9 @@ fn wait_for_unblocked(hosts: &Hosts, count: usize) {
 fn one_address_of_many_ends_alone_and_all_survive_a_flush() {
     let hosts = hosts_or_return!("one_address_of_many_ends_alone_and_all_survive_a_flush");
     let owner = Owner::new(&hosts, 30);
-    hosts.inside("a", || (0..30).for_each(|n| install_rules(&name(n), address(n), &eth0()).unwrap()));
-    assert_eq!(hosts.at("a", "nft list tables inet").lines().count(), 30);
+    hosts
+        .inside("a", || (0..30).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap()));
+    assert_eq!(hosts.at("a", "nft list tables inet").lines().count(), 10 + 16);
     assert_eq!(unblocked(&hosts), 0, "installed rules block");
     (0..30).for_each(|number| owner.hold(number, 1));
     owner.addresses[7].end(Token::new(1, 1));
@@ -117,7 +120,7 @@ fn one_address_of_many_ends_alone_and_all_survive_a_flush() {
 fn rules_are_not_installed_for_an_address_of_the_host() {
     let hosts = hosts_or_return!("rules_are_not_installed_for_an_address_of_the_host");
     hosts.at("a", &format!("ip address add {}/24 dev eth0", address(1)));
-    hosts.inside("a", || install_rules(&name(1), address(1), &eth0()).unwrap());
+    hosts.inside("a", || install_rules(&name(1), address(1), &eth0(), Allowed).unwrap());
     assert_eq!(hosts.at("a", "nft list tables").trim(), "");
 }
 
@@ -147,11 +150,96 @@ fn the_tables_of_a_former_name_are_deleted() {
             &format!("nft add rule inet {table} in ip daddr {ip} drop comment \"to the address {ip}\""),
         );
     }
-    hosts.inside("a", || install_rules(&name(9), address(0), &eth0()).unwrap());
+    hosts.inside("a", || install_rules(&name(9), address(0), &eth0(), Allowed).unwrap());
     let owner = Owner::new(&hosts, 1);
     owner.hold(0, 1);
     assert_eq!(hosts.served_within(address(0), SOON), Some("a".to_owned()));
     let tables = hosts.at("a", "nft list tables");
     let names: BTreeSet<_> = tables.lines().filter_map(|line| line.split(' ').next_back()).collect();
     assert_eq!(names, ["twinsite-ip-0", "twinsite-kept"].into());
+}
+
+/// Addresses 10 and 26 share their tables.
+#[test]
+fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
+    let hosts = hosts_or_return!("damage_to_a_shared_table_is_repaired_for_all_its_addresses");
+    let owner = Owner::new(&hosts, 27);
+    hosts
+        .inside("a", || (0..27).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap()));
+    let rules = || {
+        let mut lines: Vec<_> = hosts.rules("a").lines().map(|line| line.trim().to_owned()).collect();
+        lines.retain(|line| !line.is_empty());
+        lines.sort_unstable();
+        lines
+    };
+    owner.hold(10, 1);
+    assert_eq!(hosts.served_within(address(10), SOON), Some("a".to_owned()));
+    hosts.at("a", &format!("ip address add {}/32 dev eth0", address(26)));
+    let reaches_neighbour =
+        || hosts.inside("a", || UdpSocket::bind((address(26), 0))?.send_to(b"?", (address(10), 9)));
+    assert!(reaches_neighbour().is_err(), "an unblocked address does not unblock its neighbour");
+    owner.hold(26, 1);
+    reaches_neighbour().unwrap();
+    let whole = rules();
+    for damage in [
+        "nft flush table inet twinsite_14",
+        "nft flush chain inet twinsite_14 in",
+        "nft flush chain inet twinsite_14 gate-out-10.77.0.110",
+        "nft flush chain netdev twinsite_14_eth0 out",
+        "nft delete table arp twinsite_14",
+        "nft add table inet twinsite_14 { flags dormant ; }",
+        "nft insert rule inet twinsite_14 out accept",
+    ] {
+        hosts.at("a", damage);
+        let deadline = Instant::now() + SOON;
+        while rules() != whole {
+            assert!(Instant::now() < deadline, "after `{damage}`: {}", hosts.rules("a"));
+        }
+        for number in [10, 26] {
+            assert_eq!(hosts.served_within(address(number), SOON), Some("a".to_owned()), "after `{damage}`");
+        }
+    }
+}
+
+#[test]
+fn tables_are_shared_only_after_that_is_allowed() {
+    let hosts = hosts_or_return!("tables_are_shared_only_after_that_is_allowed");
+    let install = |sharing| {
+        hosts.inside("a", move || {
+            (0..12).for_each(|n| install_rules(&name(n), address(n), &eth0(), sharing).unwrap());
+        });
+    };
+    let count = |prefix| hosts.at("a", "nft list tables inet").matches(prefix).count();
+    let owner = Owner::new(&hosts, 13);
+    install(Forbidden);
+    owner.hold(10, 1);
+    assert_eq!((count("twinsite-"), count("twinsite_")), (11, 0));
+    install(Allowed);
+    owner.hold(12, 1);
+    assert_eq!((count("twinsite-"), count("twinsite_")), (11, 2));
+}
+
+/// The order of the addresses differs between two starts of a node.
+#[test]
+fn an_address_changes_between_own_and_shared_tables() {
+    if holder::run_if_child() {
+        return;
+    }
+    let hosts = hosts_or_return!("an_address_changes_between_own_and_shared_tables");
+    let (ip, entries) = (SHARED[0], || hosts.rules("a").matches("to the address 10.77.0.101").count());
+    // The second start finds the rules of the first.
+    for epoch in 1..=2 {
+        let mut holder = HolderProcess::start(&hosts, "a", ip);
+        holder.hold(epoch);
+        assert_eq!((hosts.served_within(ip, SOON), entries()), (Some("a".to_owned()), 1));
+        holder.kill();
+    }
+    let owner = Owner::new(&hosts, 2);
+    owner.hold(1, 3);
+    assert_eq!((hosts.served_within(ip, SOON), entries()), (Some("a".to_owned()), 1));
+    owner.release(1);
+    let mut holder = HolderProcess::start(&hosts, "a", ip);
+    holder.hold(4);
+    assert_eq!((hosts.served_within(ip, SOON), entries()), (Some("a".to_owned()), 1));
+    assert!(!hosts.at("a", "nft list tables").contains("twinsite-ip-1"));
 }

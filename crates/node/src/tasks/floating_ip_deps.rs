@@ -12,11 +12,11 @@ use twinsite_floating_ip::guardian::{GuardianError, HeldAddress};
 use twinsite_floating_ip::routed::{Admission, RoutedAddress, ServePermit};
 use twinsite_floating_ip::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Lease, Loopback, Netlink, ProviderFuture,
-    install_rules, take_over,
+    TableSharing, install_rules, take_over,
 };
 use twinsite_host::config::HostConfig;
 use twinsite_model::spec::{FloatingIpSpec, OnQuorumUnknown};
-use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
+use twinsite_model::{BootTime, FloatingIpName, Format, InterfaceName, Token};
 use twinsite_proxy::{CloseMode, LeaseCheck, Proxy};
 use twinsite_sessions::Quorum;
 
@@ -103,10 +103,12 @@ pub(super) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderErr
 }
 
 /// Installs the rules for an address in the background, so that a takeover need not create them.
-pub(super) fn prepare_address(ip: &FloatingIpSpec, interface: InterfaceName) {
+pub(super) fn prepare_address(ip: &FloatingIpSpec, interface: InterfaceName, format: Format) {
     let (name, address) = (ip.name.clone(), ip.address);
+    // Before this format, the host may return to a version that would leave shared tables in the blocked state.
+    let sharing = if format < Format::SCALE { TableSharing::Forbidden } else { TableSharing::Allowed };
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = install_rules(&name, address, &interface) {
+        if let Err(error) = install_rules(&name, address, &interface, sharing) {
             tracing::debug!(ip = %name, %error, "installing the rules failed; the first hold retries");
         }
     });

@@ -87,6 +87,17 @@ impl NodeComponents {
 }
 
 impl NodeComponents {
+    /// Installs the rules of an address that this node may hold on an interface.
+    fn prepare_address(&self, ip: &FloatingIpSpec, state: &State) {
+        let is_candidate =
+            state.spec.as_ref().is_some_and(|spec| spec.candidates(ip).any(|node| node.id == self.shared.me));
+        if let Some(interface) =
+            self.config.interface(ip).filter(|_| is_candidate && !ip.provider.is_routed())
+        {
+            floating_ip_deps::prepare_address(ip, interface, state.format);
+        }
+    }
+
     /// Closes local connections after the provider has routed an address to its new owner. Client packets no
     /// longer arrive here, but the close may still reach the clients, which then reconnect immediately.
     fn routed_away(&self, state: &State, ip: &FloatingIpName) {
@@ -174,6 +185,11 @@ impl NodeHooks for NodeComponents {
                 Event::AnnouncedChanged { upstream, address, .. } => {
                     self.rejoining.announced(state, upstream, *address, self.shared.proxy.as_ref());
                 }
+                Event::FormatRaised(_) => {
+                    for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
+                        self.prepare_address(ip, state);
+                    }
+                }
                 Event::DrillBegan { drill, name, by, runner, until } => {
                     tracing::warn!(%drill, name, by, %runner, %until, "drill started");
                 }
@@ -200,12 +216,8 @@ impl NodeHooks for NodeComponents {
                 &self.shared,
             ));
         }
-        let (interface, state) = (self.config.interface(ip), self.shared.raft.state());
-        let is_candidate =
-            state.spec.as_ref().is_some_and(|spec| spec.candidates(ip).any(|node| node.id == self.shared.me));
-        if let Some(interface) = interface.clone().filter(|_| is_candidate) {
-            floating_ip_deps::prepare_address(ip, interface);
-        }
+        self.prepare_address(ip, &self.shared.raft.state());
+        let interface = self.config.interface(ip);
         Some(floating_ip_deps::leased_deps(ip, interface, proxy, guard, &self.shared.connections))
     }
 

@@ -98,7 +98,7 @@ fn addresses_share_the_generation_and_each_detects_a_foreign_change() {
             second.block().unwrap();
             second.block().unwrap();
             drop(establish("second", "192.0.2.8"));
-            Firewall::install_once("first", ADDRESS.parse().unwrap(), "lo").unwrap();
+            Firewall::install_once("first", ADDRESS.parse().unwrap(), "lo", TableSharing::Allowed).unwrap();
             assert!(passes(), "a late installation keeps the window");
         }
         assert_eq!((first.verified, second.verified), (period, period));
@@ -131,7 +131,7 @@ fn the_deadline_rule_is_rewritten_only_when_it_changes() {
                     .unblock(|| Some(UnblockWindow { timeout: None, deadline, deadline_min: deadline }))
                     .unwrap()
             );
-            (locked(&firewall.rule_set).deadlines[&firewall.name] + DEADLINE_MARGIN, passes())
+            (locked(&firewall.rule_set).deadlines[&firewall.key] + DEADLINE_MARGIN, passes())
         };
         assert_eq!(unblock(&mut firewall, later), (later, true));
         assert_eq!(unblock(&mut firewall, later - 1_000), (later, true));
@@ -143,7 +143,7 @@ fn the_deadline_rule_is_rewritten_only_when_it_changes() {
         // A renewal leaves a rule that outlasts the timeout.
         let renewed = UnblockWindow { timeout: None, deadline: 2 * later, deadline_min: later };
         assert!(firewall.unblock(|| Some(renewed)).unwrap());
-        assert_eq!(locked(&firewall.rule_set).deadlines[&firewall.name] + DEADLINE_MARGIN, later + 1_000);
+        assert_eq!(locked(&firewall.rule_set).deadlines[&firewall.key] + DEADLINE_MARGIN, later + 1_000);
     });
 }
 
