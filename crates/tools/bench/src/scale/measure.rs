@@ -15,6 +15,8 @@ use twinsite_testbed::process::ProcessName;
 
 /// Time over which the idle cluster is measured.
 pub(super) const IDLE: Duration = Duration::from_secs(8);
+/// Pause between the moves of all addresses and the next fault. The first announcements and probes end in this time.
+const AFTER_MOVES: Duration = Duration::from_secs(2);
 /// Number of specifications and of kills, of which the median counts.
 const ROUNDS: usize = 5;
 /// Number of WebSockets in a room.
@@ -78,6 +80,9 @@ pub(super) async fn measure(rig: &mut Rig, series: Series, size: usize) -> Resul
             open = open_sockets(rig, sockets).await?;
         }
         wait_for_leader_elsewhere(rig, &owner).await?;
+        if matches!(series, Series::FloatingIps | Series::InterfaceIps) {
+            sleep(AFTER_MOVES).await;
+        }
         let takeover = takeover::measure(rig, &owner, fault).await?;
         anstream::eprintln!("  {fault:?}: {takeover:.0?}");
         takeovers.push(takeover);
