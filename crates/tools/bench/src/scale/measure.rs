@@ -65,7 +65,8 @@ pub(super) async fn measure(rig: &mut Rig, series: Series, size: usize) -> Resul
     let mut open = open_sockets(rig, sockets).await?;
     sleep(IDLE / 4).await;
     let (began, cpu, bytes) = (Instant::now(), rig.cpu_times(), rig.cluster.bytes_between_sites());
-    sleep(IDLE).await;
+    // A part of the probes' interval may contain all probes or none.
+    sleep(if series == Series::Upstreams { rig.spec.health.interval.0 } else { IDLE }).await;
     let seconds = began.elapsed().as_secs_f64();
     let busiest =
         rig.cpu_times().into_iter().zip(cpu).map(|(after, before)| after.saturating_sub(before)).max();
