@@ -454,7 +454,7 @@ mod tests {
         BootTime(Duration::from_millis(millis))
     }
 
-    /// Returns the times in milliseconds of the first three renewals, each of which is granted at once.
+    /// Returns the times in milliseconds of the first three renewals. The leader grants each immediately.
     fn renewal_times(addresses: usize, first: u64) -> [u128; 3] {
         let (mut holder, token, lease) = (holder(), Token::new(1, 1), Duration::from_millis(320));
         holder.set_address_count(addresses);
