@@ -58,6 +58,13 @@ groups:
         annotations:
           summary: "No server of the managed Redis is usable: users cannot log in"
           runbook: "docs/alarms.md#twinsiteredismissing"
+      - alert: TwinsiteRequestsFail
+        expr: max by (job) (twinsite_alarm{alarm="requests-fail"}) >= 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A high share of the requests through a node fails"
+          runbook: "docs/alarms.md#twinsiterequestsfail"
       - alert: TwinsiteServerErrors
         expr: |
           sum by (job) (rate(twinsite_proxy_answers_total{class="5xx"}[5m]))
@@ -143,6 +150,13 @@ groups:
         annotations:
           summary: "A node could not serve a floating IP that it may own"
           runbook: "docs/alarms.md#twinsitenodeunable"
+      - alert: TwinsiteNodeDegraded
+        expr: max by (job) (twinsite_alarm{alarm="node-degraded"}) >= 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node has a fault of its disk, clock, files or other resources"
+          runbook: "docs/alarms.md#twinsitenodedegraded"
       - alert: TwinsiteMediaLost
         expr: max by (job) (twinsite_alarm{alarm="media-lost"}) >= 1
         for: 1m
@@ -157,6 +171,13 @@ groups:
         annotations:
           summary: "The primary Redis has no replica: its data would be lost with it"
           runbook: "docs/alarms.md#twinsiteredisalone"
+      - alert: TwinsiteRedisImpaired
+        expr: max by (job) (twinsite_alarm{alarm="redis-impaired"}) >= 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A Redis rejects writes, soon will, or is out of the owner's reach"
+          runbook: "docs/alarms.md#twinsiteredisimpaired"
       - alert: TwinsiteRedisUnanswered
         expr: sum by (job, instance) (increase(twinsite_redis_endpoint_unanswered_total[5m])) > 0
         labels: { severity: warning }

@@ -80,6 +80,9 @@ tests:
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redis-missing", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="certificate-not-renewed", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redis-alone", instance="sbg-1"}', values: "1x40" }
+      - { series: 'twinsite_alarm{job="twinsite-meet", alarm="requests-fail", instance="sbg-1"}', values: "1x40" }
+      - { series: 'twinsite_alarm{job="twinsite-meet", alarm="node-degraded", instance="sbg-1"}', values: "1x40" }
+      - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redis-impaired", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="site-unhealthy", instance="gra-1"}', values: "0x40" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -100,6 +103,9 @@ tests:
           - { labels: '{alertname="TwinsiteRedisMissing"}', value: 1 }
           - { labels: '{alertname="TwinsiteCertificateNotRenewed"}', value: 1 }
           - { labels: '{alertname="TwinsiteRedisAlone"}', value: 1 }
+          - { labels: '{alertname="TwinsiteRequestsFail"}', value: 1 }
+          - { labels: '{alertname="TwinsiteNodeDegraded"}', value: 1 }
+          - { labels: '{alertname="TwinsiteRedisImpaired"}', value: 1 }
 
   - name: what the proxy, its upstreams, its store and its certificates can have
     interval: 15s

@@ -24,7 +24,7 @@ impl<'a> AlarmFields<'a> {
                 Self { node: Some(missing.join(", ")), detail, ..Self::default() }
             }
             Alarm::NoStandby { ip } | Alarm::FailoverPending { ip } => Self::about(ip),
-            Alarm::NotServed { ip, obstacle } => Self { detail: Some(cause(*obstacle)), ..Self::about(ip) },
+            Alarm::NotServed { ip, obstacle } => Self { detail: Some(cause(obstacle)), ..Self::about(ip) },
             Alarm::BreakerOpen { until } => Self::detail(format!("until {until}")),
             Alarm::NotVerified { ip, operation } => {
                 Self { detail: Some(format!("operation {operation}")), ..Self::about(ip) }
@@ -36,6 +36,9 @@ impl<'a> AlarmFields<'a> {
             Alarm::NodeUnable { ip, node, why } => {
                 Self { detail: Some(why.clone()), ..Self::about(ip).at(*node) }
             }
+            Alarm::NodeDegraded { node, why, .. }
+            | Alarm::RequestsFail { node, why }
+            | Alarm::RedisImpaired { node, why } => Self::detail(why.clone()).at(*node),
             Alarm::ProviderUnable { ip, node } => Self::about(ip).at(*node),
             Alarm::MediaLost { ip, upstreams } => {
                 let upstreams: Vec<_> = upstreams.iter().map(ToString::to_string).collect();
@@ -62,6 +65,7 @@ impl<'a> AlarmFields<'a> {
                 (Some(*node), format!("external probes reach another node with token {token}"))
             }
             Drift::OutsideSilent => (None, "no answer to external probes".to_owned()),
+            Drift::OutsideLossy => (None, "many large external probes fail".to_owned()),
             Drift::AnnouncedDiffers { instances } => {
                 (None, format!("meeting instances with a wrong media address: {instances}"))
             }
@@ -83,10 +87,11 @@ impl<'a> AlarmFields<'a> {
 }
 
 /// Describes why the address is not assigned to any node.
-fn cause(obstacle: Obstacle) -> String {
+fn cause(obstacle: &Obstacle) -> String {
     match obstacle {
         Obstacle::Paused => "automatic moves are paused".to_owned(),
         Obstacle::Policy => "the policy allows only manual failovers".to_owned(),
+        Obstacle::OwnerBroken { node, why } => format!("the owner, node {node}, cannot serve: {why}"),
         Obstacle::NoCandidate => "no node can take over the address".to_owned(),
         Obstacle::OwnersFailed { applied: Some(revision) } => {
             format!("no node has served the address since specification revision {revision} was applied")

@@ -6,7 +6,7 @@ use crate::notice::{Alarm, Drift, Obstacle};
 use crate::placement::{self, PlacementDecision};
 use crate::provider_calls;
 use crate::redis;
-use crate::report::OutsideView;
+use crate::report::{FaultKind, OutsideView};
 use crate::rules;
 use crate::view::View;
 use std::collections::BTreeSet;
@@ -45,6 +45,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         alarms.insert(Alarm::SiteUnhealthy { site: site.name.clone() });
     }
     alarms.extend(redis::alarm(view));
+    alarms.extend(lesser_faults(view));
     let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
     for ip in &view.spec.floating_ips {
         let owner = view.owner(&ip.name).map(|owner| owner.node);
@@ -84,6 +85,17 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         }
     }
     alarms
+}
+
+/// Returns an alarm for each lesser fault that a node reports.
+fn lesser_faults<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
+    let reports = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+    reports.flat_map(|report| {
+        report.faults.iter().map(|(kind, why)| match (report.node, *kind, why.clone()) {
+            (node, FaultKind::Requests, why) => Alarm::RequestsFail { node, why },
+            (node, kind, why) => Alarm::NodeDegraded { node, kind, why },
+        })
+    })
 }
 
 /// Number of instances that announce an invalid address.

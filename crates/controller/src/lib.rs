@@ -59,9 +59,9 @@ pub use plan::{MovePlanStep, Plan};
 pub use prediction::Prediction;
 pub use report::CertificateView;
 pub use report::{
-    AnnouncedView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport, OutsideView,
-    ProviderDigest, ProviderView, RedisRole, RedisServerView, RedisView, RoutingView, StoreView,
-    UpstreamView, VoteChanges,
+    AnnouncedView, EndpointView, FaultKind, FloatingIpView, LoadView, MediaView, NodeFaults, NodeReport,
+    ObserverView, OutsideView, PathFault, PathQuality, PathView, ProviderDigest, ProviderView, RedisRole,
+    RedisServerView, RedisView, RoutingView, StoreView, UpstreamView, VoteChanges,
 };
 pub use rule_result::RuleResult;
 pub use verdicts::ProbeEvidence;

@@ -1,5 +1,6 @@
 //! Notices for operators: decisions, and alarms that are raised or cleared.
 
+use crate::report::FaultKind;
 use crate::rule_result::RuleResult;
 use std::time::Duration;
 use twinsite_model::acme::HostNames;
@@ -138,6 +139,22 @@ pub enum Alarm {
         /// The problem and its remedy, in one line.
         why: String,
     },
+    /// A node has a lesser fault.
+    NodeDegraded {
+        /// The node.
+        node: NodeId,
+        /// The subject of the fault.
+        kind: FaultKind,
+        /// The problem and its remedy, in one line.
+        why: String,
+    },
+    /// A high share of the requests through a node fails.
+    RequestsFail {
+        /// The node.
+        node: NodeId,
+        /// The route, the upstream and the kind of failure, in one line.
+        why: String,
+    },
     /// Media sent to an address misses some instances, or reaches the wrong ones.
     MediaLost {
         /// The address.
@@ -157,6 +174,13 @@ pub enum Alarm {
         /// The node that hosts the primary.
         node: NodeId,
     },
+    /// A server of the managed Redis responds, but rejects writes, soon will, or is out of the owner's reach.
+    RedisImpaired {
+        /// The node that hosts the server.
+        node: NodeId,
+        /// The problem and its remedy, in one line.
+        why: String,
+    },
     /// The renewal of certificates is due.
     CertificateEnds {
         /// Start of the day on which the first certificate expires.
@@ -173,7 +197,7 @@ pub enum Alarm {
 
 impl Alarm {
     /// The names of all alarms.
-    pub const NAMES: [&'static str; 16] = [
+    pub const NAMES: [&'static str; 19] = [
         "redundancy-lost",
         "no-standby",
         "not-served",
@@ -184,10 +208,13 @@ impl Alarm {
         "failover-pending",
         "provider-unable",
         "node-unable",
+        "node-degraded",
+        "requests-fail",
         "media-lost",
         "site-unhealthy",
         "redis-missing",
         "redis-alone",
+        "redis-impaired",
         "certificate-ends",
         "certificate-not-renewed",
     ];
@@ -205,10 +232,13 @@ impl Alarm {
             Self::FailoverPending { .. } => "failover-pending",
             Self::ProviderUnable { .. } => "provider-unable",
             Self::NodeUnable { .. } => "node-unable",
+            Self::NodeDegraded { .. } => "node-degraded",
+            Self::RequestsFail { .. } => "requests-fail",
             Self::MediaLost { .. } => "media-lost",
             Self::SiteUnhealthy { .. } => "site-unhealthy",
             Self::RedisMissing => "redis-missing",
             Self::RedisAlone { .. } => "redis-alone",
+            Self::RedisImpaired { .. } => "redis-impaired",
             Self::CertificateEnds { .. } => "certificate-ends",
             Self::CertificateNotRenewed { .. } => "certificate-not-renewed",
         }
@@ -216,7 +246,7 @@ impl Alarm {
 }
 
 /// Reason that an unserved address is not assigned to a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
     /// An operator paused automatic moves.
     Paused,
@@ -228,6 +258,13 @@ pub enum Obstacle {
     OwnersFailed {
         /// The specification that was applied shortly before, if there is one.
         applied: Option<Revision>,
+    },
+    /// The owner runs, but a fault keeps it from serving.
+    OwnerBroken {
+        /// The owner.
+        node: NodeId,
+        /// The fault, in one line.
+        why: String,
     },
 }
 
@@ -255,6 +292,8 @@ pub enum Drift {
     },
     /// External probes get no response.
     OutsideSilent,
+    /// Many large external probes fail.
+    OutsideLossy,
     /// A meeting instance announces an address that does not match the owner's location.
     AnnouncedDiffers {
         /// Number of such instances.

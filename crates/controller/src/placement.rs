@@ -331,6 +331,7 @@ pub(crate) fn ranked<'a>(
             preference.last == Some(node.id),
             view.health(&node.site).healthy < view.healthy_min(),
             rules::lacks_store(view, node),
+            rules::is_degraded(view, node),
             preference.first != Some(node.id),
             // After a failure the other site is next: the fault may affect the whole site.
             failed_sites.contains(&node.site),

@@ -1,13 +1,20 @@
 //! A node's report to the leader. It carries observations, never conclusions.
 
+mod faults;
+mod paths;
+mod redis;
+
+pub use faults::{FaultKind, NodeFaults};
+pub use paths::{ObserverView, PathFault, PathQuality, PathView};
+pub use redis::{EndpointView, RedisRole, RedisServerView, RedisView};
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_model::{
     CertificateSerial, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId,
-    ProviderCallOutcome, RedisIncarnation, RequestLog, Revision, RoomKey, Timing, Token, UpstreamName,
-    WallTime,
+    ProviderCallOutcome, RequestLog, Revision, RoomKey, Timing, Token, UpstreamName, WallTime,
 };
 
 /// Maximum length of a detail line that is kept from a report, in characters.
@@ -74,64 +81,8 @@ pub struct NodeReport {
     pub certificate: Option<CertificateView>,
     /// Recent requests of all nodes to providers, as far as this node knows them.
     pub provider_requests: Box<RequestLog>,
-}
-
-/// A node's observations of the managed Redis.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RedisView {
-    /// State of the node's endpoint.
-    pub endpoint: EndpointView,
-    /// The node's Redis server, if it responds and has loaded all of its data.
-    pub server: Option<RedisServerView>,
-    /// Reason why the node's Redis server is unusable, with the remedy.
-    pub server_error: Option<String>,
-    /// Whether its endpoint has no server that responds, managed or not.
-    pub endpoint_waits: bool,
-}
-
-/// Whether a node's endpoint may use a primary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum EndpointView {
-    /// The node knows of no endpoint. One may still be running, with permits from other nodes.
-    #[default]
-    None,
-    /// The endpoint may be using a primary, or its state is unknown.
-    InUse,
-    /// The endpoint has permanently stopped using primaries up to this token.
-    Stopped(Token),
-}
-
-/// A server of the managed Redis.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RedisServerView {
-    /// The server's incarnation.
-    pub life: RedisIncarnation,
-    /// The server's role.
-    pub part: RedisRole,
-    /// Replication offset, in bytes.
-    pub offset: u64,
-    /// Number of keys.
-    pub keys: u64,
-    /// Age of this observation.
-    pub age: Duration,
-    /// Upper bound on the time since a replica's last contact with its primary, when observed; `None` if
-    /// there was no contact yet.
-    pub silence: Option<Duration>,
-}
-
-/// The role that a Redis server reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RedisRole {
-    /// Primary.
-    Primary {
-        /// Number of replicas that follow closely.
-        replicas: u32,
-    },
-    /// Replica.
-    Replica {
-        /// Whether the replica is connected to a primary.
-        linked: bool,
-    },
+    /// The node's lesser faults.
+    pub faults: NodeFaults,
 }
 
 /// A node's health vote for one upstream, with rise and fall applied.
@@ -190,6 +141,12 @@ pub struct FloatingIpView {
     pub stranger: Option<HardwareAddress>,
     /// Time since this node last accepted a client at each port of the address. Cluster nodes do not count as clients.
     pub last_clients: BTreeMap<u16, Duration>,
+    /// The same, for the clients that are not on this host's own networks.
+    pub last_routed_clients: BTreeMap<u16, Duration>,
+    /// This node's path to the clients of the address, if it is a candidate.
+    pub path: PathView,
+    /// Further results of this node's probes from outside.
+    pub observer: ObserverView,
     /// Instances that media sent to this address reaches, if media forwarding is on and this node has probed
     /// it from outside.
     pub media: Option<MediaView>,
@@ -315,6 +272,10 @@ pub struct LoadView {
     pub rooms: u32,
     /// Open tunnels: `WebSocket` connections.
     pub tunnels: u32,
+    /// Whether the node has nearly reached its limit of connections, so that it may reject probes.
+    pub is_full: bool,
+    /// Whether the host carries so much traffic or work that probes may be lost or late.
+    pub is_busy: bool,
 }
 
 impl NodeReport {
@@ -342,6 +303,7 @@ impl NodeReport {
             redis: RedisView::default(),
             certificate: None,
             provider_requests: Box::default(),
+            faults: NodeFaults::new(),
         }
     }
 }

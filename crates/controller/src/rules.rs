@@ -1,6 +1,6 @@
 //! The safety rules that guard every move. See `docs/how-it-works.md`.
 
-use crate::report::StoreView;
+use crate::report::{FaultKind, StoreView};
 use crate::rule_result::RuleResult;
 use crate::view::View;
 use crate::{breaker, provider_calls};
@@ -79,6 +79,12 @@ pub(crate) fn lacks_store(view: &View<'_>, target: &NodeSpec) -> bool {
     let store = |node: &NodeSpec| view.fresh_report(node.id).map(|report| &report.store);
     matches!(store(target), Some(StoreView::Unreachable { .. }))
         && view.spec.nodes.iter().any(|node| store(node) == Some(&StoreView::Reachable))
+}
+
+/// Whether a node has a lesser fault. Failing requests do not count, because only a node with clients can have them.
+pub(crate) fn is_degraded(view: &View<'_>, node: &NodeSpec) -> bool {
+    let report = view.fresh_report(node.id);
+    report.is_some_and(|report| report.faults.keys().any(|kind| *kind != FaultKind::Requests))
 }
 
 fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {

@@ -1,6 +1,7 @@
 //! Client for calls to other nodes.
 
 use super::pb::{self, node_service_client::NodeServiceClient};
+use super::public_addresses::PublicAddresses;
 use super::report_wire;
 use super::wire::{self, MalformedMessage};
 use super::{DrillStartRequest, EndedDrill, REMOVED, drill_wire};
@@ -98,6 +99,7 @@ struct Inner {
     dial: DialMap,
     addresses: ArcSwap<BTreeMap<NodeId, SocketAddr>>,
     connections: Mutex<BTreeMap<(NodeId, CallPriority), Connection>>,
+    public_addresses: PublicAddresses,
 }
 
 impl PeerClient {
@@ -111,6 +113,7 @@ impl PeerClient {
             dial,
             addresses: ArcSwap::from_pointee(addresses(spec)),
             connections: Mutex::default(),
+            public_addresses: PublicAddresses::default(),
         };
         Self(Arc::new(inner))
     }
@@ -140,6 +143,11 @@ impl PeerClient {
     /// Whether a node has answered that this one was removed from the cluster for good.
     pub fn is_removed(&self) -> bool {
         self.0.removed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the public addresses of this host, and those of the other nodes as of their last pings.
+    pub(crate) fn public_addresses(&self) -> &PublicAddresses {
+        &self.0.public_addresses
     }
 
     /// Returns the round-trip time of the last ping that a node answered.
@@ -273,6 +281,7 @@ impl PeerClient {
             .call(to, CallPriority::Urgent, timeout, async |mut client| client.ping(request).await)
             .await?;
         let clock = Some(WallTime(answer.wall_ms)).filter(|clock| clock.0 > 0);
+        self.0.public_addresses.set(to, answer.public_addresses.iter().filter_map(|text| text.parse().ok()));
         Ok(PingResult { took: sent_at.elapsed(), clock })
     }
 

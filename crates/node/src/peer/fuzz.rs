@@ -26,7 +26,12 @@ fn report() -> Vec<u8> {
         }),
         unable: Some("another program listens on port 80".to_owned()),
         last_clients: vec![pb::LastClient { port: 443, age_ms: 1_200 }],
-        silent_port: None,
+        paths: Some(pb::ReportedPaths {
+            own: "no-carrier".to_owned(),
+            quality: "lossy".to_owned(),
+            candidates: [(3, "good".to_owned())].into(),
+            ..Default::default()
+        }),
         ..Default::default()
     };
     let announced = pb::ReportedAnnouncement {
@@ -50,6 +55,7 @@ fn report() -> Vec<u8> {
         addresses: vec![address],
         announced: vec![announced],
         rooms_in_use: vec![vec![5; 16]],
+        faults: [("disk".to_owned(), "it is full".to_owned())].into(),
         ..Default::default()
     };
     report.encode_to_vec()

@@ -5,7 +5,9 @@ mod client;
 mod drill_wire;
 #[cfg(test)]
 mod fuzz;
+mod path_wire;
 mod provider_wire;
+mod public_addresses;
 mod report_wire;
 mod server;
 #[cfg(test)]

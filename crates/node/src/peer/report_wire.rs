@@ -1,5 +1,6 @@
 //! Converts reports and their answers to and from protobuf. Incoming values are checked and bounded.
 
+use super::path_wire::{clients, clients_to_pb, faults, faults_to_pb, paths_to_pb, port_number, with_paths};
 use super::pb;
 use super::provider_wire::{requests, requests_to_pb, routing, routing_to_pb};
 use super::wire::{
@@ -65,6 +66,9 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         rooms_in_use: report.rooms_in_use.iter().map(|room| room.0.to_vec()).collect(),
         rooms: report.load.rooms,
         tunnels: report.load.tunnels,
+        full: report.load.is_full,
+        busy: report.load.is_busy,
+        faults: faults_to_pb(report.faults),
         redis: Some(redis_to_pb(report.redis)),
         certificate: report.certificate.map(|certificate| pb::ReportedCertificate {
             serial: certificate.serial.to_string(),
@@ -76,6 +80,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
 }
 
 fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddress {
+    let paths = Some(paths_to_pb(&view));
     let (outside_node, outside_token, outside_silent, silent_port) = match view.outside {
         None => (None, None, None, None),
         Some(OutsideView::Answered { node, token }) => (Some(node.0), Some(token_to_pb(token)), None, None),
@@ -109,14 +114,8 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
         }),
         unable: view.unable,
         silent_port,
-        last_clients: view
-            .last_clients
-            .into_iter()
-            .map(|(port, age)| pb::LastClient {
-                port: port.into(),
-                age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
-            })
-            .collect(),
+        last_clients: clients_to_pb(&view.last_clients),
+        paths,
     }
 }
 
@@ -288,7 +287,8 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
             .map(|instance| Ok((upstream_name(instance.upstream)?, instance.text.as_deref().map(bounded))))
             .collect::<Result<_, MalformedMessage>>()?,
         site_reachable: m.site_reachable,
-        load: LoadView { rooms: m.rooms, tunnels: m.tunnels },
+        load: LoadView { rooms: m.rooms, tunnels: m.tunnels, is_full: m.full, is_busy: m.busy },
+        faults: faults(m.faults),
         redis: m.redis.map(redis).unwrap_or_default(),
         certificate: m.certificate.map(certificate).transpose()?,
         provider_requests: Box::new(requests(m.provider_requests)?),
@@ -301,10 +301,6 @@ fn certificate(m: pb::ReportedCertificate) -> Result<CertificateView, MalformedM
         ends: WallTime(m.ends_ms),
         authority_ends: WallTime(m.authority_ends_ms),
     })
-}
-
-fn port_number(number: u32) -> Result<u16, MalformedMessage> {
-    u16::try_from(number).map_err(|_| MalformedMessage("not a port"))
 }
 
 fn address(
@@ -331,13 +327,10 @@ fn address(
         stranger: m.stranger.map(hardware).transpose()?,
         media: m.media.map(media).transpose()?,
         unable: m.unable.as_deref().map(bounded),
-        last_clients: m
-            .last_clients
-            .iter()
-            .map(|client| Ok((port_number(client.port)?, Duration::from_millis(client.age_ms))))
-            .collect::<Result<_, MalformedMessage>>()?,
+        last_clients: clients(&m.last_clients)?,
+        ..FloatingIpView::default()
     };
-    Ok((ip_name(m.ip)?, view))
+    Ok((ip_name(m.ip)?, with_paths(view, m.paths)?))
 }
 
 fn media(m: pb::ReportedMedia) -> Result<MediaView, MalformedMessage> {

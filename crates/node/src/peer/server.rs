@@ -315,6 +315,9 @@ impl NodeService for NodePeerService {
         self.caller(&request)?;
         let mut padding = request.into_inner().padding;
         padding.truncate(PADDING_BYTES_MAX);
-        Ok(Response::new(pb::PingResponse { wall_ms: TokioRuntime::wall_now().0, padding }))
+        let handler = &self.local.request_handler;
+        let public_addresses = handler.peers.public_addresses().of(handler.me);
+        let public_addresses = public_addresses.iter().map(ToString::to_string).collect();
+        Ok(Response::new(pb::PingResponse { wall_ms: TokioRuntime::wall_now().0, padding, public_addresses }))
     }
 }

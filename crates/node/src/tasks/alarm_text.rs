@@ -14,11 +14,18 @@ pub(super) const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::NotServed { .. } => "Users cannot reach the service at this address.",
         Alarm::BreakerOpen { .. } => "An address stays at an unhealthy site. A dead owner is still replaced.",
         Alarm::NotVerified { .. } => "Users may not reach the service.",
+        Alarm::Drift { what: Drift::OutsideSilent, .. } => "Users may not reach the service.",
+        Alarm::Drift { what: Drift::OutsideLossy, .. } => "Pages may load slowly, or not at all.",
         Alarm::Drift { .. } => "Users may reach the wrong node, or get no media.",
         Alarm::AddressConflict { .. } => "Some users reach that host instead of the service.",
         Alarm::FailoverPending { .. } => "Users still reach the former owner, or no node if it is down.",
         Alarm::ProviderUnable { .. } => "A failover needs one node whose calls to the provider work.",
         Alarm::NodeUnable { .. } => "That node is no standby for the address.",
+        Alarm::NodeDegraded { .. } => {
+            "That node may fail some clients, and is the last choice in a failover."
+        }
+        Alarm::RequestsFail { .. } => "Users get errors, or no response.",
+        Alarm::RedisImpaired { .. } => "Logins and other changes of sessions may fail.",
         Alarm::MediaLost { .. } => "Participants on those instances have no audio or video.",
         Alarm::SiteUnhealthy { .. } => "Meetings can run only at the other site.",
         Alarm::RedisMissing => "Requests that need a session fail.",
@@ -46,7 +53,7 @@ pub(super) fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String
         Alarm::NoStandby { ip } => {
             (format!("No standby can take over {ip}"), "`twinsite explain` lists why.")
         }
-        Alarm::NotServed { ip, obstacle } => not_served(ip, *obstacle),
+        Alarm::NotServed { ip, obstacle } => not_served(ip, obstacle, name),
         Alarm::BreakerOpen { .. } => (
             "Too many automatic failovers: addresses no longer move away from a running owner automatically"
                 .to_owned(),
@@ -72,6 +79,18 @@ pub(super) fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String
         Alarm::NodeUnable { ip, node, why } => (
             format!("{} could not serve {ip}: {why}", name(*node)),
             "`twinsite status` shows the line `UNABLE` while the problem lasts.",
+        ),
+        Alarm::NodeDegraded { node, why, .. } => (
+            format!("{} has a fault: {why}", name(*node)),
+            "`twinsite status` shows the line `ALARM` while the problem lasts.",
+        ),
+        Alarm::RequestsFail { node, why } => (
+            format!("Requests through {} fail: {why}", name(*node)),
+            "Read the upstream's log. `twinsite upstream drain NAME` sends new clients to the others.",
+        ),
+        Alarm::RedisImpaired { node, why } => (
+            format!("The Redis beside {} has a fault: {why}", name(*node)),
+            "`twinsite redis show` lists the servers.",
         ),
         Alarm::MediaLost { ip, upstreams } => (
             format!("Media through {ip} does not reach {} meeting instances", upstreams.len()),
@@ -104,7 +123,7 @@ pub(super) fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String
     }
 }
 
-fn not_served(ip: &FloatingIpName, obstacle: Obstacle) -> (String, &'static str) {
+fn not_served(ip: &FloatingIpName, obstacle: &Obstacle, name: NodeNameLookup<'_>) -> (String, &'static str) {
     match obstacle {
         Obstacle::Paused => (
             format!("{ip} has no running owner, and automatic moves are paused"),
@@ -113,6 +132,10 @@ fn not_served(ip: &FloatingIpName, obstacle: Obstacle) -> (String, &'static str)
         Obstacle::Policy => (
             format!("{ip} has no running owner, and the policy allows only manual failovers"),
             "`twinsite failover` moves it.",
+        ),
+        Obstacle::OwnerBroken { node, why } => (
+            format!("{} owns {ip} and cannot serve it: {why}", name(*node)),
+            "Repair that. `twinsite explain` shows whether another node can take over.",
         ),
         Obstacle::NoCandidate => {
             (format!("{ip} has no running owner, and no node can take over"), "`twinsite explain` lists why.")
@@ -136,6 +159,7 @@ fn drift(ip: &FloatingIpName, what: &Drift, name: NodeNameLookup<'_>) -> String 
             format!("External probes show that {} responds at {ip}", name(*node))
         }
         Drift::OutsideSilent => format!("{ip} does not respond to external probes"),
+        Drift::OutsideLossy => format!("Many large probes of {ip} fail: look for packet loss or a wrong MTU"),
         Drift::AnnouncedDiffers { instances } => {
             format!("{instances} meeting instances announce a wrong address for media")
         }

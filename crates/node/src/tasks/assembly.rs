@@ -154,6 +154,7 @@ pub(super) async fn run_until_stopped(
             sessions: shared.sessions.clone(),
             proxy: shared.proxy.clone(),
             obstacles: obstacles.clone(),
+            faults: shared.faults.clone(),
             peers_heard: Arc::clone(&peers_heard),
             draining: Arc::clone(&draining),
             redis,

@@ -7,6 +7,7 @@
 //! | `urgent` | tasks that a lease depends on, on dedicated threads |
 //! | `reconcile` | applies the replicated state to the local components |
 //! | `observe`, `passive` | this node's observations |
+//! | `faults` | this node's lesser faults |
 //! | `floating_ip_deps`, `guardian_handle` | dependencies for holding a floating IP; the connection to the guardian |
 //! | `providers`, `provider_clients` | API clients for the providers of routed addresses, and their preflight checks |
 //! | `announcing`, `restarting` | delivers `announcedIp`; restarts instances that read it only at start-up |
@@ -45,6 +46,7 @@ mod drill_coordinator;
 mod drill_follower;
 mod drill_runner;
 mod dynamic_upstreams;
+mod faults;
 mod floating_ip_deps;
 mod gauges;
 mod guardian_handle;

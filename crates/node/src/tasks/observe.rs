@@ -1,6 +1,7 @@
 //! Builds this node's report from its probes, the read-back announcements, and the addresses that it holds and serves.
 
 use super::announcing::AnnouncementView;
+use super::faults::Faults;
 use super::health_votes::VoteSource;
 use super::media;
 use super::preflight::PreflightFailures;
@@ -51,6 +52,8 @@ pub(super) struct ObservationSources {
     pub proxy: Option<Proxy>,
     /// Obstacles that keep this node from serving its addresses.
     pub obstacles: watch::Receiver<Arc<PreflightFailures>>,
+    /// This node's lesser faults.
+    pub faults: Faults,
     /// The nodes that answer pings.
     pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Whether this node is being shut down.
@@ -101,7 +104,9 @@ impl ProbeSource for ObservationSources {
             load: LoadView {
                 rooms: u32::try_from(rooms.len()).unwrap_or(u32::MAX),
                 tunnels: load.as_ref().map_or(0, |(load, _)| load.tunnels),
+                ..LoadView::default()
             },
+            faults: self.faults.all(),
             redis: self.redis.1.view(self.redis.0.as_ref()),
             certificate: self.credentials.view(),
             rooms_in_use: if embedded && with_rooms {

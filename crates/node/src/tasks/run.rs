@@ -1,6 +1,7 @@
 //! Starts a node: data directory, guardian, consensus and proxy.
 
 use super::assembly::{GUARDIAN_TIMEOUT, run_until_stopped};
+use super::faults::Faults;
 use super::provider_clients::ProviderClients;
 use super::redis::HostRedisStatus;
 use super::rooms::{self, GrpcPeerGossip, ProxyRooms};
@@ -137,6 +138,7 @@ async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(),
         provider_clients,
         closing: CancellationToken::new(),
         report_soon: Arc::default(),
+        faults: Faults::default(),
         redis: HostRedisStatus::default(),
         peers_heard,
         quorum,

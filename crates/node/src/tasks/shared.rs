@@ -1,6 +1,7 @@
 //! State that the tasks of a node share.
 
 use super::Raft;
+use super::faults::Faults;
 use super::guardian_handle::GuardianHandle;
 use super::provider_clients::ProviderClients;
 use super::redis::HostRedisStatus;
@@ -54,6 +55,8 @@ pub(super) struct NodeShared {
     pub closing: CancellationToken,
     /// Notified of changes that need an immediate report.
     pub report_soon: Arc<Notify>,
+    /// This node's lesser faults.
+    pub faults: Faults,
     /// Status of this host's Redis server and endpoint.
     pub redis: HostRedisStatus,
     /// The other nodes that answer this one.

@@ -194,6 +194,7 @@ impl ProbeSource for SimProbes {
                 unable: obstacle.filter(|_| serves).and_then(|obstacle| obstacle.found(held.is_some())),
                 // Clients arrive all the time.
                 last_clients: held.filter(|_| lets_in).map(|_| (443, Duration::ZERO)).into_iter().collect(),
+                ..FloatingIpView::default()
             };
             (ip.clone(), view)
         });
@@ -220,7 +221,8 @@ impl ProbeSource for SimProbes {
             unannounced: BTreeMap::new(),
             // Unhealthy upstreams are gone here, never late.
             site_reachable: false,
-            load: LoadView { rooms: 0, tunnels: 0 },
+            load: LoadView::default(),
+            faults: BTreeMap::new(),
             redis: RedisView {
                 endpoint: self.redis.0.as_ref().map_or(EndpointView::None, PermitIssuer::view),
                 server: self.redis.1.latest::<SimRuntime>(),

@@ -1,0 +1,55 @@
+//! Lesser faults of a node. They raise an alarm and order the candidates, but never move an address.
+
+use std::collections::BTreeMap;
+
+/// A node's lesser faults, each with one line that has the cause and the remedy. The line stays the same while the fault lasts.
+pub type NodeFaults = BTreeMap<FaultKind, String>;
+
+/// The subject of a lesser fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FaultKind {
+    /// A write to the data directory blocks or fails.
+    Disk,
+    /// The wall clock differs from that of a majority.
+    Clock,
+    /// The process cannot open a file or accept a connection.
+    Descriptors,
+    /// The host has no free port for a connection to an upstream.
+    Ports,
+    /// The root directory of a route's files is missing or unreadable.
+    Files,
+    /// The link to another node is faulty.
+    PeerLink,
+    /// A high share of the clients' requests fails.
+    Requests,
+    /// The probe target of a floating IP does not respond.
+    ProbeTarget,
+}
+
+impl FaultKind {
+    /// All kinds.
+    pub const ALL: [Self; 8] = [
+        Self::Disk,
+        Self::Clock,
+        Self::Descriptors,
+        Self::Ports,
+        Self::Files,
+        Self::PeerLink,
+        Self::Requests,
+        Self::ProbeTarget,
+    ];
+
+    /// Returns the name in messages between nodes, and in logs.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Disk => "disk",
+            Self::Clock => "clock",
+            Self::Descriptors => "descriptors",
+            Self::Ports => "ports",
+            Self::Files => "files",
+            Self::PeerLink => "peer-link",
+            Self::Requests => "requests",
+            Self::ProbeTarget => "probe-target",
+        }
+    }
+}

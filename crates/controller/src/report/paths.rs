@@ -1,0 +1,100 @@
+//! The part of a report that is about the network path between clients and a candidate.
+
+use std::collections::BTreeMap;
+use twinsite_model::NodeId;
+
+/// A candidate's own view of its path to clients.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum PathView {
+    /// The node has not measured it.
+    #[default]
+    Unknown,
+    /// The node found no fault.
+    Good,
+    /// The node found a fault.
+    Broken {
+        /// The kind of fault.
+        fault: PathFault,
+        /// The cause and the remedy, in one line.
+        why: String,
+    },
+}
+
+/// A fault on a host's path to clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PathFault {
+    /// The interface has no carrier.
+    NoCarrier,
+    /// The host had a route to clients beyond its segment, and has lost it.
+    LostRoute,
+    /// The host has had no working route beyond its segment since the node started. That is normal on a closed network.
+    NoRoute,
+    /// The gateway has stopped responding.
+    GatewaySilent,
+    /// The probe target does not respond.
+    TargetSilent,
+}
+
+impl PathFault {
+    /// All faults.
+    pub const ALL: [Self; 5] =
+        [Self::NoCarrier, Self::LostRoute, Self::NoRoute, Self::GatewaySilent, Self::TargetSilent];
+
+    /// Returns the name in messages between nodes.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::NoCarrier => "no-carrier",
+            Self::LostRoute => "lost-route",
+            Self::NoRoute => "no-route",
+            Self::GatewaySilent => "gateway-silent",
+            Self::TargetSilent => "target-silent",
+        }
+    }
+}
+
+/// A node's view of a floating IP as an outside observer.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ObserverView {
+    /// Whether the node reaches the address through a router; `None` if that is unknown.
+    pub beyond_router: Option<bool>,
+    /// Whether the node has reached the address since it started.
+    pub has_reached: bool,
+    /// Result of the large probes of the address.
+    pub quality: PathQuality,
+    /// Result of the probes of the other candidates' own public addresses.
+    pub candidates: BTreeMap<NodeId, PathQuality>,
+}
+
+/// Result of the recent probes of one address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum PathQuality {
+    /// The address was never reached, or too few probes have failed to judge it.
+    #[default]
+    Unknown,
+    /// The last probe succeeded, as did most others.
+    Good,
+    /// Many probes fail, although connections can be opened.
+    Lossy,
+    /// No connection can be opened any more.
+    Silent,
+}
+
+impl PathQuality {
+    /// All values.
+    pub const ALL: [Self; 4] = [Self::Unknown, Self::Good, Self::Lossy, Self::Silent];
+
+    /// Whether the path worked before, and now fails in whole or in part.
+    pub const fn is_bad(self) -> bool {
+        matches!(self, Self::Lossy | Self::Silent)
+    }
+
+    /// Returns the name in messages between nodes.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Good => "good",
+            Self::Lossy => "lossy",
+            Self::Silent => "silent",
+        }
+    }
+}

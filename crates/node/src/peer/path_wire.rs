@@ -1,0 +1,117 @@
+//! Converts the reported paths and faults to and from protobuf. A newer node may send names that this version does not know.
+
+use super::pb;
+use super::wire::{LIST_MAX, MalformedMessage, bounded};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use twinsite_controller::{
+    FaultKind, FloatingIpView, NodeFaults, ObserverView, PathFault, PathQuality, PathView,
+};
+use twinsite_model::NodeId;
+
+const GOOD: &str = "good";
+
+pub(super) fn faults_to_pb<M: FromIterator<(String, String)>>(faults: NodeFaults) -> M {
+    faults.into_iter().map(|(kind, why)| (kind.as_str().to_owned(), why)).collect()
+}
+
+pub(super) fn faults(m: impl IntoIterator<Item = (String, String)>) -> NodeFaults {
+    let kind = |name: &str| FaultKind::ALL.into_iter().find(|kind| kind.as_str() == name);
+    m.into_iter().filter_map(|(name, why)| Some((kind(&name)?, bounded(&why)))).collect()
+}
+
+pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
+    let (own, why) = match &view.path {
+        PathView::Unknown => ("", ""),
+        PathView::Good => (GOOD, ""),
+        PathView::Broken { fault, why } => (fault.as_str(), why.as_str()),
+    };
+    let ObserverView { beyond_router, has_reached, quality, candidates } = &view.observer;
+    pb::ReportedPaths {
+        own: own.to_owned(),
+        why: why.to_owned(),
+        beyond_router: *beyond_router,
+        has_reached: *has_reached,
+        quality: quality.as_str().to_owned(),
+        candidates: candidates.iter().map(|(node, quality)| (node.0, quality.as_str().to_owned())).collect(),
+        last_routed_clients: clients_to_pb(&view.last_routed_clients),
+    }
+}
+
+/// Adds the paths to a view. An older node does not tell its clients apart, so all of them count as routed.
+pub(super) fn with_paths(
+    view: FloatingIpView,
+    m: Option<pb::ReportedPaths>,
+) -> Result<FloatingIpView, MalformedMessage> {
+    let Some(m) = m else {
+        return Ok(FloatingIpView { last_routed_clients: view.last_clients.clone(), ..view });
+    };
+    if m.candidates.len() > LIST_MAX {
+        return Err(MalformedMessage("a list is too long"));
+    }
+    let path = match PathFault::ALL.into_iter().find(|fault| fault.as_str() == m.own) {
+        Some(fault) => PathView::Broken { fault, why: bounded(&m.why) },
+        None if m.own == GOOD => PathView::Good,
+        None => PathView::Unknown,
+    };
+    let quality = |name: &str| {
+        PathQuality::ALL.into_iter().find(|quality| quality.as_str() == name).unwrap_or_default()
+    };
+    let observer = ObserverView {
+        beyond_router: m.beyond_router,
+        has_reached: m.has_reached,
+        quality: quality(&m.quality),
+        candidates: m.candidates.iter().map(|(node, name)| (NodeId(*node), quality(name))).collect(),
+    };
+    Ok(FloatingIpView { path, observer, last_routed_clients: clients(&m.last_routed_clients)?, ..view })
+}
+
+pub(super) fn clients_to_pb(ages: &BTreeMap<u16, Duration>) -> Vec<pb::LastClient> {
+    let client = |(port, age): (&u16, &Duration)| pb::LastClient {
+        port: (*port).into(),
+        age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+    };
+    ages.iter().map(client).collect()
+}
+
+pub(super) fn clients(m: &[pb::LastClient]) -> Result<BTreeMap<u16, Duration>, MalformedMessage> {
+    m.iter().map(|client| Ok((port_number(client.port)?, Duration::from_millis(client.age_ms)))).collect()
+}
+
+pub(super) fn port_number(number: u32) -> Result<u16, MalformedMessage> {
+    u16::try_from(number).map_err(|_| MalformedMessage("not a port"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_survive_the_encoding() {
+        for (fault, quality) in PathFault::ALL.into_iter().zip(PathQuality::ALL.into_iter().cycle()) {
+            let candidates = [(NodeId(3), quality)].into();
+            let view = FloatingIpView {
+                path: PathView::Broken { fault, why: "eth0 has no carrier".to_owned() },
+                observer: ObserverView { beyond_router: Some(true), has_reached: true, quality, candidates },
+                last_routed_clients: [(443, Duration::from_millis(7))].into(),
+                ..FloatingIpView::default()
+            };
+            assert_eq!(with_paths(FloatingIpView::default(), Some(paths_to_pb(&view))), Ok(view));
+        }
+    }
+
+    #[test]
+    fn the_clients_of_an_older_node_count_as_routed() {
+        let last_clients = BTreeMap::from([(443, Duration::ZERO)]);
+        let view = FloatingIpView { last_clients: last_clients.clone(), ..FloatingIpView::default() };
+        let view = with_paths(view, None).unwrap();
+        assert_eq!((view.path, view.last_routed_clients), (PathView::Unknown, last_clients));
+    }
+
+    #[test]
+    fn an_unknown_kind_of_fault_is_ignored() {
+        let sent = [("disk", "it is full"), ("fan", "it has stopped")];
+        let read = faults(sent.map(|(kind, why)| (kind.to_owned(), why.to_owned())));
+        assert_eq!(read, [(FaultKind::Disk, "it is full".to_owned())].into());
+    }
+}
