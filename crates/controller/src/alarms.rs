@@ -2,9 +2,11 @@
 
 use crate::breaker;
 use crate::journal;
+use crate::legs::{self, Evidence, Symptom};
 use crate::notice::{Alarm, Drift, Obstacle};
 use crate::placement::{self, PlacementDecision};
 use crate::provider_calls;
+use crate::reachability::{self, OutsideResult};
 use crate::redis;
 use crate::report::{FaultKind, OutsideView};
 use crate::rules;
@@ -61,11 +63,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         alarms.extend(strangers.map(|hardware| Alarm::AddressConflict { ip: ip.name.clone(), hardware }));
         let unable = provider_calls::unable(view, &ip.name);
         alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable { ip: ip.name.clone(), node }));
-        let unable = view.spec.candidates(ip).filter_map(|node| {
-            let why = view.fresh_report(node.id)?.floating_ips.get(&ip.name)?.unable.clone()?;
-            Some(Alarm::NodeUnable { ip: ip.name.clone(), node: node.id, why })
-        });
-        alarms.extend(unable);
+        alarms.extend(view.spec.candidates(ip).flat_map(|node| broken_legs(view, ip, node.id)));
         // A running move raises no alarm as long as some node can call the provider.
         let is_stuck =
             view.operation(&ip.name).is_none() || provider_calls::no_caller_reason(view, ip).is_some();
@@ -83,6 +81,27 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
             let drifts = drifts(view, ip, misannounced);
             alarms.extend(drifts.into_iter().map(|what| Alarm::Drift { ip: ip.name.clone(), what }));
         }
+    }
+    alarms
+}
+
+/// Returns the alarms for the broken legs of a candidate. Failing probes of an owner are a [`Drift`].
+fn broken_legs(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm> {
+    let is_owner = view.owner(&ip.name).is_some_and(|owner| owner.node == node);
+    let mut alarms = Vec::new();
+    let own = legs::broken(view, ip, node);
+    let Some(leg) = own.into_iter().find(|leg| !is_owner || !matches!(leg.evidence, Evidence::Probes(..)))
+    else {
+        return alarms;
+    };
+    if is_owner && view.operation(&ip.name).is_none() {
+        let obstacle = Obstacle::OwnerBroken { node, why: leg.why.clone() };
+        alarms.push(Alarm::NotServed { ip: ip.name.clone(), obstacle });
+    }
+    // Upstreams that fail for all nodes have their own alarm.
+    let is_shared = leg.evidence == Evidence::Upstreams && legs::drawback(view, ip, node).is_none();
+    if leg.evidence == Evidence::Unable || !(is_owner || is_shared) {
+        alarms.push(Alarm::NodeUnable { ip: ip.name.clone(), node, why: leg.why });
     }
     alarms
 }
@@ -163,7 +182,6 @@ fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::Op
 fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift> {
     let Some(owner) = view.owner(&ip.name) else { return Vec::new() };
     let mut drifts = Vec::new();
-    let (mut seen_outside, mut silent_outside) = (false, false);
     for (_, report) in view.leader_term.reports() {
         let Some(report) = view.fresh_report(report.node) else { continue };
         let seen = report.floating_ips.get(&ip.name);
@@ -176,17 +194,16 @@ fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift>
         {
             drifts.push(Drift::HeldByOther { node: report.node, token });
         }
-        match seen.and_then(|seen| seen.outside.as_ref()) {
-            Some(OutsideView::Answered { node, token }) if (*node, *token) != (owner.node, owner.token) => {
-                drifts.push(Drift::OutsideSeesOther { node: *node, token: *token });
-            }
-            Some(OutsideView::Answered { .. }) => seen_outside = true,
-            Some(OutsideView::Silent { .. }) if report.node != owner.node => silent_outside = true,
-            Some(OutsideView::Silent { .. }) | None => {}
+        if let Some(OutsideView::Answered { node, token }) = seen.and_then(|seen| seen.outside.as_ref())
+            && (*node, *token) != (owner.node, owner.token)
+        {
+            drifts.push(Drift::OutsideSeesOther { node: *node, token: *token });
         }
     }
-    if silent_outside && !seen_outside {
-        drifts.push(Drift::OutsideSilent);
+    match reachability::outside_result(view, ip) {
+        OutsideResult::Fails(Symptom::Silence) => drifts.push(Drift::OutsideSilent),
+        OutsideResult::Fails(Symptom::Loss) => drifts.push(Drift::OutsideLossy),
+        OutsideResult::Reached | OutsideResult::Unknown => {}
     }
     if misannounced > 0 {
         drifts.push(Drift::AnnouncedDiffers { instances: misannounced });

@@ -5,6 +5,7 @@
 //! level-triggered, so a lost input delays a decision but never loses it.
 
 use crate::explanation::Explanation;
+use crate::headline::{self, Summary};
 use crate::index::Index;
 use crate::input::{CallId, ControllerEffect, Input, ProposalId, QuorumRoundError, RoundId};
 use crate::leader_term::{LeaderTerm, ReportChange};
@@ -17,7 +18,7 @@ use crate::plan::{self, Plan};
 use crate::report::NodeReport;
 use crate::verdicts::ProbeEvidence;
 use crate::view::View;
-use crate::{drills, explain, provider_calls, reachability};
+use crate::{difference, drills, explain, provider_calls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::{
@@ -151,6 +152,11 @@ impl Controller {
         ip: &FloatingIpName,
     ) -> Option<Explanation> {
         self.with_view(now, wall, state, |view, leads| explain::explain(view, self.me, leads, ip)).flatten()
+    }
+
+    /// Returns the headline and the broken legs; `None` on a follower.
+    pub fn summary(&self, now: BootTime, wall: WallTime, state: &State) -> Option<Summary> {
+        self.with_view(now, wall, state, |view, leads| leads.then(|| headline::summary(view, self.me)))?
     }
 
     /// Returns the summary of all reports about providers. Empty on a follower.
@@ -368,7 +374,7 @@ impl Controller {
             return EvaluationScope::Nothing;
         }
         self.note_attachment(now, state, node);
-        self.note_reachability(now, wall, state, &seen);
+        self.note_differences(now, wall, state, &seen);
         self.propose_records(now, wall, state, node, effects);
         if news == ReportChange::Fitness {
             EvaluationScope::Everything
@@ -395,8 +401,8 @@ impl Controller {
         }
     }
 
-    /// Records since when the external probes of an address have been failing.
-    fn note_reachability(
+    /// Records since when the owner of an address has been worse than another candidate.
+    fn note_differences(
         &mut self,
         now: BootTime,
         wall: WallTime,
@@ -408,17 +414,11 @@ impl Controller {
             let (timing, index) = (&self.timing, &self.index);
             let Some(leader_term) = &self.leader_term else { return };
             let view = View { leader_term, index, state, spec, timing, now, wall };
-            let owner = state.owner(&ip.name).filter(|owner| !owner.revoked);
-            let silent = owner.filter(|owner| reachability::unreached(&view, ip, owner).is_some());
+            let timers = difference::timers(&view, ip);
             let Some(leader_term) = &mut self.leader_term else { return };
-            match silent {
-                None => drop(leader_term.unreached.remove(&ip.name)),
-                Some(owner)
-                    if leader_term.unreached.get(&ip.name).is_none_or(|(token, _)| *token != owner.token) =>
-                {
-                    leader_term.unreached.insert(ip.name.clone(), (owner.token, now));
-                }
-                Some(_) => {}
+            match timers {
+                Some(timers) => drop(leader_term.differences.insert(ip.name.clone(), timers)),
+                None => drop(leader_term.differences.remove(&ip.name)),
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::placement::{self, BlockedMove, PlacementDecision, Preference};
 use crate::prediction;
 use crate::rules::{self, MoveUrgency};
 use crate::view::View;
-use crate::{alarms, journal, provider_calls, site_health};
+use crate::{alarms, journal, legs, provider_calls, site_health};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FailoverStats, FloatingIpName, NodeId, OperationKind, Owner, Reason};
 
@@ -31,7 +31,7 @@ pub(crate) fn explain(
         owner: view.owner(name).map(|owner| explain_owner(view, ip, owner)),
         quiet: if moving.is_some() { Vec::new() } else { no_move_reasons(view, leads, ip) },
         moving,
-        failover: if leads { forecast(view, ip) } else { Forecast::Unknown },
+        failover: if leads { forecast(view, me, ip) } else { Forecast::Unknown },
         candidates: candidates(view, ip),
         tolerated_failures: leads.then(tolerated),
     })
@@ -106,6 +106,10 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     {
         quiet.push(site_health::reason_to_stay(view, owner).unwrap_or(NoMoveReason::NoSiteBetter));
     }
+    if let Some(leg) = legs::broken(view, ip, owner.node).into_iter().next() {
+        let has_better = view.leader_term.differences.contains_key(&ip.name);
+        quiet.push(NoMoveReason::OwnerBroken { why: leg.why, has_better });
+    }
     let last = view.leader_term.lease_manager.last_grant(&ip.name, owner.token);
     let renews = last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew);
     if !renews {
@@ -117,8 +121,8 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     quiet
 }
 
-/// Predicts whether the address could fail over if its owner died now.
-fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
+/// Predicts whether the service would survive the loss of the owner's host now.
+pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Forecast {
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
     let ranked = placement::ranked(view, ip, Preference { near, last: owner, ..Preference::default() });
@@ -127,12 +131,14 @@ fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
     if view.spec.policy.observe_only {
         why.push("observe_only is set: moves are only logged".to_owned());
     }
-    let nobody = provider_calls::no_caller_reason(view, ip);
-    let can_move = nobody.is_none() && !view.spec.policy.observe_only;
-    why.extend(nobody);
+    why.extend(provider_calls::no_caller_reason(view, ip));
+    why.extend(lost_quorum(view, me, owner));
+    let can_move = why.is_empty();
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
         // An unready node gets an address as a last resort, but that does not guarantee service.
-        if let Some(unfit) = rules::unfit(view, ip, node) {
+        let broken = || legs::broken(view, ip, node.id).into_iter().next();
+        let broken = || broken().map(|leg| format!("{} cannot serve {}: {}", node.name, ip.name, leg.why));
+        if let Some(unfit) = rules::unfit(view, ip, node).or_else(broken) {
             why.push(unfit);
             continue;
         }
@@ -159,6 +165,15 @@ fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
         why.push("no other node may own the address".to_owned());
     }
     Forecast::Impossible { rules: forbidden, why }
+}
+
+/// Returns the reason why the loss of the owner would also be the loss of the quorum.
+fn lost_quorum(view: &View<'_>, me: NodeId, owner: Option<NodeId>) -> Option<String> {
+    let (heard, missing) = alarms::voters(view, me);
+    let (voters, left) =
+        (heard.len() + missing.len(), heard.iter().filter(|node| Some(**node) != owner).count());
+    (left <= voters / 2)
+        .then(|| format!("without the owner, {left} of {voters} voters would be left, which is no quorum"))
 }
 
 /// Returns all nodes that may own the address, ranked.

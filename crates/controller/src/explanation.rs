@@ -75,6 +75,13 @@ pub enum NoMoveReason {
     NotLeader,
     /// The owner renews its lease, and its site has healthy upstreams.
     OwnerWell,
+    /// The owner has a broken leg.
+    OwnerBroken {
+        /// The cause.
+        why: String,
+        /// Whether another candidate is better, so that the address moves if the fault lasts.
+        has_better: bool,
+    },
     /// The owner is silent, but its lease may still be valid.
     LeaseMayHold {
         /// Maximum remaining validity.

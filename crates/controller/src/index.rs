@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use twinsite_model::shared_map::changed_keys;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, SiteName, State, UpstreamName, Verdict, WallTime};
@@ -54,6 +55,7 @@ pub(crate) struct Index {
     health: BTreeMap<SiteName, SiteHealth>,
     owned: BTreeMap<SiteName, u32>,
     announcements: BTreeMap<SiteName, IpAddr>,
+    probe_round: Duration,
 }
 
 /// Changes found by a refresh.
@@ -91,6 +93,8 @@ impl Index {
         self.ips = spec.floating_ips.iter().enumerate().map(|(place, ip)| (ip.name.clone(), place)).collect();
         let sites = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), upstream.site.clone()));
         self.upstream_sites = Arc::new(sites.collect());
+        let interval = spec.health.interval_for(spec.upstreams.len());
+        self.probe_round = interval.saturating_mul(2).saturating_add(spec.health.timeout.0);
         self.health = spec.sites.iter().map(|site| (site.name.clone(), SiteHealth::default())).collect();
         for (upstream, site) in self.upstream_sites.iter() {
             let Some(health) = self.health.get_mut(site) else { continue };
@@ -149,6 +153,11 @@ impl Index {
     /// Returns the upstream counts of a site.
     pub(crate) fn health(&self, site: &SiteName) -> SiteHealth {
         self.health.get(site).copied().unwrap_or_default()
+    }
+
+    /// Returns the time within which all nodes notice the same change of an upstream, once the first has.
+    pub(crate) const fn probe_round(&self) -> Duration {
+        self.probe_round
     }
 
     /// Returns the number of addresses owned at a site.

@@ -14,9 +14,6 @@ use twinsite_model::{
     Reason, SafetyRule, Step, StepResult,
 };
 
-/// Drain timeout for an owner that external clients cannot reach.
-const SHORT_DRAIN: Duration = Duration::from_secs(1);
-
 /// Timeout for the target to report that it holds the address. The move then continues anyway.
 pub(crate) fn observe_limit(view: &View<'_>, routed: bool) -> Duration {
     let held = (2 * view.timing.lease).max(Duration::from_secs(2));
@@ -98,10 +95,7 @@ impl Journal<'_> {
         if report.is_some_and(|view| view.drained == Some(from.token)) {
             return begin_fence(StepResult::Done, "nothing runs at the old owner any more");
         }
-        // An unreachable owner gets no new clients. Its existing clients get a short drain.
-        let is_reached = self.operation.reason != Reason::Unreachable;
-        let timeout = self.view.spec.policy.drain_timeout.0;
-        let limit = self.since() + if is_reached { timeout } else { timeout.min(SHORT_DRAIN) };
+        let limit = self.since() + self.view.spec.policy.drain_timeout.0;
         if self.view.now >= limit {
             return begin_fence(StepResult::TimedOut, "something was still running at the old owner");
         }

@@ -1,5 +1,6 @@
 //! The evidence that a leader collects in one term. A later leader must collect it again.
 
+use crate::difference::DifferenceTimers;
 use crate::input::{CallId, ProposalId};
 use crate::lease_manager::LeaseManager;
 use crate::notice::Alarm;
@@ -65,8 +66,8 @@ pub(crate) struct LeaderTerm {
     revisions: [(BootTime, Revision); 2],
     /// Time since which an owner with a lease has been reporting that it does not hold the address.
     pub(crate) unattached: BTreeMap<FloatingIpName, (Token, BootTime)>,
-    /// Time since which the external probes of an address have been failing, with the token.
-    pub(crate) unreached: BTreeMap<FloatingIpName, (Token, BootTime)>,
+    /// The addresses whose owner is worse than another candidate.
+    pub(crate) differences: BTreeMap<FloatingIpName, DifferenceTimers>,
     /// Addresses whose old owner an operator attested to be powered off, with the operation.
     pub(crate) attested: BTreeMap<FloatingIpName, OperationId>,
     /// Times at which an operator aborted a move. Non-urgent moves are suppressed for a while afterwards.
@@ -186,7 +187,7 @@ impl LeaderTerm {
             repaired: BTreeMap::new(),
             revisions: [(now, Revision(0)); 2],
             unattached: BTreeMap::new(),
-            unreached: BTreeMap::new(),
+            differences: BTreeMap::new(),
             attested: BTreeMap::new(),
             called_off: BTreeMap::new(),
             last_notices: BTreeMap::new(),
@@ -215,6 +216,10 @@ impl LeaderTerm {
             return ReportChange::None;
         }
         (report.upstreams, *report.vote_changes) = Default::default(); // They are stored only once, as votes.
+        for seen in report.floating_ips.values_mut().filter(|seen| seen.held.is_some()) {
+            // A holder's probe of itself never leaves the host.
+            seen.outside = None;
+        }
         self.rooms_in_use.extend(std::mem::take(&mut report.rooms_in_use));
         let same = known.is_some_and(|(at, known)| {
             now < *at + report_freshness(timing)

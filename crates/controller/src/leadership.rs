@@ -1,10 +1,10 @@
 //! Leader placement. The Raft leader should be outside the owner's site, so that the owner's failure needs no election.
 
-use crate::reachability::silence_limit;
+use crate::difference;
 use crate::view::View;
 use std::time::Duration;
 use twinsite_model::spec::{NodeKind, NodeSpec};
-use twinsite_model::{BootTime, FloatingIpName, NodeId, State, Token};
+use twinsite_model::{BootTime, NodeId, State};
 
 /// Returns the order in which voters stand for election. Nodes with the same state compute the same order,
 /// which only affects speed. Empty without a specification.
@@ -70,14 +70,11 @@ pub(crate) fn transfer(
     Ok(Transfer { to: best.id, why })
 }
 
-/// Whether every owner has a fresh grant, no address is moving, and no probe failure is being timed. A new
+/// Whether every owner has a fresh grant, no address is moving, and no difference is being timed. A new
 /// leader would restart that timer. Addresses removed from the specification are skipped, because their
 /// owners do not renew.
 fn owners_are_healthy(view: &View<'_>) -> bool {
-    let measures = |(ip, (_, since)): (&FloatingIpName, &(Token, BootTime))| {
-        view.spec.floating_ip(ip).is_some_and(|ip| view.now < *since + silence_limit(view.timing, ip))
-    };
-    if view.leader_term.unreached.iter().any(measures) {
+    if difference::is_timing(view) {
         return false;
     }
     let named = view.spec.floating_ips.iter().map(|ip| &ip.name);

@@ -9,10 +9,12 @@ mod certificates;
 mod controller;
 mod crash_loop;
 mod decide;
+mod difference;
 mod drills;
 mod explain;
 mod explanation;
 mod format;
+mod headline;
 pub mod in_memory;
 mod index;
 mod input;
@@ -22,6 +24,7 @@ mod leadership;
 pub mod lease;
 mod lease_manager;
 mod lease_messages;
+mod legs;
 mod manual_moves;
 mod next;
 mod notice;
@@ -49,6 +52,7 @@ pub use controller::Controller;
 pub use explanation::{
     CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,
 };
+pub use headline::{Headline, Severity, Summary};
 pub use input::{CallId, ControllerEffect, Input, ProposalFailure, ProposalId, QuorumRoundError, RoundId};
 pub use leadership::election_order;
 pub use lease::{LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason};

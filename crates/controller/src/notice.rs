@@ -219,6 +219,21 @@ impl Alarm {
         "certificate-not-renewed",
     ];
 
+    /// Whether users notice the condition.
+    pub const fn is_critical(&self) -> bool {
+        matches!(
+            self,
+            Self::NotServed { .. }
+                | Self::NotVerified { .. }
+                | Self::FailoverPending { .. }
+                | Self::AddressConflict { .. }
+                | Self::Drift { .. }
+                | Self::RequestsFail { .. }
+                | Self::MediaLost { .. }
+                | Self::RedisMissing
+        )
+    }
+
     /// Returns the alarm's name for metrics, logs and messages.
     pub const fn as_str(&self) -> &'static str {
         match self {

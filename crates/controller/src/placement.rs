@@ -1,8 +1,9 @@
 //! Placement: decides which node should own an address, and why a move should begin.
 
+use crate::difference::{self, Difference};
 use crate::lease_messages::ReleaseSource;
+use crate::legs::{self, Evidence};
 use crate::notice::Decision;
-use crate::reachability::{self, silence_limit};
 use crate::rule_result::RuleResult;
 use crate::rules::{self, MoveUrgency};
 use crate::view::View;
@@ -21,6 +22,9 @@ pub(crate) const CALLED_OFF: Duration = Duration::from_mins(10);
 /// Maximum time that a service manager takes to restart a node after a crash.
 const RESTART: Duration = Duration::from_secs(10);
 
+/// Time for which an owner must serve before a failure of its probes counts as a new fault.
+const PROVEN: Duration = Duration::from_mins(1);
+
 /// A reason to move, with its evidence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cause {
@@ -28,17 +32,26 @@ pub(crate) struct Cause {
     pub(crate) evidence: Vec<String>,
     /// Whether the address is unserved, or soon will be.
     pub(crate) dark: bool,
+    /// The broken leg of a running owner, with the only candidates that may replace it.
+    difference: Option<Difference>,
+    /// Whether the nodes that lately failed to serve may fail in the same way again.
+    may_recur: bool,
 }
 
 impl Cause {
     /// A reason to move an unserved address.
     fn unserved(reason: Reason, line: String) -> Self {
-        Self { reason, evidence: vec![line], dark: true }
+        Self { reason, evidence: vec![line], dark: true, difference: None, may_recur: true }
     }
 
     /// A reason to move an address from an owner that serves.
     fn served(reason: Reason, line: String) -> Self {
-        Self { reason, evidence: vec![line], dark: false }
+        Self { reason, evidence: vec![line], dark: false, difference: None, may_recur: true }
+    }
+
+    /// Whether no client is served: the address has no working owner, or its owner has a broken leg.
+    fn is_outage(&self) -> bool {
+        self.dark || self.difference.as_ref().is_some_and(|found| !found.leg.evidence.is_partial())
     }
 }
 
@@ -114,7 +127,7 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     if !view.settled() && !all_candidates_reported(view, ip) {
         return PlacementDecision::Listen(view.settled_at());
     }
-    if !cause.dark
+    if !cause.is_outage()
         && let Some(at) = view.leader_term.called_off.get(&ip.name)
         && view.now < *at + CALLED_OFF
     {
@@ -145,9 +158,13 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
 fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bool {
     let is_starting =
         |node: &NodeSpec| view.fresh_report(node.id).is_some_and(|report| report.not_ready.is_some());
+    let is_unready = |node: &NodeSpec| {
+        is_starting(node)
+            || legs::drawback(view, ip, node.id).is_some_and(|leg| leg.evidence == Evidence::Upstreams)
+    };
     let is_first = view.state.history.is_empty() && view.owner(&ip.name).is_none();
     let lacks_verdicts = view.state.verdicts.len() < view.spec.upstreams.len();
-    let is_founding = is_first && (lacks_verdicts || view.spec.candidates(ip).any(is_starting));
+    let is_founding = is_first && (lacks_verdicts || view.spec.candidates(ip).any(is_unready));
     view.now < view.ready_at() && (is_founding || view.node(target.node).is_some_and(is_starting))
 }
 
@@ -190,7 +207,7 @@ fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<
     if let Some(cause) = owner_ineligible(view, ip, owner) {
         return Ok(cause);
     }
-    let cause = unreachable(view, ip, owner)
+    let cause = broken_owner(view, ip, owner)
         .or_else(|| site_unhealthy(view, ip, owner))
         .or_else(|| preference(view, ip, owner));
     if let Some(cause) = cause {
@@ -198,9 +215,7 @@ fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<
     }
     let attached_by =
         view.leader_term.unattached.get(&ip.name).map(|(_, since)| *since + unattached_limit(view));
-    let reached_by =
-        view.leader_term.unreached.get(&ip.name).map(|(_, since)| *since + silence_limit(view.timing, ip));
-    Err([Some(silent_at), attached_by, reached_by].into_iter().flatten().min())
+    Err([Some(silent_at), attached_by].into_iter().flatten().min())
 }
 
 /// Returns the reason why the owner can no longer serve, or else the time at which it will count as silent.
@@ -249,11 +264,15 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
     })
 }
 
-/// Returns a cause if external probes have been failing for a while although the owner is alive.
-fn unreachable(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
-    let (_, since) = view.leader_term.unreached.get(&ip.name).filter(|(token, _)| *token == owner.token)?;
-    let line = reachability::unreached(view, ip, owner)?;
-    (view.now >= *since + silence_limit(view.timing, ip)).then(|| Cause::served(Reason::Unreachable, line))
+/// Returns a cause if the owner has been worse than another candidate for long enough.
+fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
+    let (difference, since) = difference::due(view, ip, owner)?;
+    let line =
+        format!("{} holds the address and cannot serve it: {}", view.name(owner.node), difference.leg.why);
+    let served_for = view.wall().since(owner.since).saturating_sub(view.now.since(since));
+    // A node's own checks show whether it was repaired. Probes of an address can fail alike at every owner.
+    let may_recur = matches!(difference.leg.evidence, Evidence::Probes(..)) && served_for < PROVEN;
+    Some(Cause { difference: Some(difference), may_recur, ..Cause::served(Reason::Unreachable, line) })
 }
 
 /// Returns a cause if every upstream at the owner's site has an unhealthy verdict and another site is demonstrably better.
@@ -393,8 +412,8 @@ fn choose(
     for node in ranked(view, ip, preference) {
         if (leaves && Some(&node.site) == owner_site)
             || (cause.reason == Reason::Preference && Some(&node.site) != preferred)
-            || (matches!(cause.reason, Reason::OwnerIneligible | Reason::Unreachable)
-                && Some(node.id) == owner_node)
+            || (cause.reason == Reason::OwnerIneligible && Some(node.id) == owner_node)
+            || cause.difference.as_ref().is_some_and(|found| !found.better.contains(&node.id))
         {
             continue;
         }
@@ -407,9 +426,7 @@ fn choose(
             continue;
         }
         let kind = kind_of(cause.reason, owner_node == Some(node.id));
-        // An address that external clients cannot reach counts as unserved.
-        let dark = cause.dark || cause.reason == Reason::Unreachable;
-        let urgency = MoveUrgency { automatic: true, dark, reason: cause.reason };
+        let urgency = MoveUrgency { automatic: true, dark: cause.is_outage(), reason: cause.reason };
         let Some(candidate) = candidate(view, ip, node, kind, urgency, &[]) else { continue };
         if candidate.passes() {
             return Ok(candidate);
@@ -422,7 +439,7 @@ fn choose(
 /// Returns the reason for skipping a node that recently failed to serve the address. All other nodes come
 /// first. An address that no node can hold is therefore retried in rounds, with a growing back-off.
 fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &NodeSpec) -> Option<String> {
-    if cause.dark && can_hold(view, ip, node) {
+    if !cause.may_recur || (cause.dark && can_hold(view, ip, node)) {
         return None;
     }
     let failures = failures(view, ip);
@@ -465,7 +482,6 @@ fn kind_of(reason: Reason, same_node: bool) -> OperationKind {
         Reason::NoOwner => OperationKind::Placement,
         Reason::Recovery => OperationKind::Forced,
         Reason::Preference => OperationKind::Failback,
-        Reason::Unreachable => OperationKind::Switchover,
         // Returning an address to the same node is not a failover, so the pause and the breaker do not apply.
         _ if same_node => OperationKind::Placement,
         _ => OperationKind::Failover,

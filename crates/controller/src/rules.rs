@@ -3,7 +3,7 @@
 use crate::report::{FaultKind, StoreView};
 use crate::rule_result::RuleResult;
 use crate::view::View;
-use crate::{breaker, provider_calls};
+use crate::{breaker, legs, provider_calls};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{DisabledRule, DisabledRules, Format, OperationKind, Reason, SafetyRule};
 
@@ -137,8 +137,8 @@ pub(crate) fn unready(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> 
     if let Some(why) = &report.not_ready {
         return Some(format!("{name} is not ready: {why}"));
     }
-    if let Some(why) = report.floating_ips.get(&ip.name).and_then(|seen| seen.unable.as_ref()) {
-        return Some(format!("{name} cannot serve {}: {why}", ip.name));
+    if let Some(leg) = legs::drawback(view, ip, node.id) {
+        return Some(format!("{name} cannot serve {}: {}", ip.name, leg.why));
     }
     view.lags(node.id).then(|| format!("{name} is heard, and does not hear what is agreed"))
 }
@@ -187,7 +187,8 @@ fn breaker_closed(
     let can_wait = view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover
         || policy.failovers_max == 0
         || DisabledRules::for_thread().has(DisabledRule::LostOwnerWaitsForBreaker)
-        || urgency.reason.leaves_living_owner();
+        || urgency.reason.leaves_living_owner()
+        || (urgency.reason == Reason::Unreachable && !urgency.dark);
     let same_loss = owner.is_some_and(|owner| view.state.is_counted(owner, urgency.reason, view.wall()));
     if can_wait && !same_loss {
         (false, format!("{detail}: `twinsite breaker reset` allows more"))

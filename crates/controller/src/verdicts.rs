@@ -19,6 +19,8 @@ pub(crate) struct HealthVotes {
     votes: BTreeMap<UpstreamName, BTreeMap<NodeId, Vote>>,
     /// Incarnation and sequence number of each observer's newest report with votes.
     sources: BTreeMap<NodeId, (Incarnation, u64)>,
+    /// Number of each observer's bad votes, and of its good ones.
+    counts: BTreeMap<NodeId, [usize; 2]>,
     changed: BTreeSet<UpstreamName>,
     /// The observers of the last count.
     observers: BTreeSet<NodeId>,
@@ -72,6 +74,7 @@ impl HealthVotes {
         let removed: Vec<_> = self.sources.extract_if(.., |node, _| !is_member(*node)).collect();
         for (node, _) in removed {
             self.withdraw_others(node, &BTreeSet::new());
+            self.counts.remove(&node);
         }
     }
 
@@ -89,7 +92,9 @@ impl HealthVotes {
 
     fn withdraw(&mut self, node: NodeId, upstream: &UpstreamName) {
         let Some(votes) = self.votes.get_mut(upstream) else { return };
-        votes.remove(&node);
+        if let Some(vote) = votes.remove(&node) {
+            self.counts.entry(node).or_default()[usize::from(vote.healthy)] -= 1;
+        }
         if votes.is_empty() {
             self.votes.remove(upstream);
         }
@@ -100,9 +105,19 @@ impl HealthVotes {
         let detail = view.detail.chars().take(DETAIL_LENGTH_MAX).collect();
         let before =
             votes.insert(node, Vote { healthy: view.healthy, detail, probed_at: received - view.age });
+        let counts = self.counts.entry(node).or_default();
+        counts[usize::from(view.healthy)] += 1;
+        if let Some(before) = &before {
+            counts[usize::from(before.healthy)] -= 1;
+        }
         if before.is_none_or(|before| before.healthy != view.healthy) {
             self.changed.insert(view.upstream.clone());
         }
+    }
+
+    /// Whether a node finds any upstream healthy; `None` if it has no votes.
+    pub(crate) fn has_good_vote(&self, node: NodeId) -> Option<bool> {
+        self.counts.get(&node).filter(|counts| **counts != [0, 0]).map(|[_, good]| *good > 0)
     }
 
     /// Schedules a recount of upstreams whose committed verdict changed. A command with an unknown outcome

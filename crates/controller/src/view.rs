@@ -2,7 +2,7 @@
 
 use crate::index::{Index, SiteHealth};
 use crate::leader_term::LeaderTerm;
-use crate::report::NodeReport;
+use crate::report::{FloatingIpView, NodeReport};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
@@ -32,6 +32,11 @@ impl<'a> View<'a> {
         let fresh = self.now < at + crate::report::report_freshness(self.timing);
         let life = self.state.nodes.get(&node)?.incarnation;
         (fresh && life == report.incarnation && !self.has_ended(node)).then_some(report)
+    }
+
+    /// Returns a node's fresh observations of an address.
+    pub(crate) fn observed(&self, node: NodeId, ip: &FloatingIpName) -> Option<&'a FloatingIpView> {
+        self.fresh_report(node)?.floating_ips.get(ip)
     }
 
     /// Whether a node reports, but lacks a revision that was committed a lease before its report. Such a node is not

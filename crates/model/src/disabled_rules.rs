@@ -78,13 +78,29 @@ pub enum DisabledRule {
     UnhealthySiteNeverOwns,
     /// Controller: an owner that reports an expired certificate keeps the address.
     UnableOwnerStays,
+    /// Controller: a host's lost carrier, route or gateway breaks no leg.
+    OwnPathIgnored,
+    /// Controller: a node that reaches no upstream breaks no leg.
+    OwnProbesIgnored,
+    /// Controller: only unbroken silence counts against an owner.
+    LossIgnored,
+    /// Controller: an observer beyond the router counts like one on the segment.
+    FarObserversIgnored,
+    /// Controller: a broken owner is replaced although no candidate is better.
+    MovesWithoutDifference,
+    /// Controller: a difference moves an address without lasting.
+    DifferenceActsAtOnce,
+    /// Controller: probes that a full node rejects break its leg.
+    FullNodeCountsAsBroken,
+    /// Controller: the headline needs no evidence from outside.
+    GreenWithoutOutsideView,
     /// Permits: an endpoint accepts a permit for a primary that it has reported as stopped.
     PermitAfterStop,
 }
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 45] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -121,6 +137,14 @@ impl DisabledRule {
         Self::FailedOwnersForgotten,
         Self::UnhealthySiteNeverOwns,
         Self::UnableOwnerStays,
+        Self::OwnPathIgnored,
+        Self::OwnProbesIgnored,
+        Self::LossIgnored,
+        Self::FarObserversIgnored,
+        Self::MovesWithoutDifference,
+        Self::DifferenceActsAtOnce,
+        Self::FullNodeCountsAsBroken,
+        Self::GreenWithoutOutsideView,
         Self::PermitAfterStop,
     ];
 

@@ -21,7 +21,7 @@ pub enum PathView {
 }
 
 /// A fault on a host's path to clients.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PathFault {
     /// The interface has no carrier.
     NoCarrier,

@@ -83,6 +83,14 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
         NoMoveReason::OwnerWell => {
             ("owner-well", "the owner renews its lease, and its site has healthy upstreams".to_owned(), &[])
         }
+        NoMoveReason::OwnerBroken { why, has_better } => {
+            let next = if *has_better {
+                "the address moves if that lasts"
+            } else {
+                "no other node is known to be better"
+            };
+            ("owner-broken", format!("the owner cannot serve, and {next}: {why}"), &[])
+        }
         NoMoveReason::RedisOutage => (
             "redis-outage",
             "the upstreams fail their probes during or just after a Redis outage; a move would not help"

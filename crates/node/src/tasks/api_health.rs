@@ -3,7 +3,7 @@
 use super::alarm_text::{NodeNameLookup, consequence, describe_alarm};
 use super::api::NodeBackend;
 use super::api_convert::node_name;
-use super::reported;
+use super::{headline, reported};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic_health::ServingStatus;
@@ -22,6 +22,7 @@ impl NodeBackend {
         let (reports, heard) = (self.reports().await, self.heard().await);
         let alarms = self.shared.controller_task.inspect(Controller::alarms).await.unwrap_or_default();
         let state = self.shared.raft.state();
+        let summary = headline::summary(&self.shared.controller_task, Arc::clone(&state)).await;
         let status = self.shared.raft.status().borrow().clone();
         let name = |node: NodeId| node_name(&state, node);
         let members = status.members.iter().map(|(node, member)| v1::Member {
@@ -54,7 +55,8 @@ impl NodeBackend {
             term: status.term,
             members: members.collect(),
             tolerated_failures: tolerated,
-            truths: reported::truths(&state, &reports),
+            truths: reported::truths(&state, &reports, summary.as_ref()),
+            headline: Some(headline::headline(&state, self.quorum().0, summary.as_ref())),
             redis_problems: reported::redis_problems(&state, &reports),
             redis: reported::redis_servers(&state, &reports),
             hears: peers.iter().map(|node| node.0).collect(),
@@ -67,7 +69,8 @@ impl NodeBackend {
 fn alarm_to_pb(alarm: &Alarm, name: NodeNameLookup<'_>) -> v1::Alarm {
     let (title, remedy) = describe_alarm(alarm, name);
     let (consequence, remedy) = (consequence(alarm).to_owned(), remedy.to_owned());
-    v1::Alarm { name: alarm.as_str().to_owned(), title, consequence, remedy }
+    let severity = if alarm.is_critical() { v1::Severity::Critical } else { v1::Severity::Warning };
+    v1::Alarm { name: alarm.as_str().to_owned(), title, consequence, remedy, severity: severity.into() }
 }
 
 /// Reports the server and each service as serving while this node has a quorum. Never returns.

@@ -26,6 +26,7 @@
 //! | `notifications` | sends notifications while this node leads |
 //! | `preflight` | whether this node could serve each address: certificates, ports, interfaces |
 //! | `peer_diagnosis`, `tls_probe` | why no other node accepts this one |
+//! | `headline` | the most important fact about the cluster, in words |
 //! | `readiness` | status for `/ready`, systemd and the journal |
 //! | `voters` | whether the reachable voters can form a quorum |
 //! | `incarnation` | incarnations |
@@ -50,6 +51,7 @@ mod faults;
 mod floating_ip_deps;
 mod gauges;
 mod guardian_handle;
+mod headline;
 mod health_votes;
 mod incarnation;
 mod incoming;

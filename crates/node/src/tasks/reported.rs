@@ -4,7 +4,8 @@ use super::api_convert;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_api::v1;
 use twinsite_controller::{
-    MediaView, NodeReport, OutsideView, ProbeEvidence, ProviderView, RedisRole, RedisServerView,
+    MediaView, NodeReport, OutsideView, PathQuality, ProbeEvidence, ProviderView, RedisRole, RedisServerView,
+    Summary,
 };
 use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 
@@ -83,7 +84,11 @@ fn media(state: &State, report: &NodeReport, media: &MediaView) -> v1::MediaProb
 }
 
 /// Returns the holder of each address, according to each node's kernel and to the external probes.
-pub(super) fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingIpTruth> {
+pub(super) fn truths(
+    state: &State,
+    reports: &[NodeReport],
+    summary: Option<&Summary>,
+) -> Vec<v1::FloatingIpTruth> {
     let pb = twinsite_api::convert::token_to_pb;
     let truth = |ip: &FloatingIpName| {
         let views = || reports.iter().filter_map(move |report| Some((report, report.floating_ips.get(ip)?)));
@@ -93,17 +98,17 @@ pub(super) fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingI
         });
         let outside = views().filter_map(|(report, view)| {
             let asked_by = api_convert::node_name(state, report.node);
+            let (beyond_router, lossy) =
+                (view.observer.beyond_router, view.observer.quality == PathQuality::Lossy);
+            let probe = v1::OutsideProbe { asked_by, beyond_router, lossy, ..v1::OutsideProbe::default() };
             Some(match view.outside.as_ref()? {
                 OutsideView::Answered { node, token } => v1::OutsideProbe {
-                    asked_by,
                     node: Some(node.0),
                     node_name: api_convert::node_name(state, *node),
                     token: Some(pb(*token)),
-                    silent: String::new(),
+                    ..probe
                 },
-                OutsideView::Silent { detail, .. } => {
-                    v1::OutsideProbe { asked_by, silent: detail.clone(), ..v1::OutsideProbe::default() }
-                }
+                OutsideView::Silent { detail, .. } => v1::OutsideProbe { silent: detail.clone(), ..probe },
             })
         });
         let provider = views().filter_map(|(report, view)| {
@@ -127,6 +132,12 @@ pub(super) fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingI
                 trouble,
             })
         });
+        let unable = summary.iter().flat_map(|summary| &summary.unable).filter(|(of, ..)| of == ip);
+        let unable = unable.map(|(_, node, why)| v1::UnableNode {
+            node: node.0,
+            node_name: api_convert::node_name(state, *node),
+            why: why.clone(),
+        });
         v1::FloatingIpTruth {
             floating_ip: ip.to_string(),
             provider: provider.collect(),
@@ -135,12 +146,10 @@ pub(super) fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingI
             stranger: views()
                 .find_map(|(_, view)| view.stranger)
                 .map_or_else(String::new, |hardware| hardware.to_string()),
-            unable: views()
-                .filter_map(|(report, view)| {
-                    let node_name = api_convert::node_name(state, report.node);
-                    Some(v1::UnableNode { node: report.node.0, node_name, why: view.unable.clone()? })
-                })
-                .collect(),
+            unable: unable.collect(),
+            segment_only: views().any(|(_, view)| view.outside.is_some())
+                && views()
+                    .all(|(_, view)| view.outside.is_none() || view.observer.beyond_router == Some(false)),
             media: views()
                 .filter_map(|(report, view)| Some(media(state, report, view.media.as_ref()?)))
                 .collect(),
