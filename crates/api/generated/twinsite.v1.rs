@@ -1277,6 +1277,18 @@ pub struct ClusterHealth {
     /// The responding node's links to the nodes in `hears`.
     #[prost(message, repeated, tag = "14")]
     pub links: ::prost::alloc::vec::Vec<Link>,
+    /// The most important fact. A node that does not lead knows only whether there is a quorum.
+    #[prost(message, optional, tag = "15")]
+    pub headline: ::core::option::Option<Headline>,
+}
+/// The most important fact about the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Headline {
+    #[prost(enumeration = "Severity", tag = "1")]
+    pub severity: i32,
+    /// One line for operators.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
 }
 /// A condition that needs an operator.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1292,6 +1304,9 @@ pub struct Alarm {
     pub consequence: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub remedy: ::prost::alloc::string::String,
+    /// WARNING, or CRITICAL if users notice the condition.
+    #[prost(enumeration = "Severity", tag = "5")]
+    pub severity: i32,
 }
 /// The link to another node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1370,6 +1385,9 @@ pub struct FloatingIpTruth {
     /// Possible owners that cannot serve the address now.
     #[prost(message, repeated, tag = "7")]
     pub unable: ::prost::alloc::vec::Vec<UnableNode>,
+    /// Whether all probing nodes share the address's segment and there is no probe target, so that nothing tests the way through the router.
+    #[prost(bool, tag = "8")]
+    pub segment_only: bool,
 }
 /// A node that could not serve an address.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1452,6 +1470,12 @@ pub struct OutsideProbe {
     /// The reason why the probe failed.
     #[prost(string, tag = "5")]
     pub silent: ::prost::alloc::string::String,
+    /// Whether the probing node reaches the address through a router; unset if that is unknown.
+    #[prost(bool, optional, tag = "6")]
+    pub beyond_router: ::core::option::Option<bool>,
+    /// Whether many of its large probes fail.
+    #[prost(bool, tag = "7")]
+    pub lossy: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
@@ -1682,6 +1706,46 @@ impl Consistency {
             "CONSISTENCY_UNSPECIFIED" => Some(Self::Unspecified),
             "CONSISTENCY_LINEARIZABLE" => Some(Self::Linearizable),
             "CONSISTENCY_LOCAL" => Some(Self::Local),
+            _ => None,
+        }
+    }
+}
+/// The severity of a fact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Severity {
+    Unspecified = 0,
+    /// Fresh evidence from outside shows that clients are served, a failover is possible, and nothing needs an operator.
+    Good = 1,
+    /// The responding node has no fresh evidence.
+    Unknown = 2,
+    /// An operator should act soon.
+    Warning = 3,
+    /// Users are affected.
+    Critical = 4,
+}
+impl Severity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SEVERITY_UNSPECIFIED",
+            Self::Good => "SEVERITY_GOOD",
+            Self::Unknown => "SEVERITY_UNKNOWN",
+            Self::Warning => "SEVERITY_WARNING",
+            Self::Critical => "SEVERITY_CRITICAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SEVERITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "SEVERITY_GOOD" => Some(Self::Good),
+            "SEVERITY_UNKNOWN" => Some(Self::Unknown),
+            "SEVERITY_WARNING" => Some(Self::Warning),
+            "SEVERITY_CRITICAL" => Some(Self::Critical),
             _ => None,
         }
     }

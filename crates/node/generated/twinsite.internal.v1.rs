@@ -64,6 +64,18 @@ pub struct ReportRequest {
     /// Since format 13: upstreams on which the node no longer votes.
     #[prost(string, repeated, tag = "45")]
     pub withdrawn_upstreams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The node's lesser faults: cause and remedy, by kind. The receiver ignores a kind that it does not know.
+    #[prost(map = "string, string", tag = "46")]
+    pub faults: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Whether the node has nearly reached its limit of connections.
+    #[prost(bool, tag = "47")]
+    pub full: bool,
+    /// Whether the host carries so much traffic or work that probes may be lost or late.
+    #[prost(bool, tag = "48")]
+    pub busy: bool,
 }
 /// Recent requests of all nodes to providers. Copies merge by keeping the larger value of each entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -204,6 +216,34 @@ pub struct ReportedAddress {
     /// The port that `outside_silent` is about.
     #[prost(uint32, optional, tag = "16")]
     pub silent_port: ::core::option::Option<u32>,
+    /// Not set by a version that does not measure paths.
+    #[prost(message, optional, tag = "17")]
+    pub paths: ::core::option::Option<ReportedPaths>,
+}
+/// The network paths between clients and the candidates of an address. A name that the receiver does not know means "unknown".
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportedPaths {
+    /// The node's own path to clients: `good`, or the name of a fault.
+    #[prost(string, tag = "1")]
+    pub own: ::prost::alloc::string::String,
+    /// Cause and remedy of that fault.
+    #[prost(string, tag = "2")]
+    pub why: ::prost::alloc::string::String,
+    /// Whether the node reaches the address through a router.
+    #[prost(bool, optional, tag = "3")]
+    pub beyond_router: ::core::option::Option<bool>,
+    /// Whether the node has reached the address since it started.
+    #[prost(bool, tag = "4")]
+    pub has_reached: bool,
+    /// Result of the large probes of the address.
+    #[prost(string, tag = "5")]
+    pub quality: ::prost::alloc::string::String,
+    /// Result of the probes of each other candidate's own public address.
+    #[prost(map = "uint64, string", tag = "6")]
+    pub candidates: ::std::collections::HashMap<u64, ::prost::alloc::string::String>,
+    /// Like `last_clients`, for the clients that are not on the host's own networks.
+    #[prost(message, repeated, tag = "7")]
+    pub last_routed_clients: ::prost::alloc::vec::Vec<LastClient>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LastClient {
@@ -616,6 +656,9 @@ pub struct PingResponse {
     pub wall_ms: u64,
     #[prost(bytes = "vec", tag = "2")]
     pub padding: ::prost::alloc::vec::Vec<u8>,
+    /// The addresses from which the responding host sends through its default routes, one for each address family.
+    #[prost(string, repeated, tag = "3")]
+    pub public_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProposeCommandRequest {

@@ -14,7 +14,7 @@ pub(super) const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::NotServed { .. } => "Users cannot reach the service at this address.",
         Alarm::BreakerOpen { .. } => "An address stays at an unhealthy site. A dead owner is still replaced.",
         Alarm::NotVerified { .. } => "Users may not reach the service.",
-        Alarm::Drift { what: Drift::OutsideSilent, .. } => "Users may not reach the service.",
+        Alarm::Drift { what: Drift::OutsideSilent, .. } => "Users outside probably get no response.",
         Alarm::Drift { what: Drift::OutsideLossy, .. } => "Pages may load slowly, or not at all.",
         Alarm::Drift { .. } => "Users may reach the wrong node, or get no media.",
         Alarm::AddressConflict { .. } => "Some users reach that host instead of the service.",
