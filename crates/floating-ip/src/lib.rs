@@ -24,9 +24,10 @@ pub use loopback::{Loopback, address_is_free};
 #[doc(hidden)]
 pub use netlink::Layer;
 pub use netlink::{
-    ForwardedAddress, ForwardingError, HostFinding, HostListener, HostListeners, LIT_AT_MOST, Netlink,
-    Program, TableSharing, clear, forward_media, install_rules, is_local, obstacle,
-    packets_are_not_forwarded, preflight_check, take_over,
+    ClientPath, ForwardedAddress, ForwardingError, HostFinding, HostListener, HostListeners, LIT_AT_MOST,
+    Netlink, NetworkReading, Program, TableSharing, clear, client_path, forward_media, install_rules,
+    is_beyond_router, is_local, local_addresses, obstacle, packets_are_not_forwarded, preflight_check,
+    take_over,
 };
 pub use provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,

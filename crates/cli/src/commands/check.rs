@@ -11,14 +11,16 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
 use twinsite_floating_ip::routed::{RoutedError, preflight_check_routed};
-use twinsite_floating_ip::{HostFinding, packets_are_not_forwarded, preflight_check};
+use twinsite_floating_ip::{
+    ClientPath, HostFinding, client_path, packets_are_not_forwarded, preflight_check,
+};
 use twinsite_host::config::{self, HostConfig};
 use twinsite_host::identity::TlsCredentials;
 use twinsite_host::{certificate_status, live_credentials};
 use twinsite_model::spec::DnsProviderKind;
 use twinsite_model::spec::validate;
 use twinsite_model::timing::Inequality;
-use twinsite_model::{FloatingIpName, Profile, Timing};
+use twinsite_model::{FloatingIpName, InterfaceName, Profile, Timing};
 use twinsite_node::tasks::{ProviderClients, TlsProbe, destination, may_hold};
 use twinsite_proxy::{CertificateFinding, Descriptors, check_certificates};
 
@@ -155,7 +157,7 @@ fn check_certificate(loaded: &HostConfig, credentials: &TlsCredentials) -> Resul
 fn check_floating_ips(loaded: &HostConfig) -> Vec<(FloatingIpName, HostFinding)> {
     let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip));
     let found = held.flat_map(|ip| {
-        let found: Vec<_> = if ip.provider.is_routed() {
+        let mut found: Vec<_> = if ip.provider.is_routed() {
             let lacks =
                 preflight_check_routed(ip.address, loaded.node.permanent_interface(ip).as_ref()).err();
             lacks.map(|error| HostFinding { forbids: true, what: error.to_string() }).into_iter().collect()
@@ -166,9 +168,25 @@ fn check_floating_ips(loaded: &HostConfig) -> Vec<(FloatingIpName, HostFinding)>
                 .map(|interface| preflight_check(ip.address, &interface))
                 .unwrap_or_default()
         };
+        let path = path_finding(client_path(
+            ip.address,
+            loaded.node.interface(ip).as_ref().map(InterfaceName::as_str),
+        ));
+        found.extend(path.filter(|finding| !found.contains(finding)));
         found.into_iter().map(move |finding| (ip.name.clone(), finding))
     });
     found.collect()
+}
+
+/// A missing route is only a warning, because all clients may be in the local network.
+fn path_finding(path: ClientPath) -> Option<HostFinding> {
+    match path {
+        ClientPath::Good | ClientPath::Unknown => None,
+        ClientPath::NoCarrier(what) => Some(HostFinding { forbids: true, what }),
+        ClientPath::NoRoute(what) | ClientPath::GatewaySilent(what) => {
+            Some(HostFinding { forbids: false, what })
+        }
+    }
 }
 
 /// Finding for an address whose check the rate limit has prevented.

@@ -1,13 +1,14 @@
 //! Adds and removes an address on an interface.
 
 use super::route_message::{Link, RouteMessage};
+use super::routing_message::{family, host_prefix};
 use super::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeader, AddressMessage, AddressScope, CacheInfo,
 };
-use netlink_packet_route::link::{LinkFlags, LinkHeader};
+use netlink_packet_route::link::LinkFlags;
 use netlink_packet_route::route::{RouteHeader, RouteType};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::io::Errno;
@@ -27,6 +28,9 @@ pub(super) struct Interface {
     pub(super) index: u32,
     pub(super) hardware: Option<[u8; 6]>,
     pub(super) is_up: bool,
+    pub(super) has_carrier: bool,
+    /// Shows a loss of the carrier between two readings.
+    pub(super) carrier_changes: u32,
 }
 
 /// An assignment of the address to an interface of this host.
@@ -51,16 +55,14 @@ impl AddressHandle {
 
     /// Reads the current state of the interface, which may have been recreated.
     pub(super) fn interface(&mut self) -> io::Result<Interface> {
-        let link = self.link(Link { name: Some(self.interface.clone()), ..Link::default() })?;
-        let is_up = link.header.flags.contains(LinkFlags::Up);
-        Ok(Interface { index: link.header.index, hardware: link.hardware, is_up })
-    }
-
-    fn link(&mut self, query: Link) -> io::Result<Link> {
-        match self.line.get(RouteMessage::GetLink(query))?.pop() {
-            Some(RouteMessage::NewLink(link)) => Ok(link),
-            _ => Err(Errno::NODEV.into()),
-        }
+        let link = read_link(&mut self.line, Link::named(&self.interface))?;
+        Ok(Interface {
+            index: link.header.index,
+            hardware: link.hardware,
+            is_up: link.header.flags.contains(LinkFlags::Up),
+            has_carrier: link.has_carrier(),
+            carrier_changes: link.carrier_changes,
+        })
     }
 
     /// Adds or refreshes the address, with a lifetime slightly above `rest`. The kernel then removes it.
@@ -167,8 +169,7 @@ impl AddressHandle {
     }
 
     fn name_of(&mut self, index: u32) -> io::Result<String> {
-        let header = LinkHeader { index, ..LinkHeader::default() };
-        self.link(Link { header, ..Link::default() })?.name.ok_or_else(|| Errno::NODEV.into())
+        read_link(&mut self.line, Link::numbered(index))?.name.ok_or_else(|| Errno::NODEV.into())
     }
 
     /// Whether packets to the address are delivered locally. An IPv6 address exists briefly before that,
@@ -207,12 +208,40 @@ impl AddressHandle {
 
     /// Prefix length of a single host.
     const fn host_prefix(&self) -> u8 {
-        if self.ip.is_ipv4() { 32 } else { 128 }
+        host_prefix(self.ip)
     }
 
     fn family(&self) -> AddressFamily {
-        if self.ip.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
+        family(self.ip)
     }
+}
+
+/// Reads an interface by its name or its index.
+pub(super) fn read_link(socket: &mut NetlinkSocket, query: Link) -> io::Result<Link> {
+    match socket.get(RouteMessage::GetLink(query))?.pop() {
+        Some(RouteMessage::NewLink(link)) => Ok(link),
+        _ => Err(Errno::NODEV.into()),
+    }
+}
+
+/// Lists this host's addresses, each with the index of its interface.
+pub(super) fn list_addresses(
+    socket: &mut NetlinkSocket,
+    family: AddressFamily,
+) -> io::Result<Vec<(IpAddr, u32)>> {
+    let mut request = AddressMessage::default();
+    request.header.family = family;
+    let own = |response| {
+        let RouteMessage::NewAddress(message) = response else { return None };
+        // On a point-to-point link, only the attribute `Local` has this host's address.
+        let addresses = message.attributes.iter().filter_map(|attribute| match attribute {
+            AddressAttribute::Local(address) => Some((true, *address)),
+            AddressAttribute::Address(address) => Some((false, *address)),
+            _ => None,
+        });
+        addresses.max().map(|(_, address)| (address, message.header.index))
+    };
+    Ok(socket.list(RouteMessage::GetAddress(request))?.into_iter().filter_map(own).collect())
 }
 
 fn seconds(duration: Duration) -> u32 {

@@ -5,13 +5,15 @@
 //! The frames are built here. The firewall rules drop them like any other traffic while the address is
 //! blocked. For IPv4 that happens at the interface, since Linux 5.16; IPv6 frames pass through the kernel.
 
-use super::address::{AddressHandle, Interface};
+use super::address::Interface;
 use super::arp_socket::ArpSubscription;
 use super::conflict::ConflictDetector;
+use super::locked;
 use super::tickle::{StaleConnections, TickleSender};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 use twinsite_model::HardwareAddress;
@@ -52,22 +54,51 @@ pub(super) fn check_permission(address: IpAddr) -> io::Result<()> {
     socket.map(drop)
 }
 
+/// The state of the interface at the last refresh of the address. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct LinkWatch(Arc<Mutex<LinkState>>);
+
+#[derive(Default)]
+struct LinkState {
+    /// `None` while the address is absent.
+    interface: Option<Interface>,
+    has_changed: bool,
+}
+
+impl LinkWatch {
+    pub(super) fn note(&self, interface: Option<Interface>) {
+        let mut state = locked(&self.0);
+        state.has_changed |= state.interface != interface;
+        state.interface = interface;
+    }
+
+    /// Returns the interface once after each change, as soon as it has a carrier.
+    fn take_change(&self) -> Option<Interface> {
+        let mut state = locked(&self.0);
+        let changed =
+            state.interface.clone().filter(|interface| state.has_changed && interface.has_carrier)?;
+        state.has_changed = false;
+        Some(changed)
+    }
+}
+
 /// Announces one address on one interface.
 pub(super) struct AddressAnnouncer {
     address: IpAddr,
-    interface: String,
+    link: LinkWatch,
     index: u32,
     /// `None` on a link without Ethernet, which needs no announcements.
     hardware: Option<[u8; 6]>,
 }
 
 impl AddressAnnouncer {
-    pub(super) fn new(address: IpAddr, name: &str, interface: &Interface) -> Self {
-        let Interface { index, hardware, .. } = *interface;
-        Self { address, interface: name.to_owned(), index, hardware }
+    pub(super) fn new(address: IpAddr, interface: &Interface, link: LinkWatch) -> Self {
+        let Interface { index, hardware, .. } = link.take_change().unwrap_or_else(|| interface.clone());
+        Self { address, link, index, hardware }
     }
 
-    /// Announces the address, often at first and then periodically. Pauses while `is_unblocked` returns
+    /// Announces the address, often at first and then periodically. Starts again when the link returns or changes,
+    /// because switches and neighbours may have lost the address or know an old hardware address. Pauses while `is_unblocked` returns
     /// `Some(false)`, and stops at `None`. `orphans` lists the connections of earlier owners. `conflicting_host`
     /// receives the conflicting host, or `None` if there is none.
     pub(super) fn run(
@@ -76,25 +107,30 @@ impl AddressAnnouncer {
         orphans: StaleConnections,
         stranger: impl Fn(Option<HardwareAddress>),
     ) {
-        let began = Instant::now();
+        let taken_over = Instant::now();
+        let mut began = taken_over;
         let may = || is_unblocked() == Some(true);
         let mut tickling = TickleSender::new(self.address, orphans);
         let mut listening = self.hardware.and_then(|hardware| self.listen(hardware));
-        let mut due =
-            BURST.into_iter().chain((1..).map(|times| BURST[BURST.len() - 1] + AGAIN * times)).peekable();
+        let schedule =
+            || BURST.into_iter().chain((1..).map(|times| BURST[BURST.len() - 1] + AGAIN * times)).peekable();
+        let mut due = schedule();
         while let Some(unblocked) = is_unblocked() {
-            let is_due = unblocked && due.next_if(|due| began.elapsed() >= *due).is_some();
-            // The first announcement is urgent, and the interface has just been read.
-            if is_due && began.elapsed() >= BURST[1] && self.follow_interface() {
-                listening = self.hardware.and_then(|hardware| self.listen(hardware));
+            if let Some(Interface { index, hardware, .. }) = self.link.take_change() {
+                (began, due) = (Instant::now(), schedule());
+                if (self.index, self.hardware) != (index, hardware) {
+                    (self.index, self.hardware) = (index, hardware);
+                    listening = hardware.and_then(|hardware| self.listen(hardware));
+                }
             }
+            let is_due = unblocked && due.next_if(|due| began.elapsed() >= *due).is_some();
             if let Some(hardware) = self.hardware.filter(|_| is_due)
                 && let Err(error) = self.announce(hardware, &may)
             {
                 tracing::warn!(ip = %self.address, %error, "floating IP announcement failed");
             }
             // After the announcement, so that the clients' responses reach this host.
-            if unblocked && let Err(error) = tickling.send_due(began.elapsed(), &may) {
+            if unblocked && let Err(error) = tickling.send_due(taken_over.elapsed(), &may) {
                 tracing::warn!(ip = %self.address, %error, "sending tickle ACKs failed");
             }
             // The first announcements leave the network to the clients, so they carry no probe.
@@ -107,20 +143,12 @@ impl AddressAnnouncer {
             let is_busy = !unblocked
                 || tickling.is_sending()
                 || listening.as_ref().is_some_and(ConflictDetector::has_suspect);
-            let next = due.peek().copied().into_iter().chain(tickling.next_round()).min();
-            let idle = next.map_or(IDLE_LOOK_EVERY, |next| next.saturating_sub(began.elapsed()));
+            let announcement = due.peek().map(|due| due.saturating_sub(began.elapsed()));
+            let round = tickling.next_round().map(|round| round.saturating_sub(taken_over.elapsed()));
+            let idle = announcement.into_iter().chain(round).min().unwrap_or(IDLE_LOOK_EVERY);
             thread::park_timeout(if is_busy { LOOK_EVERY } else { idle.min(IDLE_LOOK_EVERY) });
         }
         stranger(None); // the next holder probes again
-    }
-
-    /// Reads the interface again, which may have been recreated. Returns whether it has changed.
-    fn follow_interface(&mut self) -> bool {
-        let read = AddressHandle::open(self.address, &self.interface).and_then(|mut it| it.interface());
-        let Ok(Interface { index, hardware, .. }) = read else { return false };
-        let before = (self.index, self.hardware);
-        (self.index, self.hardware) = (index, hardware);
-        before != (index, hardware)
     }
 
     fn listen(&self, hardware: [u8; 6]) -> Option<ConflictDetector> {

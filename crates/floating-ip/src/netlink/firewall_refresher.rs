@@ -293,6 +293,7 @@ impl Worker {
             ));
         }
         let interface = locked(&self.presence).guard()?;
+        let link = locked(&self.presence).link_watch();
         self.holding = Some(ActiveLease { lease: lease.clone(), lit_at: Instant::now() });
         self.join_group(&lease);
         let (presence, shared) = (Arc::clone(&self.presence), Arc::clone(&self.shared));
@@ -300,7 +301,7 @@ impl Worker {
         thread::Builder::new()
             .name("address".to_owned())
             .spawn(move || refresh_lifetime(&presence, &lifetime, &shared))?;
-        let announcing = AddressAnnouncer::new(self.place.address, &self.place.interface, &interface);
+        let announcing = AddressAnnouncer::new(self.place.address, &interface, link);
         let (earlier, token) = (Arc::clone(&self.earlier), lease.token());
         let orphans = Arc::new(move || earlier(token));
         let (shared, noted, ip) = (Arc::clone(&self.shared), Arc::clone(&self.shared), self.place.address);

@@ -1,6 +1,7 @@
 //! Keeps the address on its interface only while the rules that can block it are in place.
 
 use super::address::{AddressHandle, Interface};
+use super::announce::LinkWatch;
 use super::layers::Layers;
 use crate::clock::{Lease, boot_now};
 use std::io;
@@ -25,6 +26,7 @@ pub(super) struct InterfaceAddress {
     is_guarded: Arc<AtomicBool>,
     /// The lease under which the address is assigned.
     lease: Option<Lease>,
+    link: LinkWatch,
 }
 
 impl InterfaceAddress {
@@ -36,7 +38,14 @@ impl InterfaceAddress {
     ) -> io::Result<Self> {
         let index = address.interface()?.index;
         is_guarded.store(true, Ordering::Release);
-        Ok(Self { address, layers, guarded: Some(index), is_guarded, lease: None })
+        Ok(Self {
+            address,
+            layers,
+            guarded: Some(index),
+            is_guarded,
+            lease: None,
+            link: LinkWatch::default(),
+        })
     }
 
     /// Notes that the rules are in place.
@@ -53,6 +62,7 @@ impl InterfaceAddress {
     /// Notes that the rules are missing or unverified, and removes the address.
     pub(super) fn unguard(&mut self) -> io::Result<()> {
         self.guarded = None;
+        self.link.note(None);
         self.is_guarded.store(false, Ordering::Release);
         self.address.remove()
     }
@@ -82,7 +92,13 @@ impl InterfaceAddress {
             // The process stalled meanwhile, so the lifetime would exceed the lease.
             self.address.remove()?;
         }
+        self.link.note(Some(interface));
         Ok(true)
+    }
+
+    /// Returns the watch on which each refresh notes the state of the interface.
+    pub(super) fn link_watch(&self) -> LinkWatch {
+        self.link.clone()
     }
 
     /// Waits until packets to the address are delivered locally, so that it is not announced before it can

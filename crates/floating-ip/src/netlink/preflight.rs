@@ -32,16 +32,16 @@ pub fn obstacle(ip: IpAddr, interface: &InterfaceName) -> Option<String> {
     let look = || {
         let mut address = AddressHandle::open(ip, interface.as_str())?;
         let found = address.interface()?;
-        if found.is_up { address.foreign() } else { Ok(Some(down_message(interface))) }
+        if found.is_up { address.foreign() } else { Ok(Some(down_message(interface.as_str()))) }
     };
-    look().unwrap_or_else(|error| Some(lookup_failure_message(interface, &error)))
+    look().unwrap_or_else(|error| Some(lookup_failure_message(interface.as_str(), &error)))
 }
 
-fn down_message(interface: &InterfaceName) -> String {
+pub(super) fn down_message(interface: &str) -> String {
     format!("the interface `{interface}` is down: `ip link set {interface} up`")
 }
 
-fn lookup_failure_message(interface: &InterfaceName, error: &io::Error) -> String {
+pub(super) fn lookup_failure_message(interface: &str, error: &io::Error) -> String {
     if is_errno(error, Errno::NODEV) {
         format!("this host has no interface `{interface}`; `ip link` lists what it has")
     } else {
@@ -61,7 +61,7 @@ pub fn preflight_check(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding
                 findings.push(HostFinding { forbids: false, what });
             }
             if !state.is_up {
-                findings.push(HostFinding { forbids: true, what: down_message(interface) });
+                findings.push(HostFinding { forbids: true, what: down_message(interface.as_str()) });
             }
             if !state.hardware {
                 let what = format!(
@@ -81,7 +81,10 @@ pub fn preflight_check(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding
             }
         }
         Err(error) => {
-            findings.push(HostFinding { forbids: true, what: lookup_failure_message(interface, &error) });
+            findings.push(HostFinding {
+                forbids: true,
+                what: lookup_failure_message(interface.as_str(), &error),
+            });
         }
     }
     findings.extend(capabilities().into_iter().map(|what| HostFinding { forbids: false, what }));

@@ -3,12 +3,13 @@
 //! The library's own message type decodes every attribute of every kind of link. That code has 400 kB, and an
 //! attribute that a newer kernel has changed would fail the whole response.
 
+use super::routing_message;
 use netlink_packet_core::{
     DecodeError, DefaultNla, Emitable, NetlinkDeserializable, NetlinkHeader, NetlinkSerializable,
     NlasIterator,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressHeader, AddressMessage};
-use netlink_packet_route::link::LinkHeader;
+use netlink_packet_route::link::{LinkFlags, LinkHeader};
 use netlink_packet_route::route::RouteHeader;
 use std::net::IpAddr;
 
@@ -25,6 +26,7 @@ const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
 const IFLA_ADDRESS: u16 = 1;
 const IFLA_IFNAME: u16 = 3;
+const IFLA_CARRIER_CHANGES: u16 = 35;
 const RTA_DST: u16 = 1;
 
 /// A network interface.
@@ -33,6 +35,25 @@ pub(super) struct Link {
     pub(super) header: LinkHeader,
     pub(super) name: Option<String>,
     pub(super) hardware: Option<[u8; 6]>,
+    /// Number of times that the carrier has come or gone.
+    pub(super) carrier_changes: u32,
+}
+
+impl Link {
+    /// Returns the query for the interface with this name.
+    pub(super) fn named(name: &str) -> Self {
+        Self { name: Some(name.to_owned()), ..Self::default() }
+    }
+
+    /// Returns the query for the interface with this index.
+    pub(super) fn numbered(index: u32) -> Self {
+        Self { header: LinkHeader { index, ..LinkHeader::default() }, ..Self::default() }
+    }
+
+    /// Whether the link can carry packets. `IFF_RUNNING` would show that up to a second later.
+    pub(super) fn has_carrier(&self) -> bool {
+        self.header.flags.contains(LinkFlags::LowerUp) && !self.header.flags.contains(LinkFlags::Dormant)
+    }
 }
 
 /// A request or a response.
@@ -122,11 +143,9 @@ fn address(payload: &[u8]) -> Result<AddressMessage, DecodeError> {
     message.header = AddressHeader::parse(payload)?;
     for attribute in NlasIterator::new(payload.get(message.header.buffer_len()..).unwrap_or_default()) {
         let attribute = attribute?;
-        let v4 = <[u8; 4]>::try_from(attribute.value()).map(IpAddr::from);
-        let ip = v4.or_else(|_| <[u8; 16]>::try_from(attribute.value()).map(IpAddr::from));
-        match (attribute.kind(), ip) {
-            (IFA_ADDRESS, Ok(ip)) => message.attributes.push(AddressAttribute::Address(ip)),
-            (IFA_LOCAL, Ok(ip)) => message.attributes.push(AddressAttribute::Local(ip)),
+        match (attribute.kind(), routing_message::address(attribute.value())) {
+            (IFA_ADDRESS, Some(ip)) => message.attributes.push(AddressAttribute::Address(ip)),
+            (IFA_LOCAL, Some(ip)) => message.attributes.push(AddressAttribute::Local(ip)),
             _ => {}
         }
     }
@@ -139,6 +158,9 @@ fn link(payload: &[u8]) -> Result<Link, DecodeError> {
         let attribute = attribute?;
         match attribute.kind() {
             IFLA_ADDRESS => link.hardware = attribute.value().try_into().ok(),
+            IFLA_CARRIER_CHANGES => {
+                link.carrier_changes = attribute.value().try_into().map_or(0, u32::from_ne_bytes);
+            }
             IFLA_IFNAME => {
                 link.name =
                     Some(String::from_utf8_lossy(attribute.value()).trim_end_matches('\0').to_owned());

@@ -7,6 +7,7 @@ use netlink_packet_core::{
     NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
     NetlinkPayload, NetlinkSerializable,
 };
+use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 use rustix::io::Errno;
 use std::convert::Infallible;
@@ -29,6 +30,13 @@ impl NetlinkSocket {
         socket.connect(&SocketAddr::new(0, 0))?;
         socket.set_non_blocking(true)?;
         Ok(Self { socket })
+    }
+
+    /// Opens a `NETLINK_ROUTE` socket on which the kernel filters dumps, such as by routing table.
+    pub(super) fn open_strict() -> io::Result<Self> {
+        let open = Self::open(NETLINK_ROUTE)?;
+        drop(open.socket.set_netlink_get_strict_chk(true)); // before Linux 4.20, only the caller filters
+        Ok(open)
     }
 
     /// Requests a change and reads the acknowledgement.
@@ -154,6 +162,6 @@ pub(super) fn is_errno(error: &io::Error, errno: Errno) -> bool {
     error.raw_os_error() == Some(errno.raw_os_error())
 }
 
-fn invalid(error: impl std::fmt::Display) -> io::Error {
+pub(super) fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }

@@ -64,20 +64,29 @@ impl Hosts {
         run(&format!("ip netns add {client}"))?;
         let inside = |host: &str, command: &str| run(&format!("ip netns exec {host} {command}"));
         inside(&client, "ip link set lo up")?;
-        inside(&client, "ip link add br0 type bridge forward_delay 0")?;
+        inside(&client, "ip link add br0 address 02:00:00:00:77:01 type bridge forward_delay 0")?;
         inside(&client, "ip link set br0 up")?;
         inside(&client, "ip address add 10.77.0.1/24 dev br0")?;
         inside(&client, "ip address add fd77::1/64 dev br0 nodad")?;
-        for (number, host) in ["a", "b"].iter().enumerate() {
-            let (namespace, last) = (self.namespace(host), number + 2);
+        for host in ["a", "b"] {
+            let namespace = self.namespace(host);
             run(&format!("ip netns add {namespace}"))?;
             inside(&namespace, "ip link set lo up")?;
-            inside(&namespace, &format!("ip link add eth0 type veth peer name port-{host} netns {client}"))?;
-            inside(&client, &format!("ip link set port-{host} master br0 up"))?;
-            inside(&namespace, "ip link set eth0 up")?;
-            inside(&namespace, &format!("ip address add 10.77.0.{last}/24 dev eth0"))?;
-            inside(&namespace, &format!("ip address add fd77::{last}/64 dev eth0 nodad"))?;
+            self.connect_host(host)?;
         }
+        Ok(())
+    }
+
+    /// Creates a host's interface, with a new hardware address.
+    pub(crate) fn connect_host(&self, host: &str) -> Result<(), String> {
+        let (namespace, client) = (self.namespace(host), self.namespace("client"));
+        let inside = |host: &str, command: &str| run(&format!("ip netns exec {host} {command}"));
+        let last = if host == "a" { 2 } else { 3 };
+        inside(&namespace, &format!("ip link add eth0 type veth peer name port-{host} netns {client}"))?;
+        inside(&client, &format!("ip link set port-{host} master br0 up"))?;
+        inside(&namespace, "ip link set eth0 up")?;
+        inside(&namespace, &format!("ip address add 10.77.0.{last}/24 dev eth0"))?;
+        inside(&namespace, &format!("ip address add fd77::{last}/64 dev eth0 nodad"))?;
         Ok(())
     }
 

@@ -19,7 +19,11 @@ const ADDRESS_OUTLIVES: Duration = Duration::from_millis(4_500);
 const AFTERWARDS: Duration = Duration::from_millis(500);
 
 /// Runs `work` concurrently for all variants, such as address families. Each has its own hosts, and mostly waits.
-fn run_concurrently<T: Copy + Debug + Sync>(test: &str, kinds: &[T], work: impl Fn(&Hosts, T) + Sync) {
+pub(crate) fn run_concurrently<T: Copy + Debug + Sync>(
+    test: &str,
+    kinds: &[T],
+    work: impl Fn(&Hosts, T) + Sync,
+) {
     let hosts: Result<Vec<_>, _> =
         kinds.iter().map(|kind| Hosts::for_test(&format!("{test} {kind:?}"))).collect();
     let hosts = match hosts {

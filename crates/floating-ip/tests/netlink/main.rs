@@ -8,6 +8,7 @@
     reason = "a test's helpers end the test"
 )]
 
+mod client_path;
 mod holder;
 mod hosts;
 mod layers;

@@ -1,0 +1,97 @@
+//! Whether a gateway answers ARP or neighbour solicitations.
+//!
+//! Left alone, the kernel needs up to a minute to notice a silent gateway, and an idle host never notices it. So
+//! this check makes the kernel verify the entry, unless traffic has just confirmed it.
+
+use super::locked;
+use super::routing_message::{NDA_DST, NeighbourEntry, RTM_GETNEIGH, RTM_NEWNEIGH, RawMessage, family};
+use super::socket::{NetlinkSocket, invalid, is_errno, network_namespace};
+use netlink_packet_core::NLM_F_CREATE;
+use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourHeader, NeighbourState};
+use rustix::io::Errno;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+/// Age of the last confirmation at which the kernel is made to verify the entry.
+const VERIFY_AFTER: Duration = Duration::from_secs(3);
+/// Time for which an entry stays unresolved before the gateway counts as silent. The kernel sends three requests in it.
+const SILENT_AFTER: Duration = Duration::from_secs(3);
+/// Longest pause between two checks of one outage. The gateway may have answered in a longer one.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// A network namespace, an interface index and a gateway.
+type GatewayKey = (u64, u32, IpAddr);
+
+/// The kernel alternates between `INCOMPLETE` and `FAILED`, and does not report for how long it has done so.
+static OUTAGES: Mutex<BTreeMap<GatewayKey, GatewayOutage>> = Mutex::new(BTreeMap::new());
+
+struct GatewayOutage {
+    first_check: Instant,
+    last_check: Instant,
+}
+
+/// The result of a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum GatewayState {
+    Answering,
+    Unknown,
+    Silent,
+}
+
+/// Reads the gateway's entry, and starts its verification if that is due. It does not wait for the reply.
+pub(super) fn check_gateway(
+    socket: &mut NetlinkSocket,
+    interface: u32,
+    gateway: IpAddr,
+) -> io::Result<GatewayState> {
+    let request = |kind, state, flags| {
+        let header = NeighbourHeader {
+            family: family(gateway),
+            ifindex: interface,
+            state,
+            flags,
+            ..NeighbourHeader::default()
+        };
+        RawMessage::new(kind, &header).with_address(NDA_DST, gateway)
+    };
+    let entry = match socket.get(request(RTM_GETNEIGH, NeighbourState::None, NeighbourFlags::empty())) {
+        Err(error) if is_errno(&error, Errno::NOENT) => None,
+        found => {
+            found?.pop().map(|entry| NeighbourEntry::decode(&entry.payload)).transpose().map_err(invalid)?
+        }
+    };
+    let NeighbourEntry { state, confirmation_age, is_managed } = entry.unwrap_or_default();
+    let is_resolved =
+        !matches!(state, NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed);
+    // A change would turn a permanent entry into a dynamic one.
+    let is_fixed =
+        is_resolved && (is_managed || matches!(state, NeighbourState::Permanent | NeighbourState::Noarp));
+    let is_recent = is_resolved && confirmation_age < VERIFY_AFTER;
+    let verification = match state {
+        _ if is_fixed || is_recent || is_managed => Ok(()),
+        NeighbourState::Probe | NeighbourState::Incomplete => Ok(()),
+        // Packets keep flowing in this state. `NTF_USE` would not verify an entry that counts as reachable.
+        _ if is_resolved => {
+            socket.change(request(RTM_NEWNEIGH, NeighbourState::Probe, NeighbourFlags::empty()), 0)
+        }
+        _ => socket.change(request(RTM_NEWNEIGH, NeighbourState::None, NeighbourFlags::Use), NLM_F_CREATE),
+    };
+
+    let (key, now, mut outages) =
+        ((network_namespace(), interface, gateway), Instant::now(), locked(&OUTAGES));
+    outages.retain(|_, outage| now - outage.last_check < PAUSE_MAX);
+    // Without `CAP_NET_ADMIN` the entry is not verified, so an unresolved one may be outdated.
+    let is_unverifiable = verification.is_err_and(|error| is_errno(&error, Errno::PERM));
+    // A request from the gateway also resolves the entry, but does not show that the gateway receives packets.
+    let is_confirmed = is_fixed || is_recent || state == NeighbourState::Reachable;
+    if is_unverifiable || is_confirmed || is_resolved && !outages.contains_key(&key) {
+        outages.remove(&key);
+        return Ok(if is_resolved { GatewayState::Answering } else { GatewayState::Unknown });
+    }
+    let outage = outages.entry(key).or_insert(GatewayOutage { first_check: now, last_check: now });
+    outage.last_check = now;
+    Ok(if now - outage.first_check < SILENT_AFTER { GatewayState::Unknown } else { GatewayState::Silent })
+}
