@@ -26,6 +26,8 @@ pub(crate) struct ClientTimeouts {
     /// Whether the protocol is HTTP/2, where incoming bytes need not start a request head. A connection
     /// without requests then keeps the idle timeout.
     is_framed: AtomicBool,
+    /// Whether the proxy has sent anything.
+    has_written: AtomicBool,
     /// Time at which writes began to block, in milliseconds since `born`; [`FLOWING`] if they do not block.
     stalled_since: AtomicU64,
     /// How long writes may block, in milliseconds. The request's route sets it, and it is at least `stall_min`.
@@ -52,6 +54,7 @@ impl ClientTimeouts {
             since: AtomicU64::new(KIND_HEAD),
             requests: AtomicU32::new(0),
             is_framed: AtomicBool::new(false),
+            has_written: AtomicBool::new(false),
             stalled_since: AtomicU64::new(FLOWING),
             stall: AtomicU64::new(idle.as_millis() as u64),
             stall_min,
@@ -104,7 +107,13 @@ impl ClientTimeouts {
         self.stall.store(limit.as_millis() as u64, Ordering::Relaxed);
     }
 
+    /// Returns the age of the connection, if the proxy has sent anything on it.
+    pub(crate) fn age_if_written(&self) -> Option<Duration> {
+        self.has_written.load(Ordering::Relaxed).then(|| self.born.elapsed())
+    }
+
     fn wrote(&self, stalls: bool) {
+        self.has_written.store(true, Ordering::Relaxed);
         if !stalls {
             self.stalled_since.store(FLOWING, Ordering::Relaxed);
         } else if !self.is_stalled() {

@@ -68,7 +68,7 @@ async fn serve_http(
     phases.mark_changed(); // also see a phase that was set before subscribing
     let tls = (scheme == Scheme::Https).then_some(&*core.tls);
     // Boxed, so that the handshake state is not kept for the life of the connection.
-    let greeting = Box::pin(handshake(io, peer, &limits.proxy_protocol_from, tls));
+    let greeting = Box::pin(handshake(io, peer, &limits.proxy_protocol_from, tls, &core.outcomes));
     let negotiated = tokio::select! {
         biased;
         negotiated = timeout(head_timeout, greeting) => negotiated,

@@ -8,6 +8,7 @@ use crate::connection_tracker::TrackedConnection;
 use crate::group::{CountGuard, Group};
 use crate::live_rooms::LiveRooms;
 use crate::options::ProxyOptions;
+use crate::outcomes::{OutcomeCounters, OutcomeMonitor};
 use crate::pool::Pool;
 use crate::retries::RetryBudget;
 use crate::rooms::RoomDirectory;
@@ -41,6 +42,8 @@ pub(crate) struct Core {
     pub(crate) admission: Arc<Admission>,
     pub(crate) table: RefCell<Cache<Arc<ArcSwap<RoutingTable>>, Arc<RoutingTable>>>,
     pub(crate) failures: broadcast::Sender<UpstreamName>,
+    pub(crate) outcomes: OutcomeCounters,
+    pub(crate) monitor: Arc<OutcomeMonitor>,
     pub(crate) answers: [metrics::Counter; 5],
 }
 

@@ -1,25 +1,31 @@
 //! The exchange with upstreams: chooses an upstream and a connection, retries, and handles the response.
 
+mod sending;
+mod waiting;
+
+pub(crate) use waiting::overdue_after;
+
 use crate::balance::choose;
 use crate::body::{ResponseBody, ResponseGuards, UpstreamBody};
 use crate::direct_response::RequestError;
 use crate::finish::{ResponseFinalizer, error_response};
 use crate::headers;
-use crate::http1::{self, Http1Connection, ProtocolViolation, UpstreamError};
+use crate::http1::{ProtocolViolation, UpstreamError};
+use crate::outcomes::{Outcome, OutcomeScope};
 use crate::placement::RoomLookup;
-use crate::pool::{Connection, Http2Sender, Sender};
+use crate::pool::{Connection, Sender};
 use crate::request_stats::RequestSample;
 use crate::route_options::UpstreamChoice;
 use crate::sticky::Affinity;
 use crate::table::{Route, RoutingTable, Upstream};
 use crate::tunnel::Tunnel;
 use crate::upgrade::UpgradeKind;
-use crate::upload::{RequestBody, Upload};
+use crate::upload::RequestBody;
 use crate::upstream_headers::UpstreamHeaders;
-use http::uri::{Authority, Parts, PathAndQuery, Scheme};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Method, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
-use std::error::Error;
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
@@ -28,6 +34,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use twinsite_connector::Purpose;
 use twinsite_model::{RoomKey, UpstreamName};
+use waiting::AbandonGuard;
 
 /// Maximum number of upstreams that one request tries.
 const ATTEMPTS_MAX: usize = 3;
@@ -62,6 +69,8 @@ pub(crate) struct Exchange {
     pub(crate) began: Instant,
     pub(crate) attached: ResponseGuards,
     pub(crate) finish: ResponseFinalizer,
+    /// Whether the current attempt has already counted as a failure of its upstream.
+    pub(crate) has_failed: Cell<bool>,
 }
 
 /// An upstream's response, as received.
@@ -103,21 +112,29 @@ impl Exchange {
 
     pub(crate) async fn answer(mut self: Box<Self>) -> Response<ResponseBody> {
         let table = Arc::clone(&self.table);
-        let mut answered = self.exchange(&table).await;
+        let mut guard = AbandonGuard { exchange: &mut self, has_ended: false };
+        let mut answered = guard.exchange.exchange(&table).await;
         if answered.is_err()
-            && let Some(newer) = self.table_for_retry()
+            && let Some(newer) = guard.exchange.table_for_retry()
         {
-            answered = Box::pin(self.exchange(&newer)).await;
+            answered = Box::pin(guard.exchange.exchange(&newer)).await;
         }
+        guard.has_ended = true;
+        drop(guard);
         // Interim responses must be written before hyper gets the final one.
         poll_fn(|_| self.attached.waiting.outbox.poll_flushed()).await;
-        let Self { route, attached, finish, .. } = *self;
+        let Self { route, attached, mut finish, .. } = *self;
         let response = match answered {
             Ok(UpstreamResponse { response, from }) => {
                 let silence = table.routes[route].body_idle_timeout;
                 response.map(|()| ResponseBody::upstream(from, silence, attached))
             }
-            Err(problem) => error_response(&problem, attached),
+            Err(problem) => {
+                if let Some((key, outcome)) = finish.outcome_key.take().zip(Outcome::of_error(&problem)) {
+                    finish.core.outcomes.record(key, outcome);
+                }
+                error_response(&problem, attached)
+            }
         };
         finish.finish(&table, response)
     }
@@ -158,6 +175,10 @@ impl Exchange {
                     .ok_or(none)?
             };
             self.attached.upstream = Some(next.load.open(false));
+            self.has_failed.set(false);
+            if let Some(key) = &mut self.finish.outcome_key {
+                key.scope = OutcomeScope::Requests { route: route.id, upstream: Some(next.id) };
+            }
             self.name_upstream(next);
             if let Some(logged) =
                 self.attached.counting.as_mut().and_then(|counting| counting.logged.as_mut())
@@ -189,7 +210,7 @@ impl Exchange {
                     }
                 },
                 Err(AttemptError::Unreached) => {
-                    core.failed(next, &table.health);
+                    self.record_failure(next);
                     if !core.retries.withdraw(Instant::now()) {
                         metrics::counter!("twinsite_proxy_retries_refused_total").increment(1);
                         return Err(RequestError::Unreachable);
@@ -197,7 +218,7 @@ impl Exchange {
                     metrics::counter!("twinsite_proxy_retries_total").increment(1);
                 }
                 Err(AttemptError::Lost(problem)) => {
-                    core.failed(next, &table.health);
+                    self.record_failure(next);
                     return Err(problem);
                 }
                 Err(AttemptError::GivenUp) => return Err(RequestError::RoomUnavailable),
@@ -299,7 +320,7 @@ impl Exchange {
             let asked_at = if reused { asked_at } else { Instant::now() };
             let answered = match sender {
                 Sender::Http1(connection) => self.send_http1(connection, route, upstream, asked_at).await,
-                Sender::Http2(shared) => Box::pin(self.send_http2(shared, route)).await,
+                Sender::Http2(shared) => Box::pin(self.send_http2(shared, route, upstream)).await,
             };
             let error = match answered {
                 Ok(answered) => return Ok(answered),
@@ -344,92 +365,6 @@ impl Exchange {
         self.request.method.is_idempotent() && !self.request.has_body
     }
 
-    async fn send_http1(
-        &mut self,
-        mut connection: Box<Http1Connection>,
-        route: &Route,
-        upstream: &Upstream,
-        asked_at: Instant,
-    ) -> Result<UpstreamResponse, UpstreamError> {
-        let body = self.request.body.take();
-        let UpstreamRequest { method, target, headers, .. } = &self.request;
-        let head = http1::RequestHead { method, target, headers };
-        let this = &*self;
-        let on_interim = move |cx: &std::task::Context<'_>, response| {
-            // HTTP/1.0 has no interim responses (RFC 9110 section 15.2).
-            if this.finish.version != Version::HTTP_10 {
-                this.attached.send_interim(cx, response);
-            }
-        };
-        let response = connection
-            .ask(&head, body, asked_at, route.response_timeout, self.table.limits.head_bytes_max, on_interim)
-            .await?;
-        let max = self.table.limits.idle_per_upstream_max;
-        let returning = self.finish.core.pool.returning(Arc::clone(&upstream.target), max);
-        Ok(UpstreamResponse { response, from: UpstreamBody::Http1(Some((connection, returning))) })
-    }
-
-    async fn send_http2(
-        &mut self,
-        shared: Http2Sender,
-        route: &Route,
-    ) -> Result<UpstreamResponse, UpstreamError> {
-        let Http2Sender { mut sender, stream } = shared;
-        let request = self.for_http2();
-        let upload = request.body().upload();
-        let unanswered = Upload::response_timeout(&upload, route.response_timeout);
-        let sent = tokio::select! {
-            biased;
-            sent = sender.try_send_request(request) => sent,
-            () = unanswered => return Err(UpstreamError::Late(route.response_timeout)),
-        };
-        let mut error = match sent {
-            Ok(response) => {
-                let (mut head, body) = response.into_parts();
-                headers::prepare_response(&mut head.headers, false);
-                return Ok(UpstreamResponse {
-                    response: Response::from_parts(head, ()),
-                    from: UpstreamBody::Http2(body, stream),
-                });
-            }
-            Err(error) => error,
-        };
-        if let Some(unsent) = error.take_message() {
-            return Err(UpstreamError::Unsent(self.request.has_body.then(|| unsent.into_body())));
-        }
-        // An error in the client's body surfaces as a stream reset.
-        if let Some(problem) = upload.fault() {
-            return Err(UpstreamError::Body(problem));
-        }
-        let error = error.into_error();
-        let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
-        if cause.is_some_and(|cause| cause.is_library() && cause.reason() == Some(h2::Reason::PROTOCOL_ERROR))
-        {
-            return Err(ProtocolViolation::Http2.into());
-        }
-        Err(UpstreamError::Lost(io::Error::other(error)))
-    }
-
-    /// Builds the HTTP/2 request, with the host in `:authority` and no connection headers (RFC 9113 sections
-    /// 8.2.2 and 8.3.1).
-    fn for_http2(&mut self) -> Request<RequestBody> {
-        let mut request = Request::new(self.request.body.take().unwrap_or_else(RequestBody::none));
-        *request.method_mut() = self.request.method.clone();
-        *request.version_mut() = Version::HTTP_2;
-        let mut headers = self.request.headers.to_map();
-        headers::strip_hop_by_hop(&mut headers);
-        let host = headers.remove(header::HOST);
-        let authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
-        let mut parts = Parts::default();
-        parts.scheme = Some(Scheme::HTTP);
-        // HTTP/2 needs an authority, so a request without a host gets a placeholder.
-        parts.authority = Some(authority.unwrap_or_else(|| Authority::from_static("localhost")));
-        parts.path_and_query = Some(self.request.target.clone());
-        *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
-        *request.headers_mut() = headers;
-        request
-    }
-
     /// Handles an upstream's response, and starts the tunnel if the response is an upgrade.
     ///
     /// The room may have moved during a slow handshake. The handshake is then repeated at the new upstream,
@@ -441,11 +376,11 @@ impl Exchange {
         answered: UpstreamResponse,
         asked_at: Instant,
     ) -> Result<UpstreamResult, RequestError> {
-        let ResponseFinalizer { core, context, .. } = &self.finish;
-        let (status, duration) = (answered.response.status(), asked_at.elapsed());
-        if route.failure_rule.as_ref().is_some_and(|rule| rule.matches(status, duration)) {
-            core.failed(upstream, &self.table.health);
-        } else {
+        let (core, status, now) = (&self.finish.core, answered.response.status(), Instant::now());
+        let duration = now.saturating_duration_since(asked_at);
+        if route.failure_rule.as_ref().is_some_and(|rule| rule.matches(status, self.waited(asked_at, now))) {
+            self.record_failure(upstream);
+        } else if !self.has_failed.get() {
             upstream.load.outlier_detector.record_success();
         }
         let counts = RequestSample { status: status.as_u16(), duration, bytes_in: 0, bytes_out: 0 };
@@ -462,7 +397,7 @@ impl Exchange {
             return Err(reject_response(upstream, ProtocolViolation::Upgrade));
         };
         // Register the tunnel before checking the room, so that no move is missed between the two.
-        let tunnel = Tunnel::new(core, context, upstream, self.request.room, route.tunnel_idle_timeout, kind);
+        let tunnel = Tunnel::new(&self.finish, upstream, self.request.room, route.tunnel_idle_timeout, kind);
         if let Some(room) = self.request.room
             && !self.request.has_body
             && core.rooms.remembered(room).is_some_and(|place| place != upstream.name)

@@ -7,6 +7,7 @@ use crate::context::{Context, Core};
 use crate::direct_response::RequestError;
 use crate::edits::Values;
 use crate::headers;
+use crate::outcomes::{Outcome, OutcomeKey};
 use crate::table::RoutingTable;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::Body;
@@ -28,6 +29,8 @@ pub(crate) struct ResponseFinalizer {
     /// The index of the route, and the evaluated values for its response header edits.
     pub(crate) edits: Option<(usize, Values)>,
     pub(crate) encoding_preference: Option<EncodingPreference>,
+    /// `None` if the outcome of the request does not count.
+    pub(crate) outcome_key: Option<OutcomeKey>,
 }
 
 impl ResponseFinalizer {
@@ -41,7 +44,14 @@ impl ResponseFinalizer {
             && request.headers().get(headers::TRACE).is_some_and(|value| value == "1");
         let version = request.version();
         let (core, context) = (Rc::clone(core), Rc::clone(context));
-        Self { core, context, version, is_traced, edits: None, encoding_preference: None }
+        Self { core, context, version, is_traced, edits: None, encoding_preference: None, outcome_key: None }
+    }
+
+    /// Counts an outcome of this request.
+    pub(crate) fn record(&self, outcome: Outcome) {
+        if let Some(key) = self.outcome_key {
+            self.core.outcomes.record(key, outcome);
+        }
     }
 
     pub(crate) fn finish(
@@ -51,6 +61,7 @@ impl ResponseFinalizer {
     ) -> Response<ResponseBody> {
         let status = response.status();
         response.body_mut().set_status(status);
+        self.record(Outcome::of_status(status));
         let switches = status == StatusCode::SWITCHING_PROTOCOLS;
         if !switches {
             if let Some((place, values)) = self.edits

@@ -16,11 +16,12 @@ use crate::headers;
 use crate::host::Host;
 use crate::http2::current_stream;
 use crate::match_input::{MatchInput, PathSpellings, RequestMemo};
+use crate::outcomes::{OutcomeKey, OutcomeScope};
 use crate::request_checks;
 use crate::rewrite;
 use crate::route_options::UpstreamChoice;
 use crate::sticky::Affinity;
-use crate::table::{Route, RoutingTable};
+use crate::table::{DirectResponse, Route, RoutingTable};
 use crate::upgrade::UpgradeKind;
 use crate::upload::RequestBody;
 use crate::upstream_headers::{ForwardedInfo, UpstreamHeaders};
@@ -28,6 +29,7 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Response, Version};
 use hyper::body::Body;
+use std::cell::Cell;
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -92,19 +94,37 @@ pub(crate) fn dispatch(
     mut attached: ResponseGuards,
     mut finish: ResponseFinalizer,
 ) -> Dispatch {
-    let ResponseFinalizer { core, context, edits, encoding_preference, .. } = &mut finish;
+    let ResponseFinalizer { core, context, edits, encoding_preference, outcome_key, .. } = &mut finish;
     let routed = if request.uri().path() == WHO_PATH {
         let held = context.group.authority.as_ref().map(|authority| (authority.ip(), authority.token()));
         Ok(RoutingResult::Answered(direct_response::identity_page(&core.options, held)))
     } else if let Some(response) = table.challenges.http_response(request.uri().path()) {
         Ok(RoutingResult::Answered(response))
     } else {
-        Router { core, context, table: &table, began, attached: &mut attached, edits, encoding_preference }
-            .route(request, memo)
+        Router {
+            core,
+            context,
+            table: &table,
+            began,
+            attached: &mut attached,
+            edits,
+            encoding_preference,
+            outcome_key,
+        }
+        .route(request, memo)
     };
     let response = match routed {
         Ok(RoutingResult::Asks(route, request)) => {
-            return Dispatch::Asks(Box::new(Exchange { table, route, request, began, attached, finish }));
+            let has_failed = Cell::new(false);
+            return Dispatch::Asks(Box::new(Exchange {
+                table,
+                route,
+                request,
+                began,
+                attached,
+                finish,
+                has_failed,
+            }));
         }
         Ok(RoutingResult::Reads(work)) => {
             return Dispatch::Reads(Box::new(DiskTask { work, table, began, attached, finish }));
@@ -137,6 +157,7 @@ struct Router<'a> {
     /// The fields of the [`ResponseFinalizer`] that depend on the route.
     edits: &'a mut Option<(usize, Values)>,
     encoding_preference: &'a mut Option<EncodingPreference>,
+    outcome_key: &'a mut Option<OutcomeKey>,
 }
 
 impl Router<'_> {
@@ -284,6 +305,10 @@ impl Router<'_> {
                 Box::new((record, log.clone()))
             }),
         });
+        let is_meant_to_fail =
+            matches!(&route.own_answer, Some(DirectResponse::Respond(respond)) if respond.status >= 500);
+        let scope = OutcomeScope::Requests { route: route.id, upstream: None };
+        *self.outcome_key = (!is_meant_to_fail).then_some(OutcomeKey { scope, client: origin.client });
         *self.edits = route.response_edits.as_ref().map(|edits| (place, edits.values(facts)));
         *self.encoding_preference =
             (!route.compress.is_empty()).then(|| EncodingPreference::of(method, headers, &route.compress));

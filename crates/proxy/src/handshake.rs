@@ -1,12 +1,14 @@
 //! The steps before HTTP on a connection: the PROXY protocol header from a load balancer, and the TLS handshake.
 
-use crate::client_io::ClientIo;
+use crate::client_io::{ClientIo, ClientTimeouts};
 use crate::client_stream::ClientStream;
+use crate::outcomes::{ABANDONED_AFTER, Outcome, OutcomeCounters, OutcomeKey, OutcomeScope};
 use crate::proxy_protocol::{self, ProxyProtocolError};
 use crate::tls::{ACME_TLS, HTTP_2, Tls};
 use rustls::HandshakeKind;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use twinsite_model::spec::Cidr;
 
 /// A connection on which HTTP can begin.
@@ -36,6 +38,7 @@ pub(crate) async fn handshake(
     peer: SocketAddr,
     balancers: &[Cidr],
     tls: Option<&Tls>,
+    outcomes: &OutcomeCounters,
 ) -> Result<NegotiatedConnection, HandshakeError> {
     let mut client = peer;
     if balancers.iter().any(|prefix| prefix.contains(peer.ip().to_canonical())) {
@@ -45,7 +48,14 @@ pub(crate) async fn handshake(
     let Some(tls) = tls else {
         return Ok(NegotiatedConnection { edge: ClientStream::Left(io), client, is_http2: false });
     };
-    let stream = tls.acceptor().accept(io).await.map_err(|error| {
+    let key = OutcomeKey { scope: OutcomeScope::Handshakes, client: client.ip().to_canonical() };
+    let mut stall = StallGuard { outcomes, key, connection: Some(Arc::clone(&io.waiting)) };
+    let accepted = tls.acceptor().accept(io).await;
+    // A protocol error or an alert is a scanner's usual result.
+    if accepted.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::InvalidData) {
+        stall.connection = None;
+    }
+    let stream = accepted.map_err(|error| {
         count_failure("tls");
         HandshakeError::Tls(error)
     })?;
@@ -53,10 +63,29 @@ pub(crate) async fn handshake(
     if session.alpn_protocol() == Some(ACME_TLS) {
         return Err(HandshakeError::Challenge);
     }
+    outcomes.record(key, Outcome::Served);
     let kind = if session.handshake_kind() == Some(HandshakeKind::Resumed) { "resumed" } else { "full" };
     metrics::counter!("twinsite_tls_handshakes_total", "kind" => kind).increment(1);
     let is_http2 = session.alpn_protocol() == Some(HTTP_2);
     Ok(NegotiatedConnection { edge: ClientStream::Right(Box::new(stream)), client, is_http2 })
+}
+
+/// Counts a TLS handshake that ends after a long wait for the client's reply. The proxy's large packets may be lost.
+struct StallGuard<'a> {
+    outcomes: &'a OutcomeCounters,
+    key: OutcomeKey,
+    /// `None` once the client has replied.
+    connection: Option<Arc<ClientTimeouts>>,
+}
+
+impl Drop for StallGuard<'_> {
+    fn drop(&mut self) {
+        // The proxy writes only after a `ClientHello`, so a port scan does not count.
+        let age = self.connection.as_ref().and_then(|connection| connection.age_if_written());
+        if age.is_some_and(|age| age >= ABANDONED_AFTER) {
+            self.outcomes.record(self.key, Outcome::Late);
+        }
+    }
 }
 
 fn count_failure(what: &'static str) {

@@ -54,6 +54,16 @@ pub(crate) struct Http1Connection {
     limit: Duration,
 }
 
+/// The time limits for a response head. They count only while the request waits for the upstream.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HeadLimits {
+    pub(crate) begun: Instant,
+    /// The wait after which the caller is notified.
+    pub(crate) overdue_after: Duration,
+    /// The wait after which the request fails.
+    pub(crate) timeout: Duration,
+}
+
 /// Reasons for which a request gets no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UpstreamError {
@@ -93,19 +103,20 @@ impl Http1Connection {
 
     /// Sends a request and waits for the response head.
     ///
-    /// `limit` counts from `begun`, and only while waiting for the upstream. An upload may take longer as
-    /// long as it makes progress. `on_interim` receives the interim responses.
-    pub(crate) fn ask<'a, F: Fn(&Context<'_>, Response<()>)>(
+    /// An upload may exceed the limits as long as it makes progress. `on_interim` receives the interim responses.
+    /// `on_overdue` is called at most once.
+    pub(crate) fn ask<'a, F: Fn(&Context<'_>, Response<()>), G: Fn()>(
         &'a mut self,
         request: &RequestHead<'_>,
         body: Option<RequestBody>,
-        begun: Instant,
-        limit: Duration,
+        HeadLimits { begun, overdue_after, timeout }: HeadLimits,
         head_bytes_max: u32,
         on_interim: F,
-    ) -> impl Future<Output = Result<Response<()>, UpstreamError>> + use<'a, F> {
+        on_overdue: G,
+    ) -> impl Future<Output = Result<Response<()>, UpstreamError>> + use<'a, F, G> {
         self.sending.begin(request, body);
-        self.limit = limit;
+        self.limit = timeout;
+        let mut limit = overdue_after.min(timeout);
         let asked_for_head = *request.method == http::Method::HEAD;
         let mut interim = 0;
         poll_fn(move |cx| {
@@ -144,7 +155,11 @@ impl Http1Connection {
                 }
                 let over = self.sending.upstreams_turn_since(begun) + limit;
                 ready!(self.head_timer.poll_until(cx, over));
-                return Poll::Ready(Err(UpstreamError::Late(limit)));
+                if limit == timeout {
+                    return Poll::Ready(Err(UpstreamError::Late(limit)));
+                }
+                on_overdue();
+                limit = timeout;
             }
         })
     }
@@ -264,7 +279,8 @@ mod tests {
         let (target, passed) =
             (PathAndQuery::from_static("/x?y"), UpstreamHeaders::Edited(headers(&[("host", "a")])));
         let request = RequestHead { method: &method, target: &target, headers: &passed };
-        connection.ask(&request, None, Instant::now(), limit, 1024, |_, _| ()).await
+        let limits = HeadLimits { begun: Instant::now(), overdue_after: limit / 2, timeout: limit };
+        connection.ask(&request, None, limits, 1024, |_, _| (), || ()).await
     }
 
     async fn body(connection: &mut Http1Connection) -> Vec<u8> {

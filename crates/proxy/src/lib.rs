@@ -45,6 +45,7 @@ mod live_rooms;
 mod loss;
 mod match_input;
 mod options;
+mod outcomes;
 mod outlier_detection;
 mod overload_response;
 mod placement;

@@ -1,5 +1,6 @@
 //! The proxy of a node: its cores, its table, its connections.
 
+mod faults;
 mod floating;
 mod publication;
 mod shutdown;
@@ -16,6 +17,7 @@ use crate::last_clients::LastClients;
 use crate::listeners::listeners;
 use crate::live_rooms::{LiveRooms, RoomTunnels};
 use crate::options::ProxyOptions;
+use crate::outcomes::OutcomeMonitor;
 use crate::rooms::RoomDirectory;
 use crate::sticky::SidTable;
 use crate::table::{RoutingTable, TableStats};
@@ -51,6 +53,7 @@ struct Inner {
     floating: Mutex<FloatingGroups>,
     admission: Arc<Admission>,
     failures: broadcast::Sender<UpstreamName>,
+    outcomes: Arc<OutcomeMonitor>,
     live: Arc<LiveRooms>,
     sids: Arc<SidTable>,
     tls: Arc<Tls>,
@@ -94,7 +97,7 @@ impl Proxy {
         let table = Arc::new(ArcSwap::from_pointee(RoutingTable::empty()));
         let (failures, _) = broadcast::channel(FAILURES_KEPT);
         let (own, live) = (Group::new(None), Arc::new(LiveRooms::default()));
-        let sids = Arc::<SidTable>::default();
+        let (sids, outcomes) = (Arc::<SidTable>::default(), Arc::<OutcomeMonitor>::default());
         let admission = Admission::new(Descriptors::now());
         let (no_more, open, stop) = (CancellationToken::new(), TaskTracker::new(), CancellationToken::new());
         let (cores, receivers) = Cores::new(count);
@@ -104,6 +107,7 @@ impl Proxy {
                 rooms: Arc::clone(&rooms),
                 table: Arc::clone(&table),
                 failures: failures.clone(),
+                monitor: Arc::clone(&outcomes),
                 live: Arc::clone(&live),
                 sids: Arc::clone(&sids),
                 tls: Arc::clone(&tls),
@@ -133,6 +137,7 @@ impl Proxy {
             floating,
             admission,
             failures,
+            outcomes,
             live,
             sids,
             tls,
@@ -182,6 +187,7 @@ impl Proxy {
 
     /// Sets the addresses of the cluster's nodes, which do not count as clients.
     pub fn set_nodes(&self, nodes: BTreeSet<IpAddr>) {
+        self.inner.outcomes.set_nodes(nodes.clone());
         self.inner.clients.set_nodes(nodes);
     }
 

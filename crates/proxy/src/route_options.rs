@@ -12,7 +12,7 @@ use twinsite_model::spec::{RouteSpec, StatusPattern};
 #[derive(Debug)]
 pub(crate) struct FailureRule {
     statuses: Vec<StatusPattern>,
-    latency: Option<Duration>,
+    pub(crate) latency: Option<Duration>,
 }
 
 impl FailureRule {
@@ -21,9 +21,9 @@ impl FailureRule {
         (!statuses.is_empty() || latency.is_some()).then_some(Self { statuses, latency })
     }
 
-    pub(crate) fn matches(&self, status: StatusCode, duration: Duration) -> bool {
+    pub(crate) fn matches(&self, status: StatusCode, waited: Duration) -> bool {
         self.statuses.iter().any(|pattern| pattern.matches(status.as_u16()))
-            || self.latency.is_some_and(|max| duration > max)
+            || self.latency.is_some_and(|max| waited > max)
     }
 }
 

@@ -7,6 +7,7 @@ pub(crate) use update::{TableStats, TableUpdate};
 
 use crate::admission::LogThrottle;
 use crate::edits::Edits;
+use crate::exchange::overdue_after;
 use crate::files::FileServer;
 use crate::loss::LossDetector;
 use crate::match_input::MatchInput;
@@ -28,7 +29,7 @@ use twinsite_model::spec::{
     RewriteSpec, RouteSpec, Scheme, Sticky, Template,
 };
 use twinsite_model::{
-    FloatingIpName, RouteName, SharedMap, SiteName, State, TicketSecret, UpstreamName, Verdict,
+    FloatingIpName, RouteName, SharedMap, SiteName, State, TicketSecret, UpstreamName, Verdict, rendezvous,
 };
 
 /// Immutable once published. A copy shares all large parts.
@@ -159,6 +160,8 @@ impl Drop for UpstreamGuard {
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) name: RouteName,
+    /// Hash of the name.
+    pub(crate) id: u64,
     pub(crate) tally: Arc<RequestStats>,
     hosts: Vec<HostPattern>,
     path: PathPattern,
@@ -186,6 +189,8 @@ pub(crate) struct Route {
     pub(crate) upgrades: Vec<String>,
     pub(crate) connect_timeout: Duration,
     pub(crate) response_timeout: Duration,
+    /// The wait after which a request without a response head counts as a failure, although it continues.
+    pub(crate) overdue_after: Duration,
     pub(crate) body_idle_timeout: Duration,
     pub(crate) tunnel_idle_timeout: Duration,
     /// Its upstreams, as an index into the table's sets.
@@ -303,6 +308,7 @@ impl Route {
     fn new(spec: &RouteSpec, set: usize, is_uneven: bool, tally: Arc<RequestStats>) -> Self {
         Self {
             name: spec.name.clone(),
+            id: rendezvous::score(spec.name.as_str(), &[]),
             tally,
             hosts: spec.hosts.iter().map(|host| HostPattern::new(host)).collect(),
             path: PathPattern::new(&spec.path, spec.normalize_path),
@@ -323,6 +329,7 @@ impl Route {
             upgrades: spec.upgrades.clone(),
             connect_timeout: spec.connect_timeout.0,
             response_timeout: spec.response_timeout.0,
+            overdue_after: overdue_after(spec.eject_latency.map(|limit| limit.0), spec.response_timeout.0),
             body_idle_timeout: spec.body_idle_timeout.0,
             tunnel_idle_timeout: spec.tunnel_idle_timeout.0,
             set,

@@ -2,12 +2,14 @@
 //! both are idle, or this node must close it.
 
 use crate::client_stream::ClientStream;
-use crate::context::{ConnectionGuard, Context, Core};
+use crate::context::ConnectionGuard;
+use crate::finish::ResponseFinalizer;
 use crate::frames::{FrameBoundary, GOING_AWAY, SERVICE_RESTART};
 use crate::group::{CloseMode, CountGuard, CounterKind, Phase, cut_off};
 use crate::http1::Http1Connection;
 use crate::http1_client_io::Http1ClientIo;
 use crate::live_rooms::{CloseReason, CloseSignal, LiveRoom};
+use crate::outcomes::TunnelClient;
 use crate::poll_on_wake::poll_on_wake;
 use crate::read_ahead::read_and;
 use crate::table::{Upstream, UpstreamGuard, UpstreamLoad};
@@ -97,6 +99,7 @@ pub(crate) struct Tunnel {
     given_up: watch::Receiver<bool>,
     _place: Rc<ConnectionGuard>,
     _as_open: CountGuard,
+    _as_served: Option<TunnelClient>,
     /// Set if the tunnel opened during a drain.
     as_late: Option<CountGuard>,
     opened: UpstreamGuard,
@@ -105,8 +108,7 @@ pub(crate) struct Tunnel {
 
 impl Tunnel {
     pub(crate) fn new(
-        core: &Core,
-        context: &Context,
+        ResponseFinalizer { core, context, outcome_key, .. }: &ResponseFinalizer,
         upstream: &Upstream,
         room: Option<RoomKey>,
         idle: Duration,
@@ -120,6 +122,7 @@ impl Tunnel {
             _place: Rc::clone(&context.place),
             as_late: context.group.is_leaving().then(|| context.group.count(CounterKind::LateTunnel)),
             _as_open: context.group.count(CounterKind::Tunnel),
+            _as_served: outcome_key.map(|key| core.outcomes.open_tunnel(key.client)),
             opened: upstream.load.open(true),
             live: room.map(|room| core.live.register(room, &upstream.name)),
         }

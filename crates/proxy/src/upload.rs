@@ -79,8 +79,7 @@ impl Upload {
 
     /// Completes once the request has waited `limit` for the upstream. An upload may take longer as long as
     /// it makes progress.
-    pub(crate) async fn response_timeout(&self, limit: Duration) {
-        let begun = Instant::now();
+    pub(crate) async fn response_timeout(&self, begun: Instant, limit: Duration) {
         loop {
             let since = self.upstreams_turn_since(begun);
             if since + limit <= Instant::now() {

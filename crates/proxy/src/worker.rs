@@ -10,6 +10,7 @@ use crate::group::{CounterKind, Group};
 use crate::listeners::BACKLOG;
 use crate::live_rooms::LiveRooms;
 use crate::options::ProxyOptions;
+use crate::outcomes::{OutcomeCounters, OutcomeMonitor};
 use crate::pool::Pool;
 use crate::retries::RetryBudget;
 use crate::rooms::RoomDirectory;
@@ -35,7 +36,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use twinsite_model::UpstreamName;
 use twinsite_model::spec::Scheme;
 
-/// Interval between sweeps of idle upstream connections.
+/// Interval between sweeps of idle upstream connections. It is also the length of a sample of outcomes.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// How long a listener pauses when the process is out of descriptors.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
@@ -46,6 +47,7 @@ pub(crate) struct WorkerConfig {
     pub(crate) rooms: Arc<dyn RoomDirectory>,
     pub(crate) table: Arc<ArcSwap<RoutingTable>>,
     pub(crate) failures: broadcast::Sender<UpstreamName>,
+    pub(crate) monitor: Arc<OutcomeMonitor>,
     pub(crate) live: Arc<LiveRooms>,
     pub(crate) sids: Arc<SidTable>,
     pub(crate) tls: Arc<Tls>,
@@ -93,6 +95,7 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         rooms,
         table,
         failures,
+        monitor,
         live,
         sids,
         tls,
@@ -125,6 +128,8 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         admission,
         table: RefCell::new(Cache::new(table)),
         failures,
+        outcomes: OutcomeCounters::new(),
+        monitor,
         answers: [class("1xx"), class("2xx"), class("3xx"), class("4xx"), class("5xx")],
         options,
     });
@@ -158,7 +163,10 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
                     }
                 });
             }
-            _ = sweeps.tick() => core.pool.sweep(core.table().limits.idle_per_upstream_max),
+            _ = sweeps.tick() => {
+                core.pool.sweep(core.table().limits.idle_per_upstream_max);
+                core.outcomes.flush(&core.monitor);
+            }
         }
     }
 }

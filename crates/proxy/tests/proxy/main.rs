@@ -17,6 +17,7 @@ mod hostile;
 mod hosts;
 mod http2;
 mod limits;
+mod outcomes;
 mod pooling;
 mod programs;
 mod rewrites;

@@ -1,0 +1,117 @@
+//! Sends a request on a connection to an upstream, and waits for the response head.
+
+use super::{Exchange, UpstreamRequest, UpstreamResponse};
+use crate::body::UpstreamBody;
+use crate::headers;
+use crate::http1::{self, HeadLimits, Http1Connection, ProtocolViolation, UpstreamError};
+use crate::pool::Http2Sender;
+use crate::table::{Route, Upstream};
+use crate::upload::RequestBody;
+use http::uri::{Authority, Parts, Scheme};
+use http::{Request, Response, Uri, Version, header};
+use std::error::Error;
+use std::io;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+impl Exchange {
+    pub(super) async fn send_http1(
+        &mut self,
+        mut connection: Box<Http1Connection>,
+        route: &Route,
+        upstream: &Upstream,
+        asked_at: Instant,
+    ) -> Result<UpstreamResponse, UpstreamError> {
+        let body = self.request.body.take();
+        let UpstreamRequest { method, target, headers, .. } = &self.request;
+        let head = http1::RequestHead { method, target, headers };
+        let this = &*self;
+        let on_interim = move |cx: &std::task::Context<'_>, response| {
+            // HTTP/1.0 has no interim responses (RFC 9110 section 15.2).
+            if this.finish.version != Version::HTTP_10 {
+                this.attached.send_interim(cx, response);
+            }
+        };
+        let limits = HeadLimits {
+            begun: asked_at,
+            overdue_after: route.overdue_after,
+            timeout: route.response_timeout,
+        };
+        let on_overdue = move || this.record_overdue(route, upstream);
+        let response = connection
+            .ask(&head, body, limits, self.table.limits.head_bytes_max, on_interim, on_overdue)
+            .await?;
+        let max = self.table.limits.idle_per_upstream_max;
+        let returning = self.finish.core.pool.returning(Arc::clone(&upstream.target), max);
+        Ok(UpstreamResponse { response, from: UpstreamBody::Http1(Some((connection, returning))) })
+    }
+
+    pub(super) async fn send_http2(
+        &mut self,
+        shared: Http2Sender,
+        route: &Route,
+        upstream: &Upstream,
+    ) -> Result<UpstreamResponse, UpstreamError> {
+        let Http2Sender { mut sender, stream } = shared;
+        let request = self.for_http2();
+        let upload = request.body().upload();
+        let unanswered = async {
+            let begun = Instant::now();
+            if route.overdue_after < route.response_timeout {
+                upload.response_timeout(begun, route.overdue_after).await;
+                self.record_overdue(route, upstream);
+            }
+            upload.response_timeout(begun, route.response_timeout).await;
+        };
+        let sent = tokio::select! {
+            biased;
+            sent = sender.try_send_request(request) => sent,
+            () = unanswered => return Err(UpstreamError::Late(route.response_timeout)),
+        };
+        let mut error = match sent {
+            Ok(response) => {
+                let (mut head, body) = response.into_parts();
+                headers::prepare_response(&mut head.headers, false);
+                return Ok(UpstreamResponse {
+                    response: Response::from_parts(head, ()),
+                    from: UpstreamBody::Http2(body, stream),
+                });
+            }
+            Err(error) => error,
+        };
+        if let Some(unsent) = error.take_message() {
+            return Err(UpstreamError::Unsent(self.request.has_body.then(|| unsent.into_body())));
+        }
+        // An error in the client's body surfaces as a stream reset.
+        if let Some(problem) = upload.fault() {
+            return Err(UpstreamError::Body(problem));
+        }
+        let error = error.into_error();
+        let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
+        if cause.is_some_and(|cause| cause.is_library() && cause.reason() == Some(h2::Reason::PROTOCOL_ERROR))
+        {
+            return Err(ProtocolViolation::Http2.into());
+        }
+        Err(UpstreamError::Lost(io::Error::other(error)))
+    }
+
+    /// Builds the HTTP/2 request, with the host in `:authority` and no connection headers (RFC 9113 sections
+    /// 8.2.2 and 8.3.1).
+    fn for_http2(&mut self) -> Request<RequestBody> {
+        let mut request = Request::new(self.request.body.take().unwrap_or_else(RequestBody::none));
+        *request.method_mut() = self.request.method.clone();
+        *request.version_mut() = Version::HTTP_2;
+        let mut headers = self.request.headers.to_map();
+        headers::strip_hop_by_hop(&mut headers);
+        let host = headers.remove(header::HOST);
+        let authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        let mut parts = Parts::default();
+        parts.scheme = Some(Scheme::HTTP);
+        // HTTP/2 needs an authority, so a request without a host gets a placeholder.
+        parts.authority = Some(authority.unwrap_or_else(|| Authority::from_static("localhost")));
+        parts.path_and_query = Some(self.request.target.clone());
+        *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
+        *request.headers_mut() = headers;
+        request
+    }
+}

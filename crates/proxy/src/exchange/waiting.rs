@@ -1,0 +1,88 @@
+//! Counts the requests that wait too long for a response head, and those that their clients abandon.
+
+use super::{Exchange, UpstreamRequest};
+use crate::outcomes::{ABANDONED_AFTER, Outcome};
+use crate::room_name::parameter;
+use crate::table::{Route, Upstream};
+use http::header;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Wait after which a request without a response head counts as unanswered, although its client stays.
+const UNANSWERED_AFTER: Duration = Duration::from_secs(10);
+/// The default of `response_timeout`.
+const USUAL_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Counts its request as abandoned if it is dropped before the exchange has ended.
+pub(super) struct AbandonGuard<'a> {
+    pub(super) exchange: &'a mut Exchange,
+    pub(super) has_ended: bool,
+}
+
+impl Drop for AbandonGuard<'_> {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.exchange.record_abandoned();
+        }
+    }
+}
+
+/// Stretches a wait for a route with a long `response_timeout`, because its operator expects slow responses.
+fn stretched(wait: Duration, response_timeout: Duration) -> Duration {
+    wait.mul_f64(response_timeout.div_duration_f64(USUAL_TIMEOUT).max(1.0))
+}
+
+/// Returns the wait after which a route's request is overdue.
+pub(crate) fn overdue_after(eject_latency: Option<Duration>, response_timeout: Duration) -> Duration {
+    eject_latency.unwrap_or_else(|| stretched(UNANSWERED_AFTER, response_timeout))
+}
+
+impl Exchange {
+    /// Returns how long the request has been waiting for the upstream. A slow upload does not count.
+    pub(super) fn waited(&self, since: Instant, now: Instant) -> Duration {
+        let upload = self.attached.counting.as_ref().and_then(|counting| counting.upload.as_ref());
+        now.saturating_duration_since(upload.map_or(since, |upload| upload.upstreams_turn_since(since)))
+    }
+
+    /// Counts the request when its limit passes, because the response may never come. The request continues.
+    #[cold]
+    pub(super) fn record_overdue(&self, route: &Route, upstream: &Upstream) {
+        if route.failure_rule.as_ref().is_some_and(|rule| rule.latency.is_some()) {
+            self.record_failure(upstream);
+            self.finish.record(Outcome::Late);
+        } else if !self.request.is_long_poll() {
+            self.finish.record(Outcome::Unanswered);
+        }
+    }
+
+    /// Counts a failure towards the ejection of the upstream, once for each attempt.
+    pub(super) fn record_failure(&self, upstream: &Upstream) {
+        if !self.has_failed.replace(true) {
+            self.finish.core.failed(upstream, &self.table.health);
+        }
+    }
+
+    #[cold]
+    fn record_abandoned(&self) {
+        let group = &self.finish.context.group;
+        let is_closed_here = group.is_leaving() || !group.holds();
+        let limit = stretched(ABANDONED_AFTER, self.table.routes[self.route].response_timeout);
+        if !is_closed_here && self.waited(self.began, Instant::now()) >= limit && !self.request.is_long_poll()
+        {
+            self.finish.record(Outcome::Unanswered);
+        }
+    }
+}
+
+impl UpstreamRequest {
+    /// Whether the request asks the upstream to wait for an event: Socket.IO's polls, event streams, and common parameters.
+    fn is_long_poll(&self) -> bool {
+        let has = |name| parameter(self.target.query().unwrap_or_default(), name).is_some();
+        let mut wants_events = false;
+        self.headers.each(|name, value| {
+            wants_events |= name == header::ACCEPT && value.as_bytes().starts_with(b"text/event-stream");
+        });
+        let is_socket_io = has("EIO") && has("sid") && !self.has_body && self.upgrade.is_none();
+        is_socket_io || wants_events || ["timeout", "wait", "watch"].into_iter().any(has)
+    }
+}

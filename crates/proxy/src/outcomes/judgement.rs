@@ -1,0 +1,204 @@
+//! Decides from the outcomes of the last seconds in which scopes clients fail. It reads no clock: each sample is a second.
+//!
+//! Shares are taken over clients, so that a client with many requests weighs no more than another.
+
+use super::{Outcome, OutcomeCounts, OutcomeSample, OutcomeScope};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::{IpAddr, Ipv6Addr};
+
+/// Number of seconds that are judged.
+const WINDOW: usize = 15;
+/// Number of the newest seconds that show a recovery.
+const RECENT: usize = 5;
+/// A fault needs failures in this many different seconds.
+const FAILED_SECONDS_MIN: u32 = 5;
+/// Shortest time from the first to the last failure of a fault. A restart or a failover takes less.
+const SPAN_MIN: u32 = 10;
+/// A fault begins if one in this many clients fails, each in one in this many requests.
+const FAULT_SHARE: usize = 3;
+/// The same number for the end of a fault.
+const RECOVERY_SHARE: usize = 6;
+/// Unanswered requests are failures only if they outnumber the responses by this factor. Otherwise they are long polls.
+const SILENCE_FACTOR: u32 = 4;
+/// A route with this many responses in a window, and no unanswered request, is not meant for long polls.
+const PROMPT_RESPONSES_MIN: u32 = 10;
+
+/// A scope in which clients fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct FailingScope {
+    pub(super) scope: OutcomeScope,
+    /// The most frequent failure when the fault began.
+    pub(super) cause: Outcome,
+}
+
+/// The outcomes of the last seconds, and the faults that they show.
+#[derive(Debug, Default)]
+pub(super) struct OutcomeJudge {
+    /// The newest sample comes first.
+    seconds: VecDeque<OutcomeSample>,
+    /// The oldest fault comes first.
+    failing: Vec<FailingScope>,
+    /// The scopes that have been seen to answer every request.
+    prompt: BTreeSet<OutcomeScope>,
+}
+
+/// The outcomes of one client in one scope.
+#[derive(Debug, Default)]
+struct ClientHistory {
+    window: OutcomeCounts,
+    recent: OutcomeCounts,
+    /// Bit `n` is set if a request failed `n` seconds ago.
+    failed_seconds: u32,
+}
+
+type Clients = BTreeMap<IpAddr, ClientHistory>;
+
+impl OutcomeJudge {
+    /// Forgets the scopes of removed routes and upstreams.
+    pub(super) fn retain(&mut self, exists: impl Fn(OutcomeScope) -> bool) {
+        self.prompt.retain(|scope| exists(*scope));
+        self.failing.retain(|fault| exists(fault.scope));
+        self.seconds.iter_mut().for_each(|sample| sample.retain(|(key, _)| exists(key.scope)));
+    }
+
+    /// Adds the next second, and returns the oldest fault that lasts.
+    pub(super) fn advance(&mut self, sample: OutcomeSample) -> Option<FailingScope> {
+        self.seconds.truncate(WINDOW - 1);
+        self.seconds.push_front(sample);
+        let silent = self.silent_scopes();
+        let scopes = self.histories(&silent);
+        let has_ended = |fault: &mut FailingScope| {
+            scopes
+                .get(&fault.scope)
+                .is_none_or(|clients| total(clients).failures() == 0 || has_recovered(clients))
+        };
+        for ended in self.failing.extract_if(.., has_ended) {
+            // Old failures must not begin the fault again.
+            for sample in &mut self.seconds {
+                sample.retain(|(key, counts)| key.scope != ended.scope || counts.failures() == 0);
+            }
+        }
+        let served = served_clients(&scopes);
+        for (scope, clients) in &scopes {
+            let is_new = || self.failing.iter().all(|fault| fault.scope != *scope);
+            if is_failing(*scope, clients, &served) && !has_recovered(clients) && is_new() {
+                let counts = total(clients);
+                let cause = Outcome::FAILURES.into_iter().max_by_key(|outcome| counts[*outcome]);
+                self.failing.extend(cause.map(|cause| FailingScope { scope: *scope, cause }));
+            }
+        }
+        self.failing.first().copied()
+    }
+
+    /// Returns the scopes whose unanswered requests are failures, and learns which scopes are prompt.
+    ///
+    /// A route for long polls may never respond. It is silent only if its upstream is silent on all routes together.
+    fn silent_scopes(&mut self) -> BTreeSet<OutcomeScope> {
+        let upstream_of = |scope: &OutcomeScope| match scope {
+            OutcomeScope::Requests { upstream, .. } => *upstream,
+            OutcomeScope::Handshakes | OutcomeScope::Tunnels => None,
+        };
+        let mut scopes = BTreeMap::<_, OutcomeCounts>::new();
+        for (key, counts) in self.seconds.iter().flatten() {
+            *scopes.entry(key.scope).or_default() += *counts;
+        }
+        let mut upstreams = BTreeMap::<_, OutcomeCounts>::new();
+        for (scope, counts) in &scopes {
+            *upstreams.entry(upstream_of(scope)).or_default() += *counts;
+            if counts.responses() >= PROMPT_RESPONSES_MIN && counts[Outcome::Unanswered] == 0 {
+                self.prompt.insert(*scope);
+            }
+        }
+        let is_silent =
+            |counts: &OutcomeCounts| counts[Outcome::Unanswered] / SILENCE_FACTOR >= counts.responses();
+        scopes.retain(|scope, counts| {
+            is_silent(counts) && (self.prompt.contains(scope) || is_silent(&upstreams[&upstream_of(scope)]))
+        });
+        scopes.into_keys().collect()
+    }
+
+    fn histories(&self, silent: &BTreeSet<OutcomeScope>) -> BTreeMap<OutcomeScope, Clients> {
+        let mut scopes = BTreeMap::<_, Clients>::new();
+        for (age, sample) in self.seconds.iter().enumerate() {
+            for (key, mut counts) in sample.iter().copied() {
+                if !silent.contains(&key.scope) {
+                    counts[Outcome::Unanswered] = 0;
+                }
+                let history = scopes.entry(key.scope).or_default().entry(identity(key.client)).or_default();
+                history.window += counts;
+                if age < RECENT {
+                    history.recent += counts;
+                }
+                history.failed_seconds |= u32::from(counts.failures() > 0) << age;
+            }
+        }
+        scopes
+    }
+}
+
+/// Returns the address that stands for a client. An IPv6 host can use all addresses of its /64.
+fn identity(client: IpAddr) -> IpAddr {
+    match client {
+        IpAddr::V4(_) => client,
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+    }
+}
+
+fn total(clients: &Clients) -> OutcomeCounts {
+    let mut sum = OutcomeCounts::default();
+    for history in clients.values() {
+        sum += history.window;
+    }
+    sum
+}
+
+/// Whether at least one in `share` outcomes is a failure.
+fn fails(counts: OutcomeCounts, share: usize) -> bool {
+    let failures = counts.failures() as usize;
+    failures > 0 && failures * share >= failures + counts[Outcome::Served] as usize
+}
+
+fn is_served(counts: OutcomeCounts, share: usize) -> bool {
+    counts[Outcome::Served] > 0 && !fails(counts, share)
+}
+
+/// Returns the clients that this node serves on any route or tunnel.
+fn served_clients(scopes: &BTreeMap<OutcomeScope, Clients>) -> BTreeSet<IpAddr> {
+    let clients =
+        scopes.iter().filter(|(scope, _)| **scope != OutcomeScope::Handshakes).flat_map(|(_, all)| all);
+    clients.filter(|(_, history)| is_served(history.window, FAULT_SHARE)).map(|(client, _)| *client).collect()
+}
+
+/// Whether a high share of a scope's clients has been failing for a while.
+fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>) -> bool {
+    let mut failing: Vec<_> =
+        clients.iter().filter(|(_, history)| fails(history.window, FAULT_SHARE)).collect();
+    failing.sort_by_key(|(_, history)| history.failed_seconds.count_ones());
+    let Some((worst, _)) = failing.last().copied() else { return false };
+    let mut others = clients.values().filter(|history| is_served(history.window, FAULT_SHARE)).count();
+    if scope == OutcomeScope::Handshakes {
+        // A client on an older connection has completed its handshake too.
+        others += served.iter().filter(|client| !clients.contains_key(client)).count();
+    }
+    if failing.len() * FAULT_SHARE < failing.len() + others {
+        return false;
+    }
+    // One client may fail on purpose. While another is served, the remaining clients must show the fault.
+    if others > 0 || served.iter().any(|client| client != worst) {
+        failing.pop();
+    }
+    let seconds = failing.iter().fold(0, |seconds, (_, history)| seconds | history.failed_seconds);
+    seconds.count_ones() >= FAILED_SECONDS_MIN && seconds.ilog2() - seconds.trailing_zeros() >= SPAN_MIN
+}
+
+/// Whether a scope serves clients again, apart from one client or a small share.
+fn has_recovered(clients: &Clients) -> bool {
+    let count = |test: fn(OutcomeCounts, usize) -> bool| {
+        clients.values().filter(|history| test(history.recent, RECOVERY_SHARE)).count()
+    };
+    let (served, failing) = (count(is_served), count(fails));
+    served > 0 && (failing <= 1 || failing * RECOVERY_SHARE < failing + served)
+}
+
+#[cfg(test)]
+mod tests;

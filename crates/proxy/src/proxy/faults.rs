@@ -1,0 +1,21 @@
+//! The faults that real traffic shows on this node. None of them changes a verdict, an address or a room.
+
+use super::Proxy;
+use std::collections::BTreeSet;
+use twinsite_model::UpstreamName;
+
+impl Proxy {
+    /// Judges the outcomes of recent requests. Returns one line with cause and remedy while a high share of clients fails.
+    /// Call it once a second.
+    pub fn review_requests(&self) -> Option<String> {
+        self.inner.outcomes.review(&self.inner.table.load())
+    }
+
+    /// Returns the upstreams that this node avoids at present, because its requests to them failed.
+    pub fn ejected(&self) -> BTreeSet<UpstreamName> {
+        let table = self.inner.table.load();
+        let upstreams =
+            table.upstreams.iter().filter(|it| table.ejects() && it.load.outlier_detector.is_ejected());
+        upstreams.map(|upstream| upstream.name.clone()).collect()
+    }
+}
