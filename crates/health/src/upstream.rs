@@ -2,7 +2,7 @@
 
 use crate::check::{Checker, Failure, FailureKind};
 use crate::rise_fall::RiseFallCounter;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -18,6 +18,8 @@ use twinsite_model::{SharedMap, UpstreamName};
 const DOUBT_FACTOR: u32 = 4;
 /// Maximum length of a published detail, in bytes.
 const DETAIL_BYTES_MAX: usize = 160;
+/// Beginning of the detail of an upstream that this node has ejected.
+const EJECTED: &str = "ejected for failed requests; ";
 /// Maximum number of concurrent probes. Each takes a descriptor from the proxy's clients.
 const CONCURRENT_MAX: usize = 1_024;
 /// Longest time between the first probes of two new upstreams. A few upstreams thus get their status immediately.
@@ -73,6 +75,13 @@ struct ProberState {
     /// Number of targets.
     targets: AtomicUsize,
     slots: Semaphore,
+    ejected: Mutex<BTreeSet<UpstreamName>>,
+}
+
+impl ProberState {
+    fn ejected(&self) -> MutexGuard<'_, BTreeSet<UpstreamName>> {
+        self.ejected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 struct ProbeHandle {
@@ -89,6 +98,7 @@ impl UpstreamProbes {
             opinions: watch::Sender::default(),
             targets: AtomicUsize::new(0),
             slots: Semaphore::new(CONCURRENT_MAX),
+            ejected: Mutex::default(),
         };
         Self {
             connector: Arc::new(Connector::new(dial)),
@@ -148,6 +158,22 @@ impl UpstreamProbes {
         if let Some(probe) = self.running().get(name) {
             probe.suspect.notify_one();
         }
+    }
+
+    /// Marks the details of the upstreams that this node has ejected. Their health stays as the probes find it,
+    /// because any client can cause an ejection.
+    pub fn show_ejected(&self, ejected: BTreeSet<UpstreamName>) {
+        let mut known = self.shared.ejected();
+        self.shared.opinions.send_if_modified(|opinions| {
+            for name in known.symmetric_difference(&ejected) {
+                if let Some(mut opinion) = opinions.get(name).cloned() {
+                    opinion.detail = with_ejection(&opinion.detail, ejected.contains(name));
+                    opinions.insert(name.clone(), opinion);
+                }
+            }
+            *known != ejected
+        });
+        *known = ejected;
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<UpstreamName, ProbeHandle>> {
@@ -217,7 +243,7 @@ impl Probe {
     }
 
     /// Publishes the newest result. `changed` is true if the result changed `healthy`.
-    fn publish(&self, opinion: HealthStatus, changed: bool) {
+    fn publish(&self, mut opinion: HealthStatus, changed: bool) {
         if changed {
             if opinion.healthy {
                 tracing::info!(upstream = %self.name, "upstream passes its probes");
@@ -225,6 +251,8 @@ impl Probe {
                 tracing::warn!(upstream = %self.name, detail = %opinion.detail, "upstream fails its probes");
             }
         }
+        let ejected = self.shared.ejected();
+        opinion.detail = with_ejection(&opinion.detail, ejected.contains(&self.name));
         self.shared.opinions.send_if_modified(|opinions| {
             if self.stop.is_cancelled() {
                 return false; // its status may have been removed already
@@ -241,10 +269,16 @@ impl Probe {
 /// Describes a result, and marks it if it contradicts the status.
 fn detail(healthy: bool, outcome: &Result<(), Failure>) -> String {
     let mark = if healthy == outcome.is_ok() { "" } else { "last probe: " };
-    let mut detail = match outcome {
+    match outcome {
         Ok(()) => format!("{mark}answers"),
         Err(failure) => format!("{mark}{failure}"),
-    };
+    }
+}
+
+/// Adds or removes the mark of an ejection, and limits the length.
+fn with_ejection(detail: &str, is_ejected: bool) -> String {
+    let mark = if is_ejected { EJECTED } else { "" };
+    let mut detail = format!("{mark}{}", detail.strip_prefix(EJECTED).unwrap_or(detail));
     detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
     detail
 }

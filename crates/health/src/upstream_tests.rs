@@ -316,3 +316,25 @@ async fn first_probes_are_spread_over_the_interval() {
         assert!(status.probed_at >= began + Duration::from_millis(2) * place, "probe {place} was early");
     }
 }
+
+#[tokio::test]
+async fn failed_requests_and_an_ejection_change_only_the_detail() {
+    let server = Server::start(|_| answer("200 OK", "", "")).await;
+    let probes = UpstreamProbes::start(DialMap::default(), 1);
+    let mut health = quick();
+    health.timeout.0 = Duration::from_secs(10);
+    probes.configure(&health, vec![target(&server.address)]);
+    first_opinion(&probes).await;
+    probes.show_ejected([name()].into());
+    while server.heads().len() < 20 {
+        let opinion = first_opinion(&probes).await;
+        assert_eq!(
+            (opinion.healthy, opinion.gone, &*opinion.detail),
+            (true, false, "ejected for failed requests; answers")
+        );
+        probes.suspect(&name());
+        sleep(Duration::from_millis(1)).await;
+    }
+    probes.show_ejected(BTreeSet::new());
+    assert_eq!(first_opinion(&probes).await.detail, "answers");
+}
