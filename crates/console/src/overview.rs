@@ -74,6 +74,17 @@ impl Severity {
     }
 }
 
+impl From<v1::Severity> for Severity {
+    fn from(severity: v1::Severity) -> Self {
+        match severity {
+            v1::Severity::Good => Self::Good,
+            v1::Severity::Unspecified | v1::Severity::Unknown => Self::Unknown,
+            v1::Severity::Warning => Self::Warning,
+            v1::Severity::Critical => Self::Critical,
+        }
+    }
+}
+
 /// The state of a cluster at one moment.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Overview {
@@ -183,7 +194,7 @@ impl Overview {
             is_reachable: true,
             revision: sources.state.revision,
             now_ms,
-            headline: headline(&sources, &addresses, &problems),
+            headline: headline(&sources),
             quorum: sources.quorum(),
             is_paused: sources.state.pause.is_some(),
             addresses,
@@ -199,27 +210,12 @@ impl Overview {
     }
 }
 
-fn headline(sources: &Sources<'_>, addresses: &[AddressSummary], problems: &[Problem]) -> Fact {
-    let worst = addresses.iter().max_by_key(|address| address.served.severity);
-    let worst_problem = problems.first();
-    if !sources.newest.has_quorum {
-        Severity::Critical.of("No quorum: the cluster cannot fail over")
-    } else if let Some((address, moving)) = addresses.iter().find_map(|it| Some((it, it.moving.as_ref()?))) {
-        Severity::Warning.of(format!("{} is moving to {moving}", address.name))
-    } else if let Some(address) = worst.filter(|address| address.served.severity == Severity::Critical) {
-        Severity::Critical.of(format!("{} is not served", address.name))
-    } else if let Some(problem) = worst_problem.filter(|problem| problem.severity == Severity::Critical) {
-        Severity::Critical.of(&problem.title)
-    } else if worst.is_some_and(|address| address.served.severity != Severity::Good) {
-        Severity::Unknown.of("No external probe confirms the service now")
-    } else if addresses.iter().any(|address| address.failover.severity != Severity::Good) {
-        Severity::Warning.of("Served, but a failover is not possible now")
-    } else if worst_problem.is_some() {
-        Severity::Warning.of(format!("Served, with {}", counted(problems.len(), "problem")))
-    } else if addresses.is_empty() {
-        Severity::Good.of("The cluster is healthy")
-    } else {
-        Severity::Good.of("Served, and ready to fail over")
+/// Returns the headline of the leader. Without one, any node knows whether there is a quorum.
+fn headline(sources: &Sources<'_>) -> Fact {
+    let of_follower = || sources.newest.health.as_ref().filter(|_| !sources.newest.has_quorum);
+    match sources.leader_health().or_else(of_follower).and_then(|health| health.headline.as_ref()) {
+        Some(headline) => Severity::from(headline.severity()).of(&headline.text),
+        None => Severity::Unknown.of("No leader confirms the service now"),
     }
 }
 

@@ -119,7 +119,10 @@ fn announced_text(upstreams: &[v1::UpstreamState]) -> String {
         let what = match (announced_ip.as_str(), expected_ip.as_str()) {
             ("", expected) if upstream.invalid_announcement.is_some() => {
                 let expected = if expected.is_empty() { "an address" } else { expected };
-                format!("{}, and SHOULD BE {expected}", crate::commands::status::announcement(upstream))
+                format!(
+                    "{}, and SHOULD BE {expected}",
+                    crate::commands::upstream_text::announcement(upstream)
+                )
             }
             ("", _) => "unknown: the instance does not report it".to_owned(),
             (announced, expected) => {

@@ -61,6 +61,7 @@ mod status;
 pub mod tools;
 mod top;
 pub mod tree;
+mod upstream_text;
 mod upstreams;
 
 use crate::bootstrap::ClusterFolder;

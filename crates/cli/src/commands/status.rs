@@ -4,6 +4,7 @@ use super::arguments::StatusArguments;
 use super::connect::{connect, is_out_of_reach};
 use super::live_drill_text;
 use super::quorum::{NodeSurvey, ask};
+use super::upstream_text::{announcement, upstream_json, upstreams_text};
 use crate::error::{CliError, Exit};
 use crate::{format, output};
 use serde_json::{Value, json};
@@ -13,6 +14,10 @@ use twinsite_api::{Client, WatchMessage, v1};
 
 /// Debounce interval: changes within this time cause one redraw.
 const SETTLE: Duration = Duration::from_millis(100);
+
+/// The note for an address that no node probes through a router.
+pub(super) const SEGMENT_ONLY: &str = "no node probes it from beyond the router, so a fault there can stay unseen; \
+                                       put the witness there, or set the floating IP's `probe_target`";
 
 /// `twinsite status`.
 pub(super) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
@@ -92,6 +97,15 @@ impl StatusSnapshot {
     fn json(&self) -> Value {
         json!({
             "cluster": self.state.cluster,
+            "headline": self.health.headline.as_ref().map(|headline| json!({
+                "severity": severity_name(headline.severity()),
+                "text": headline.text,
+            })),
+            "alarms": self.health.alarms.iter().map(|alarm| json!({
+                "name": alarm.name,
+                "severity": severity_name(alarm.severity()),
+                "title": alarm.title,
+            })).collect::<Vec<_>>(),
             "revision": self.answer.revision,
             "generation": self.state.generation,
             "leader": (!self.health.leader_name.is_empty()).then_some(&self.health.leader_name),
@@ -134,7 +148,10 @@ impl StatusSnapshot {
                 "node": probe.node.map(|_| &probe.node_name),
                 "token": probe.token.as_ref().map(|token| format::token(Some(token))),
                 "silent": (!probe.silent.is_empty()).then_some(&probe.silent),
+                "beyond_router": probe.beyond_router,
+                "lossy": probe.lossy,
             })).collect::<Vec<_>>(),
+            "segment_only": truth.segment_only,
             "provider": truth.provider.iter().map(provider_json).collect::<Vec<_>>(),
             "unable": truth.unable.iter().map(|unable| json!({
                 "node": unable.node_name,
@@ -217,6 +234,13 @@ impl StatusSnapshot {
             "cluster {}, revision {}; {leader} leads{tolerates}\n",
             self.state.cluster, self.answer.revision
         ));
+        if let Some(headline) = &self.health.headline {
+            let severity = severity_name(headline.severity()).to_uppercase();
+            text.push_str(&format!("{severity}: {}\n", twinsite_text::one_line(&headline.text)));
+        }
+        for alarm in &self.health.alarms {
+            text.push_str(&format!("  ALARM      {}\n", twinsite_text::one_line(&alarm.title)));
+        }
         for line in &self.certificates {
             text.push_str(&format!("{line}\n"));
         }
@@ -287,6 +311,9 @@ impl StatusSnapshot {
         }
         let seen = seen.into_iter().map(|(what, by)| format!("{what}, seen by {}", by.join(" ")));
         text.push_str(&format!("  outside    {}\n", list(seen.collect(), unknown)));
+        if truth.segment_only {
+            text.push_str(&format!("  note       {SEGMENT_ONLY}\n"));
+        }
         text.push_str(&provider_text(&truth.provider));
         for unable in &truth.unable {
             text.push_str(&format!("  UNABLE     {} could not serve it: {}\n", unable.node_name, unable.why));
@@ -361,7 +388,9 @@ impl StatusSnapshot {
             answered.map(|probe| format!("{} got a response from {}", probe.asked_by, probe.node_name));
         let silent = truth.outside.iter().filter(|probe| probe.node.is_none() && agreed.is_some());
         let silent = silent.map(|probe| format!("{} got no answer: {}", probe.asked_by, probe.silent));
-        held.chain(answered).chain(silent).collect()
+        let lossy = truth.outside.iter().filter(|probe| probe.lossy);
+        let lossy = lossy.map(|probe| format!("many large probes of {} fail", probe.asked_by));
+        held.chain(answered).chain(silent).chain(lossy).collect()
     }
 
     /// Lists the instances whose announced address differs from the one expected for the current owners.
@@ -396,6 +425,15 @@ impl StatusSnapshot {
     }
 }
 
+const fn severity_name(severity: v1::Severity) -> &'static str {
+    match severity {
+        v1::Severity::Good => "good",
+        v1::Severity::Unspecified | v1::Severity::Unknown => "unknown",
+        v1::Severity::Warning => "warning",
+        v1::Severity::Critical => "critical",
+    }
+}
+
 /// Formats the newest routing, and the nodes that failed to move the address.
 fn provider_text(sights: &[v1::ProviderSight]) -> String {
     let mut text = String::new();
@@ -425,78 +463,9 @@ fn provider_json(sight: &v1::ProviderSight) -> Value {
     })
 }
 
-/// Announced address as the instance reports it; empty if unknown.
-pub(super) fn announcement(upstream: &v1::UpstreamState) -> String {
-    match upstream.invalid_announcement.as_deref() {
-        None => upstream.announced_ip.clone(),
-        Some("") => "nothing".to_owned(),
-        Some(text) => format!("`{text}`, which is no address"),
-    }
-}
-
-/// Formats the upstreams with their verdicts and the evidence.
-pub(super) fn upstreams_text(upstreams: &[v1::UpstreamState]) -> String {
-    let mut table =
-        output::table(&["UPSTREAM", "SITE", "ADDRESS", "VERDICT", "FOR", "ANNOUNCES", "EVIDENCE"]);
-    for upstream in upstreams {
-        let verdict = format::verdict(upstream.verdict());
-        let since = format::ago(upstream.since_ms);
-        // Without the leader, the evidence is that of the last change of the verdict.
-        let age =
-            upstream.evidence_age_ms.map_or_else(|| since.clone(), |age| format!("{}s", age.div_ceil(1_000)));
-        let evidence = if upstream.evidence.is_empty() {
-            String::new()
-        } else {
-            format!("{} [{age} ago]", group_evidence(&upstream.evidence))
-        };
-        table.add_row([
-            &*upstream.name,
-            &upstream.site,
-            &upstream.address,
-            verdict,
-            &since,
-            &announcement(upstream),
-            &evidence,
-        ]);
-    }
-    table.to_string()
-}
-
-/// Groups the observers by their result: `good (answers): gra-1 gra-2`. Lines in another format are kept.
-fn group_evidence(evidence: &[String]) -> String {
-    let mut opinions: Vec<(&str, Vec<&str>)> = Vec::new();
-    for line in evidence {
-        let (who, opinion) = line.split_once(": ").unwrap_or(("", line));
-        match opinions.iter_mut().find(|(known, _)| *known == opinion) {
-            Some((_, observers)) => observers.push(who),
-            None => opinions.push((opinion, vec![who])),
-        }
-    }
-    let texts = opinions.iter().map(|(opinion, observers)| format!("{opinion}: {}", observers.join(" ")));
-    texts.collect::<Vec<_>>().join("; ")
-}
-
-/// Formats an upstream as JSON.
-pub(super) fn upstream_json(upstream: &v1::UpstreamState) -> Value {
-    json!({
-        "name": upstream.name,
-        "site": upstream.site,
-        "address": upstream.address,
-        "verdict": format::verdict(upstream.verdict()),
-        "since_ms": upstream.since_ms,
-        "evidence": upstream.evidence,
-        "evidence_age_ms": upstream.evidence_age_ms,
-        "invalid_announcement": upstream.invalid_announcement,
-        "drain": upstream.drain.is_some(),
-        "announced": (!upstream.announced_ip.is_empty()).then_some(&upstream.announced_ip),
-        "announced_since_ms": (upstream.announced_since_ms > 0).then_some(upstream.announced_since_ms),
-        "should_announce": (!upstream.expected_ip.is_empty()).then_some(&upstream.expected_ip),
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use crate::commands::status::{group_evidence, provider_text};
+    use crate::commands::status::provider_text;
     use twinsite_api::v1::ProviderSight;
 
     #[test]
@@ -521,13 +490,5 @@ mod tests {
             "  provider   routes it to gra-1, seen by wit-1 12 s ago\n  PROVIDER   sbg-1 could not move it: the key has ended\n"
         );
         assert_eq!(provider_text(&[]), "");
-    }
-
-    #[test]
-    fn identical_evidence_is_grouped() {
-        let evidence =
-            ["gra-1: good (answers)", "gra-2: bad (503)", "sbg-1: good (answers)"].map(str::to_owned);
-        assert_eq!(group_evidence(&evidence), "good (answers): gra-1 sbg-1; bad (503): gra-2");
-        assert_eq!(group_evidence(&[]), "");
     }
 }

@@ -4,7 +4,7 @@ use super::connect::connect;
 use super::maintenance_arguments::{DrainArguments, UpstreamCommand};
 use super::outcome::done;
 use super::quorum::read;
-use super::status::{upstream_json, upstreams_text};
+use super::upstream_text::{upstream_json, upstreams_text};
 use crate::error::{CliError, Exit};
 use crate::output;
 use serde_json::Value;

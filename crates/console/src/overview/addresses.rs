@@ -55,6 +55,11 @@ fn served(sources: &Sources<'_>, ip: &v1::FloatingIpState) -> Fact {
     let truth = health.truths.iter().find(|truth| truth.floating_ip == ip.name);
     let probes = truth.map_or(&[][..], |truth| &truth.outside);
     let owner = ip.owner.as_ref().map(|owner| owner.node);
+    if let Some(unable) =
+        truth.and_then(|truth| truth.unable.iter().find(|unable| Some(unable.node) == owner))
+    {
+        return Severity::Critical.of(format!("No: {}", unable.why));
+    }
     let reached = probes.iter().filter(|probe| probe.node.is_some() && probe.node == owner).count();
     let Some(miss) = probes.iter().find(|probe| probe.node.is_none() || probe.node != owner) else {
         return match (reached, owner) {

@@ -4,16 +4,6 @@ use super::{Observations, Severity, Sources, duration};
 use serde::Serialize;
 use twinsite_api::v1;
 
-/// Alarms that users notice.
-const CRITICAL_ALARMS: [&str; 7] = [
-    "not-served",
-    "not-verified",
-    "failover-pending",
-    "address-conflict",
-    "drift",
-    "media-lost",
-    "redis-missing",
-];
 /// Maximum number of names in one line.
 const NAMES_MAX: usize = 5;
 
@@ -107,8 +97,7 @@ pub(super) fn all(sources: &Sources<'_>) -> Vec<Problem> {
 }
 
 fn of_alarm(alarm: &v1::Alarm, state: &v1::State) -> Problem {
-    let severity =
-        if CRITICAL_ALARMS.contains(&alarm.name.as_str()) { Severity::Critical } else { Severity::Warning };
+    let severity = Severity::from(alarm.severity()).max(Severity::Warning);
     let action = match alarm.name.as_str() {
         "breaker-open" => Some(Repair::ResetBreaker),
         "not-served" if state.pause.is_some() => Some(Repair::Resume),

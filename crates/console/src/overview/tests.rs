@@ -31,6 +31,10 @@ fn view(node: u64, leader: u64, term: u64) -> NodeView {
         leader: Some(leader),
         term,
         hears: vec![1, 2, 3],
+        headline: Some(v1::Headline {
+            severity: v1::Severity::Good.into(),
+            text: "Served, and ready to fail over".to_owned(),
+        }),
         truths: vec![v1::FloatingIpTruth {
             floating_ip: "public".to_owned(),
             outside: vec![probe],
@@ -78,7 +82,16 @@ fn a_replaced_leader_is_not_believed() {
 fn silent_probes_outrank_a_healthy_owner() {
     let mut leader = view(2, 2, 1);
     leader.response.health.as_mut().unwrap().truths[0].outside[0].node = None;
-    assert_eq!(overview([Ok(leader)]).headline, Severity::Critical.of("public is not served"));
+    assert_eq!(overview([Ok(leader)]).addresses[0].served.severity, Severity::Critical);
+}
+
+#[test]
+fn a_broken_owner_is_not_shown_as_serving() {
+    let mut leader = view(2, 2, 1);
+    let unable =
+        v1::UnableNode { node: 1, why: "eth0 has no carrier".to_owned(), ..v1::UnableNode::default() };
+    leader.response.health.as_mut().unwrap().truths[0].unable.push(unable);
+    assert_eq!(overview([Ok(leader)]).addresses[0].served, Severity::Critical.of("No: eth0 has no carrier"));
 }
 
 #[test]
