@@ -8,7 +8,7 @@ use crate::view::View;
 use crate::{alarms, explain};
 use std::collections::BTreeSet;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{DisabledRule, DisabledRules, FloatingIpName, NodeId};
+use twinsite_model::{FloatingIpName, NodeId};
 
 /// The leader's summary of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,9 +112,6 @@ fn service(view: &View<'_>, ip: &FloatingIpSpec) -> OutsideResult {
     let Some(owner) = view.owner(&ip.name) else { return OutsideResult::Fails(Symptom::Silence) };
     if legs::broken(view, ip, owner.node).iter().any(|leg| !leg.evidence.is_partial()) {
         return OutsideResult::Fails(Symptom::Silence);
-    }
-    if DisabledRules::for_thread().has(DisabledRule::GreenWithoutOutsideView) {
-        return OutsideResult::Reached;
     }
     reachability::outside_result(view, ip)
 }

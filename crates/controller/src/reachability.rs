@@ -258,12 +258,14 @@ pub(crate) fn outside_result(view: &View<'_>, ip: &FloatingIpSpec) -> OutsideRes
     let sees_owner = |observer: &Observer<'_>| {
         observer.seen.outside.as_ref().and_then(OutsideView::token) == Some(owner.token)
     };
-    if has_quality(PathQuality::Lossy) && !has_quality(PathQuality::Good) {
+    // An observer beyond the router that has never reached the address raises no alarm, but leaves a doubt.
+    let is_doubted = !all.iter().any(|it| it.is_far() && sees_owner(it))
+        && all.iter().any(|it| it.is_far() && !is_only_blocked(it));
+    if DisabledRules::for_thread().has(DisabledRule::GreenWithoutOutsideView) {
+        OutsideResult::Reached
+    } else if has_quality(PathQuality::Lossy) && !has_quality(PathQuality::Good) {
         OutsideResult::Fails(Symptom::Loss)
-    } else if far.iter().any(sees_owner)
-        || (all.is_empty() && has_clients(None))
-        || (all.iter().any(sees_owner) && far.iter().all(is_only_blocked))
-    {
+    } else if (all.iter().any(sees_owner) && !is_doubted) || (all.is_empty() && has_clients(None)) {
         OutsideResult::Reached
     } else if !far.is_empty() && far.iter().all(|observer| observer.is_silent()) {
         OutsideResult::Fails(Symptom::Silence)

@@ -1,5 +1,6 @@
 //! The in-memory cluster with a clock and faults: nodes report and renew as time passes in steps.
 
+use crate::network::Network;
 use crate::redis::Servers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -106,6 +107,8 @@ pub(crate) struct Cluster {
     pub(crate) provider: Provider,
     /// The servers of the managed Redis.
     pub(crate) redis: Servers,
+    /// Partial failures, and the places from which the nodes probe.
+    pub(crate) network: Network,
     /// The emitted notices.
     pub(crate) notices: Vec<Notice>,
     /// The proposed commands, in order.
@@ -177,6 +180,7 @@ impl Cluster {
             lets_go: true,
             provider: Provider { serves: true, ..Provider::default() },
             redis: Servers::default(),
+            network: Network::default(),
             notices: Vec::new(),
             proposed: Vec::new(),
             granted_at: Duration::ZERO,
@@ -376,6 +380,7 @@ impl Cluster {
         if spec.node(node).unwrap().kind.serves() && !spec.redis.servers.is_empty() {
             report.redis = self.redis.as_seen(node, &self.core.state);
         }
+        self.network.observe(&self.core.state, &mut report);
         report
     }
 

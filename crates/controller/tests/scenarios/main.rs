@@ -12,6 +12,8 @@ mod leader_change;
 mod lease_rules;
 mod maintenance;
 mod manual_moves;
+mod network;
+mod partial_failures;
 mod placement;
 mod provider_calls;
 mod redis;
