@@ -20,6 +20,7 @@ mod membership_reconciler;
 mod move_spans;
 mod notices;
 mod owner_watches;
+mod path_probes;
 mod peer_requests;
 mod peers;
 mod ping;
@@ -48,6 +49,9 @@ pub use floating_ip_supervisor::{FloatingIpHandles, NodeContext};
 pub use lease_task::{AssignedDriver, FloatingIpDriver};
 pub use machine::{NodeRuntime, set_urgent_runtime, urgent_runtime};
 pub use membership_reconciler::{BootstrapInput, MembershipReconciler};
+pub use path_probes::{
+    PATH_CHECK_INTERVAL, PATH_PROBE_INTERVAL, PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSize, probe_path,
+};
 pub use peer_requests::PeerRequestHandler;
 pub use peers::{PeerRpc, ReleaseAck, ReportAck};
 pub use ping::ping_peers;

@@ -11,6 +11,7 @@
 mod clock;
 mod connection;
 pub mod guardian;
+mod host_networks;
 mod listen;
 mod loopback;
 mod netlink;
@@ -20,6 +21,7 @@ pub mod routed;
 
 pub use clock::{Lease, boot_now};
 pub use connection::ConnectionTuple;
+pub use host_networks::{host_networks, public_addresses};
 pub use loopback::{Loopback, address_is_free};
 #[doc(hidden)]
 pub use netlink::Layer;

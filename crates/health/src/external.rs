@@ -25,7 +25,7 @@ const TIME_PER_ADDRESS: Duration = Duration::from_millis(20);
 /// Minimum time between the probes of two responding addresses. It delays the last step of 100 moves by up to a second.
 const GAP: Duration = Duration::from_millis(10);
 /// The page at which every node identifies itself.
-const WHO_PATH: &str = "/.well-known/twinsite";
+pub(crate) const WHO_PATH: &str = "/.well-known/twinsite";
 
 /// The result of probing a floating IP.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -104,6 +104,12 @@ impl Admission {
         self.connections.load(Ordering::Relaxed) > max - max / 8
     }
 
+    /// Whether nearly all permits for HTTP/2 requests are taken.
+    pub(crate) fn has_few_streams_left(&self) -> bool {
+        let max = self.max.load(Ordering::Relaxed);
+        self.streams.load(Ordering::Relaxed) > max - max / 8
+    }
+
     fn take(self: &Arc<Self>, what: PermitKind, max: u32) -> Option<AdmissionGuard> {
         let counter = self.counter(what);
         let taken = counter

@@ -135,10 +135,14 @@ pub(crate) fn from_route(answer: &DirectResponse, facts: &MatchInput<'_>) -> Opt
     Some(response)
 }
 
+/// The header that the identity page echoes, so that a probe can fill whole packets in both directions.
+const PADDING: &str = "x-twinsite-padding";
+
 /// Builds the identity page.
 pub(crate) fn identity_page(
     options: &ProxyOptions,
     held: Option<(&FloatingIpName, Token)>,
+    request: &http::HeaderMap,
 ) -> Response<Bytes> {
     // All values consist of letters, digits, dots and dashes, so they need no escaping.
     let held = held.map_or_else(
@@ -153,5 +157,8 @@ pub(crate) fn identity_page(
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if let Some(padding) = request.get(PADDING) {
+        headers.insert(PADDING, padding.clone());
+    }
     response
 }

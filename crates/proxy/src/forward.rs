@@ -97,7 +97,7 @@ pub(crate) fn dispatch(
     let ResponseFinalizer { core, context, edits, encoding_preference, outcome_key, .. } = &mut finish;
     let routed = if request.uri().path() == WHO_PATH {
         let held = context.group.authority.as_ref().map(|authority| (authority.ip(), authority.token()));
-        Ok(RoutingResult::Answered(direct_response::identity_page(&core.options, held)))
+        Ok(RoutingResult::Answered(direct_response::identity_page(&core.options, held, request.headers())))
     } else if let Some(response) = table.challenges.http_response(request.uri().path()) {
         Ok(RoutingResult::Answered(response))
     } else {

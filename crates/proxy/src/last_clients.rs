@@ -5,39 +5,72 @@ use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use twinsite_model::FloatingIpName;
+use twinsite_model::spec::Cidr;
 
-/// The newest client of each floating IP. The cluster's own nodes are excluded, because they probe the address.
+/// The addresses that tell the cluster's own probes and the clients on this host's segments from other clients.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OwnNetworks {
+    /// All addresses of the cluster, the floating ones included. A connection from one of them is no client.
+    pub cluster: BTreeSet<IpAddr>,
+    /// The networks that this host reaches without a router.
+    pub segments: Vec<Cidr>,
+}
+
+/// Time since the newest client connected to each port of a floating IP.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClientAges {
+    /// Of all clients.
+    pub any: BTreeMap<u16, Duration>,
+    /// Of the clients that came through a router.
+    pub routed: BTreeMap<u16, Duration>,
+}
+
+/// The newest client of each floating IP.
 #[derive(Debug, Default)]
 pub(crate) struct LastClients(Mutex<Clients>);
 
 #[derive(Debug, Default)]
 struct Clients {
-    nodes: BTreeSet<IpAddr>,
-    came: BTreeMap<FloatingIpName, BTreeMap<u16, Instant>>,
+    networks: OwnNetworks,
+    came: BTreeMap<FloatingIpName, BTreeMap<u16, Arrivals>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Arrivals {
+    any: Instant,
+    routed: Option<Instant>,
 }
 
 impl LastClients {
-    /// Replaces the addresses of the cluster's nodes.
-    pub(crate) fn set_nodes(&self, nodes: BTreeSet<IpAddr>) {
-        self.clients().nodes = nodes;
+    pub(crate) fn set_networks(&self, networks: OwnNetworks) {
+        self.clients().networks = networks;
     }
 
-    /// Records a client connection.
+    /// Records a connection whose handshake has completed.
     pub(crate) fn note(&self, ip: &FloatingIpName, port: u16, client: IpAddr) {
-        let mut clients = self.clients();
-        if clients.nodes.contains(&client.to_canonical()) {
+        let (mut clients, client) = (self.clients(), client.to_canonical());
+        if clients.networks.cluster.contains(&client) {
             return;
         }
         let now = Instant::now();
-        match clients.came.get_mut(ip) {
-            Some(ports) => drop(ports.insert(port, now)),
-            None => drop(clients.came.insert(ip.clone(), [(port, now)].into())),
-        }
+        let routed =
+            (!clients.networks.segments.iter().any(|segment| segment.contains(client))).then_some(now);
+        let arrivals = Arrivals { any: now, routed };
+        let Some(ports) = clients.came.get_mut(ip) else {
+            clients.came.insert(ip.clone(), [(port, arrivals)].into());
+            return;
+        };
+        let known = ports.entry(port).or_insert(arrivals);
+        *known = Arrivals { any: now, routed: routed.or(known.routed) };
     }
 
-    /// Returns the time since the last client connected to each port of a floating IP.
-    pub(crate) fn ages(&self, ip: &FloatingIpName) -> BTreeMap<u16, Duration> {
-        self.clients().came.get(ip).into_iter().flatten().map(|(port, at)| (*port, at.elapsed())).collect()
+    pub(crate) fn ages(&self, ip: &FloatingIpName) -> ClientAges {
+        let clients = self.clients();
+        let ports = || clients.came.get(ip).into_iter().flatten();
+        ClientAges {
+            any: ports().map(|(port, at)| (*port, at.any.elapsed())).collect(),
+            routed: ports().filter_map(|(port, at)| Some((*port, at.routed?.elapsed()))).collect(),
+        }
     }
 
     fn clients(&self) -> MutexGuard<'_, Clients> {
@@ -50,11 +83,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_do_not_count_as_clients() {
+    fn clients_are_told_from_the_cluster_and_by_their_distance() {
         let (clients, ip) = (LastClients::default(), FloatingIpName::new("public").unwrap());
-        clients.set_nodes(["10.1.0.1".parse().unwrap()].into());
+        let cluster = ["10.1.0.1".parse().unwrap()].into();
+        clients.set_networks(OwnNetworks { cluster, segments: vec!["192.0.2.0/24".parse().unwrap()] });
         clients.note(&ip, 443, "::ffff:10.1.0.1".parse().unwrap());
         clients.note(&ip, 80, "192.0.2.7".parse().unwrap());
-        assert_eq!(clients.ages(&ip).into_keys().collect::<Vec<_>>(), [80]);
+        clients.note(&ip, 8080, "198.51.100.7".parse().unwrap());
+        clients.note(&ip, 8080, "192.0.2.7".parse().unwrap());
+        let ages = clients.ages(&ip);
+        assert_eq!(ages.any.into_keys().collect::<Vec<_>>(), [80, 8080]);
+        assert_eq!(ages.routed.into_keys().collect::<Vec<_>>(), [8080]);
     }
 }

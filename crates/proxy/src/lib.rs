@@ -78,6 +78,7 @@ pub use connection_tracker::{ConnectionChanges, ConnectionEndpoints};
 pub use descriptors::Descriptors;
 pub use error::ProxyError;
 pub use group::{CloseMode, ConnectionCounts};
+pub use last_clients::{ClientAges, OwnNetworks};
 pub use lease_check::LeaseCheck;
 pub use live_rooms::RoomTunnels;
 pub use loss::Reachability;

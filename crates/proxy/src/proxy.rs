@@ -13,7 +13,7 @@ use crate::cores::Cores;
 use crate::descriptors::Descriptors;
 use crate::error::ProxyError;
 use crate::group::Group;
-use crate::last_clients::LastClients;
+use crate::last_clients::{ClientAges, LastClients, OwnNetworks};
 use crate::listeners::listeners;
 use crate::live_rooms::{LiveRooms, RoomTunnels};
 use crate::options::ProxyOptions;
@@ -25,8 +25,8 @@ use crate::tls::{CertificatesState, Tls};
 use crate::worker::{self, WorkerConfig};
 use arc_swap::ArcSwap;
 use publication::ReviewQueue;
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -185,14 +185,19 @@ impl Proxy {
         self.inner.connections.take()
     }
 
-    /// Sets the addresses of the cluster's nodes, which do not count as clients.
-    pub fn set_nodes(&self, nodes: BTreeSet<IpAddr>) {
-        self.inner.outcomes.set_nodes(nodes.clone());
-        self.inner.clients.set_nodes(nodes);
+    /// Sets the addresses by which connections are told apart for [`Self::last_clients`].
+    pub fn set_networks(&self, networks: OwnNetworks) {
+        self.inner.outcomes.set_nodes(networks.cluster.clone());
+        self.inner.clients.set_networks(networks);
+    }
+
+    /// Whether the node has nearly reached its limit of connections or requests.
+    pub fn is_nearly_full(&self) -> bool {
+        self.inner.admission.is_nearly_full() || self.inner.admission.has_few_streams_left()
     }
 
     /// Returns the time since a client last connected to each port of a floating IP.
-    pub fn last_clients(&self, ip: &FloatingIpName) -> BTreeMap<u16, Duration> {
+    pub fn last_clients(&self, ip: &FloatingIpName) -> ClientAges {
         self.inner.clients.ages(ip)
     }
 

@@ -22,6 +22,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// AS112 (RFC 7535), so a host has no special route for them, as it may have for the documentation ranges.
 const CLIENT_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 31, 196, 77));
 const CLIENT_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 4, 0x112, 0, 0, 0, 0, 0x77));
+pub(crate) const DISTANT_CLIENTS: [IpAddr; 2] = [CLIENT_V4, CLIENT_V6];
 
 /// The state of the path between clients and a floating IP on this host.
 ///

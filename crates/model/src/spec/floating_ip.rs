@@ -5,7 +5,7 @@ use super::duration::HumanDuration;
 use crate::ids::{FloatingIpName, InterfaceName, SiteName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// How a floating IP is moved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -105,6 +105,10 @@ pub struct FloatingIpSpec {
     /// does the right to serve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_quorum_unknown: Option<OnQuorumUnknown>,
+    /// An IP address and TCP port beyond the router, to which every possible owner connects once a second. An owner
+    /// that fails while another succeeds loses the address. Set it if no node is beyond the router. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe_target: Option<SocketAddr>,
 }
 
 impl FloatingIpSpec {

@@ -5,6 +5,7 @@ use super::guardian_handle::GuardianTimeouts;
 use super::health_votes::VoteSource;
 use super::media::{MediaForwarder, RoomReconnector};
 use super::observe::ObservationSources;
+use super::paths::PathMonitor;
 use super::preflight::Preflight;
 use super::providers::ProviderCallRunners;
 use super::readiness::{Readiness, ReadinessMonitor};
@@ -72,6 +73,8 @@ pub(super) async fn run_until_stopped(
     let draining = Arc::new(AtomicBool::new(false));
     let peers_heard = Arc::clone(&shared.peers_heard);
     let (preflight, obstacles) = Preflight::new(Arc::clone(&shared), loaded.node.clone());
+
+    let (path_monitor, paths) = PathMonitor::new(Arc::clone(&shared), loaded.node.clone(), outside.answers());
 
     let mut tasks = JoinSet::new();
     let supervisor = shared.supervisor.clone();
@@ -154,6 +157,7 @@ pub(super) async fn run_until_stopped(
             sessions: shared.sessions.clone(),
             proxy: shared.proxy.clone(),
             obstacles: obstacles.clone(),
+            paths,
             faults: shared.faults.clone(),
             peers_heard: Arc::clone(&peers_heard),
             draining: Arc::clone(&draining),
@@ -165,6 +169,8 @@ pub(super) async fn run_until_stopped(
     tasks.spawn(supervisor.permanent("the reporter", reporter.run(stop.clone())));
     // Not supervised, because its failure only loses its findings.
     tasks.spawn(preflight.run(stop.clone()).boxed());
+    // Supervised, because a stale finding could move an address.
+    tasks.spawn(supervisor.permanent("the monitor of the paths", path_monitor.run(stop.clone())));
     let listening =
         ping_peers(shared.raft.clone(), shared.peers.clone(), Arc::clone(&peers_heard), stop.clone());
     tasks.spawn(supervisor.permanent("listening to the other nodes", listening));

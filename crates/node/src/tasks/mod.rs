@@ -25,6 +25,7 @@
 //! | `drill_coordinator`, `drill_runner` | admits and runs drills |
 //! | `notifications` | sends notifications while this node leads |
 //! | `preflight` | whether this node could serve each address: certificates, ports, interfaces |
+//! | `paths` | the network path to clients: carrier, route, gateway, and large probes from outside |
 //! | `peer_diagnosis`, `tls_probe` | why no other node accepts this one |
 //! | `headline` | the most important fact about the cluster, in words |
 //! | `readiness` | status for `/ready`, systemd and the journal |
@@ -62,6 +63,7 @@ mod metrics;
 mod notifications;
 mod observe;
 mod passive;
+mod paths;
 mod peer_diagnosis;
 mod preflight;
 mod proposer;

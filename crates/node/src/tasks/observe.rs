@@ -4,6 +4,7 @@ use super::announcing::AnnouncementView;
 use super::faults::Faults;
 use super::health_votes::VoteSource;
 use super::media;
+use super::paths::PathFindings;
 use super::preflight::PreflightFailures;
 use super::readiness::unable_to_serve;
 use super::redis::HostRedisStatus;
@@ -52,6 +53,8 @@ pub(super) struct ObservationSources {
     pub proxy: Option<Proxy>,
     /// Obstacles that keep this node from serving its addresses.
     pub obstacles: watch::Receiver<Arc<PreflightFailures>>,
+    /// Findings about the paths between clients and the addresses.
+    pub paths: watch::Receiver<Arc<PathFindings>>,
     /// This node's lesser faults.
     pub faults: Faults,
     /// The nodes that answer pings.
@@ -104,7 +107,8 @@ impl ProbeSource for ObservationSources {
             load: LoadView {
                 rooms: u32::try_from(rooms.len()).unwrap_or(u32::MAX),
                 tunnels: load.as_ref().map_or(0, |(load, _)| load.tunnels),
-                ..LoadView::default()
+                is_full: self.proxy.as_ref().is_some_and(Proxy::is_nearly_full),
+                is_busy: self.paths.borrow().is_busy,
             },
             faults: self.faults.all(),
             redis: self.redis.1.view(self.redis.0.as_ref()),
@@ -124,6 +128,7 @@ impl ProbeSource for ObservationSources {
             Ok(()) = self.outside.changed() => ObservationChange::Rest,
             () = self.announced.changed() => ObservationChange::Rest,
             Ok(()) = self.media.changed() => ObservationChange::Rest,
+            Ok(()) = self.paths.changed() => ObservationChange::Rest,
             Ok(()) = self.obstacles.changed() => ObservationChange::Rest,
         }
     }
@@ -191,7 +196,8 @@ impl ObservationSources {
             let seen = ip_driver.observe();
             (view.held, view.stranger) = (seen.attached, seen.stranger);
             view.drained = ip_driver.drained();
-            view.last_clients = self.proxy.as_ref().map(|proxy| proxy.last_clients(ip)).unwrap_or_default();
+            let clients = self.proxy.as_ref().map(|proxy| proxy.last_clients(ip)).unwrap_or_default();
+            (view.last_clients, view.last_routed_clients) = (clients.any, clients.routed);
         }
         for (ip, status) in self.provider_statuses.each::<TokioRuntime>() {
             let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(&ip));
@@ -205,6 +211,13 @@ impl ObservationSources {
         }
         for (ip, why) in self.obstacles.borrow().iter() {
             views.entry(ip.clone()).or_default().unable = Some(why.clone());
+        }
+        let paths = Arc::clone(&self.paths.borrow());
+        for (ip, path) in &paths.own {
+            views.entry(ip.clone()).or_default().path = path.clone();
+        }
+        for (ip, observer) in &paths.observed {
+            views.entry(ip.clone()).or_default().observer = observer.clone();
         }
         let media = self.media.borrow();
         for (ip, view) in views.iter_mut().filter(|(_, view)| view.held.is_none()) {

@@ -19,7 +19,7 @@ use twinsite_api::WatchHub;
 use twinsite_consensus::{StateChange, TokioRuntime};
 use twinsite_health::{ExternalProber, ProbePace, UpstreamTarget};
 use twinsite_host::config::NodeConfig;
-use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
     ClusterSpec, DrillId, DrillOutcome, Event, FloatingIpName, State, Step, StepResult, Verdict,
 };
@@ -130,12 +130,6 @@ impl NodeHooks for NodeComponents {
 
     fn configure(&mut self, spec: &ClusterSpec) {
         self.shared.peers.update(spec);
-        if let Some(proxy) = &self.shared.proxy {
-            let addresses = |node: &NodeSpec| {
-                node.http.iter().map(SocketAddr::ip).chain([node.peer.ip()]).collect::<Vec<_>>()
-            };
-            proxy.set_nodes(spec.nodes.iter().flat_map(addresses).collect());
-        }
         let timing = spec.timing();
         if self.shared.proxy.is_some() {
             self.shared

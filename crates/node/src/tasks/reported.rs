@@ -147,7 +147,8 @@ pub(super) fn truths(
                 .find_map(|(_, view)| view.stranger)
                 .map_or_else(String::new, |hardware| hardware.to_string()),
             unable: unable.collect(),
-            segment_only: views().any(|(_, view)| view.outside.is_some())
+            segment_only: state.spec.as_ref().and_then(|spec| spec.floating_ip(ip)?.probe_target).is_none()
+                && views().any(|(_, view)| view.outside.is_some())
                 && views()
                     .all(|(_, view)| view.outside.is_none() || view.observer.beyond_router == Some(false)),
             media: views()

@@ -1,0 +1,29 @@
+//! The networks that this host is attached to, and its own addresses on the way to the Internet.
+
+use crate::netlink::DISTANT_CLIENTS;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use twinsite_model::spec::Cidr;
+
+/// Returns each address of this host, except those for loopback, with its network.
+pub fn host_networks() -> Vec<(IpAddr, Cidr)> {
+    let networks = pnet_datalink::interfaces().into_iter().flat_map(|interface| interface.ips);
+    let networks = networks.filter(|network| !network.ip().is_loopback());
+    networks
+        .filter_map(|it| Some((it.ip(), format!("{}/{}", it.network(), it.prefix()).parse().ok()?)))
+        .collect()
+}
+
+/// Returns the source address that the kernel chooses for a distant host, in each family that has a route. It sends no packet.
+pub fn public_addresses() -> Vec<IpAddr> {
+    let source = |distant: IpAddr| {
+        let any = if distant.is_ipv4() {
+            IpAddr::from(Ipv4Addr::UNSPECIFIED)
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        };
+        let socket = UdpSocket::bind((any, 0)).ok()?;
+        socket.connect((distant, 9)).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    };
+    DISTANT_CLIENTS.into_iter().filter_map(source).collect()
+}

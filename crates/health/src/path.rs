@@ -1,0 +1,81 @@
+//! Single probes of a network path. They judge the path, not the server, so any response is a success.
+
+use crate::exchange::{ProbeError, get};
+use crate::external::WHO_PATH;
+use http::{HeaderName, HeaderValue};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::time::Duration;
+use twinsite_connector::{ConnectError, ConnectTarget, Connector, Purpose};
+
+/// Length of the padding, which a node echoes: three full packets.
+const PADDING_BYTES: usize = 4_400;
+
+/// The point at which a probe of a path failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PathProbeError {
+    /// The host did not respond at all.
+    Unconnected,
+    /// The connection was open, but no whole response arrived in time.
+    Late,
+}
+
+/// Opens a connection and sends nothing. A refusal is a success.
+pub async fn probe_handshake(
+    connector: &Connector,
+    address: SocketAddr,
+    timeout: Duration,
+) -> Result<(), PathProbeError> {
+    match connector.connect(&ConnectTarget::cleartext(address.to_string()), Purpose::Requests, timeout).await
+    {
+        Ok(_) => Ok(()),
+        Err(ConnectError::Refused(error)) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
+        Err(_) => Err(PathProbeError::Unconnected),
+    }
+}
+
+/// Requests the identity page with padding. A refusal is a success, although it proves the path only for small packets.
+pub async fn probe_padded(
+    connector: &Connector,
+    address: SocketAddr,
+    timeout: Duration,
+) -> Result<(), PathProbeError> {
+    let padding = HeaderValue::from_bytes(&[b'0'; PADDING_BYTES]).into_iter();
+    let headers: Vec<_> =
+        padding.map(|value| (HeaderName::from_static("x-twinsite-padding"), value)).collect();
+    match get(connector, &ConnectTarget::cleartext(address.to_string()), WHO_PATH, &headers, timeout).await {
+        Ok(_) | Err(ProbeError::Closed(_) | ProbeError::Broken(_)) => Ok(()),
+        Err(ProbeError::Connect(why)) if why == ErrorKind::ConnectionRefused.to_string() => Ok(()),
+        Err(ProbeError::Late(_)) => Err(PathProbeError::Late),
+        Err(_) => Err(PathProbeError::Unconnected),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpListener;
+    use twinsite_model::dial::DialMap;
+
+    const LONG: Duration = Duration::from_secs(10);
+
+    #[tokio::test]
+    async fn a_refusal_proves_the_path() {
+        let connector = Connector::new(DialMap::default());
+        let closed = TcpListener::bind("127.44.9.1:0").await.unwrap().local_addr().unwrap();
+        assert_eq!(probe_handshake(&connector, closed, LONG).await, Ok(()));
+        assert_eq!(probe_padded(&connector, closed, LONG).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_padded_request_without_a_response_is_late() {
+        let connector = Connector::new(DialMap::default());
+        let listener = TcpListener::bind("127.44.9.2:0").await.unwrap();
+        let probed = probe_padded(&connector, listener.local_addr().unwrap(), Duration::from_secs(1)).await;
+        assert_eq!(probed, Err(PathProbeError::Late));
+        let mut request = Vec::new();
+        listener.accept().await.unwrap().0.read_to_end(&mut request).await.unwrap();
+        assert!(request.len() > 3 * 1_460, "{}", request.len());
+    }
+}
