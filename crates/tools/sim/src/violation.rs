@@ -42,6 +42,10 @@ pub enum Rule {
     /// While one majority of the voters and a candidate owner are healthy, external clients are served at the
     /// address in time.
     Served,
+    /// The headline is not good while clients fail, and the cluster names a lasting fault.
+    HeadlineIsTrue,
+    /// An address stays at a running owner unless another candidate is better.
+    NoNeedlessMove,
     /// No assertion fails.
     NoPanic,
 }

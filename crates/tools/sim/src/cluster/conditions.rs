@@ -75,7 +75,7 @@ impl SimulationRun {
         network_conditions.lost == 0 && there_and_back <= nanos(self.plan.spec.timing().heartbeat)
     }
 
-    fn is_within_timings(&self, place: usize) -> bool {
+    pub(super) fn is_within_timings(&self, place: usize) -> bool {
         let node = &self.nodes[place];
         let disturbs = |undo: &FaultRepair| {
             matches!(undo, FaultRepair::Thaw | FaultRepair::GoOn | FaultRepair::FastDisk)

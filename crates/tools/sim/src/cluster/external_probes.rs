@@ -12,7 +12,7 @@ use twinsite_controller::OutsideView;
 use twinsite_model::{ClusterName, NodeId};
 
 /// Maximum one-way delay of a probe.
-const WAY_MAX: Duration = Duration::from_millis(20);
+pub(super) const WAY_MAX: Duration = Duration::from_millis(20);
 /// Factor by which probing speeds up while an address is silent.
 const SILENCE_FACTOR: u32 = 4;
 

@@ -104,6 +104,7 @@ impl SimulationRun {
             ClusterFault::FlippedBit => self.flip_a_bit(node),
             ClusterFault::TouchedFile => self.touch_file(),
             ClusterFault::Obstacle(obstacle) => self.obstruct(node, obstacle),
+            ClusterFault::Partial(which) => self.inject_partial_failure(node, which),
             ClusterFault::RedisEmptied
             | ClusterFault::RedisPromoted
             | ClusterFault::RedisHangs
@@ -399,6 +400,7 @@ const fn name(injected_fault: ClusterFault) -> Option<&'static str> {
         ClusterFault::FlippedBit => "flipped bits",
         ClusterFault::TouchedFile => "announced files that were touched",
         ClusterFault::Obstacle(obstacle) => obstacle.name(),
+        ClusterFault::Partial(which) => which.name(),
         ClusterFault::RedisEmptied => "Redis servers that lost everything",
         ClusterFault::RedisPromoted => "replicas that were promoted",
         ClusterFault::RedisHangs => "Redis servers that hung",

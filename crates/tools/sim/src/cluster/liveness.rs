@@ -195,6 +195,11 @@ impl LivenessChecker {
         takeover + more + if routed { provider } else { 0 }
     }
 
+    /// Returns the time that the rule adds if a provider routes an address.
+    pub(super) fn provider_time(&self) -> TrueTime {
+        if self.addresses.values().any(|address| address.is_routed) { self.limits.provider } else { 0 }
+    }
+
     /// Ignores downtime before this time.
     pub(super) fn excuse(&mut self, until: TrueTime) {
         self.excused = self.excused.max(until);

@@ -29,6 +29,8 @@ mod node;
 mod obstacles;
 mod operators;
 mod oracle;
+mod partial_failures;
+mod paths;
 mod pending;
 mod plan;
 mod probe_model;

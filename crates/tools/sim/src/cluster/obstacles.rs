@@ -16,6 +16,29 @@ pub(super) enum Obstacle {
     PortInUse,
     /// The host does not have the interface that the specification names.
     NoInterface,
+    /// The public interface has no carrier.
+    NoCarrier,
+    /// The host has lost its default route.
+    NoRoute,
+    /// The router drops the host's packets, and still answers its ARP requests.
+    GatewayDrops,
+    /// The host's public link drops large packets.
+    BlackHole,
+    /// The host reaches no upstream.
+    NoUpstreams,
+    /// One client holds all connections that the node allows.
+    Full,
+}
+
+/// The place from which a connection comes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Distance {
+    /// The host's own site, on the same segment.
+    Site,
+    /// The other site, on the same segment.
+    Segment,
+    /// Beyond the router.
+    Routed,
 }
 
 impl Obstacle {
@@ -26,17 +49,33 @@ impl Obstacle {
             Self::CertificateEnded => "certificates that ended",
             Self::PortInUse => "service ports in use by others",
             Self::NoInterface => "interfaces that were missing",
+            Self::NoCarrier => "lost carriers",
+            Self::NoRoute => "lost default routes",
+            Self::GatewayDrops => "hosts that the router dropped",
+            Self::BlackHole => "black holes for large packets",
+            Self::NoUpstreams => "hosts that reached no upstream",
+            Self::Full => "nodes that a client filled",
         }
     }
 
-    /// Whether external clients get no response from a host that holds the address.
+    /// Whether no external client gets a response from a host that holds the address. A full node serves the client that filled it.
     pub(super) const fn silences(self) -> bool {
-        matches!(self, Self::Unreached | Self::PortDropped | Self::CertificateEnded)
+        !matches!(self, Self::PortInUse | Self::NoInterface | Self::BlackHole | Self::Full)
+    }
+
+    /// Whether packets between the host and this place are lost.
+    pub(super) fn cuts_off(self, from: Distance) -> bool {
+        match self {
+            Self::NoCarrier => true,
+            Self::Unreached => from != Distance::Site,
+            Self::NoRoute | Self::GatewayDrops => from == Distance::Routed,
+            _ => false,
+        }
     }
 
     /// Whether TCP connections to a service port fail. With an expired certificate they succeed.
-    pub(super) const fn refuses_connections(self) -> bool {
-        matches!(self, Self::Unreached | Self::PortDropped)
+    pub(super) fn refuses_connections(self, from: Distance) -> bool {
+        self.cuts_off(from) || matches!(self, Self::PortDropped | Self::Full)
     }
 
     /// Returns the error that keeps the host from acquiring an address.
@@ -49,7 +88,7 @@ impl Obstacle {
                 interface: "enp3s0".to_owned(),
                 why: "this host has no such interface".to_owned(),
             }),
-            Self::Unreached | Self::PortDropped | Self::CertificateEnded => None,
+            _ => None,
         }
     }
 
@@ -59,7 +98,7 @@ impl Obstacle {
         let is_found = match self {
             Self::CertificateEnded => true,
             Self::PortInUse | Self::NoInterface => !holds,
-            Self::Unreached | Self::PortDropped => false,
+            _ => false,
         };
         is_found.then(|| format!("{self:?}"))
     }

@@ -6,6 +6,8 @@ use super::driver::KernelLatency;
 use super::managed::{ManagedPlan, ManagedRedisFault, specify};
 use super::net::NetworkConditions;
 use super::obstacles::Obstacle;
+use super::partial_failures::PartialFailure;
+use super::paths::HostProbes;
 use super::provider::ProviderBehaviour;
 use crate::clock::{TrueTime, nanos};
 use std::net::IpAddr;
@@ -80,6 +82,8 @@ pub(super) enum ClusterFault {
     TouchedFile,
     /// External clients get no response from an otherwise healthy host.
     Obstacle(Obstacle),
+    /// A fault on the way of clients, at one host or at all.
+    Partial(PartialFailure),
     /// The Redis restarts without its data.
     RedisEmptied,
     /// The Redis is killed, and its replica takes its place without the last writes.
@@ -174,6 +178,7 @@ pub(super) struct Plan {
     pub(super) network_conditions: NetworkConditions,
     pub(super) disk: DiskBehaviour,
     pub(super) pace: KernelLatency,
+    pub(super) host_probes: HostProbes,
     /// Maximum clock drift, in parts per million.
     pub(super) drift_ppm: i32,
     /// Whether every clock has the maximum drift, fast or slow.
@@ -242,7 +247,7 @@ impl Plan {
         let drills = if apart.u32(..3) == 0 { apart.u32(1..=6) } else { 0 };
         let lasting: Vec<_> = ALL.into_iter().filter(|injected_fault| injected_fault.may_last()).collect();
         let lasting = (apart.u32(..6) == 0).then(|| lasting[apart.usize(..lasting.len())]);
-        let plan = Self {
+        let mut plan = Self {
             spec: Arc::new(spec),
             misfortunes,
             lasting,
@@ -265,6 +270,7 @@ impl Plan {
                 rule_max: Duration::from_micros(if random.bool() { 500 } else { random.u64(500..=60_000) }),
                 goodbye_max: Duration::from_millis(random.u64(1..=400)),
             },
+            host_probes: HostProbes::None,
             drift_ppm,
             extreme_clocks: random.bool(),
             snapshot_after: random.u64(10..=200),
@@ -282,6 +288,7 @@ impl Plan {
             rooms,
             managed,
         };
+        PartialFailure::add_to(&mut plan, &mut apart);
         if plan.lasting.is_some() { plan.without_random_failures() } else { plan }
     }
 
@@ -300,13 +307,19 @@ impl Plan {
     /// Draws a plan in which a seeded bug can appear. Most bugs need no managed Redis, which makes their runs quicker.
     pub(super) fn draw_for(mistake: Option<SeededBug>, random: &mut fastrand::Rng) -> Self {
         let Some(mistake) = mistake else { return Self::draw(random, true) };
+        if let Some(failure) = PartialFailure::exposing(mistake) {
+            let plan = Self { lasting: Some(ClusterFault::Partial(failure)), ..Self::draw(random, false) };
+            return plan.without_random_failures();
+        }
         let managed = mistake.is_about_managed_redis();
         let mut plan = loop {
             let plan = Self::draw(random, managed);
             let is_hidden = matches!(plan.lasting, Some(ClusterFault::Obstacle(_)));
             let fits = match mistake {
                 _ if mistake.is_about_provider_calls() => plan.is_routed(),
-                _ if mistake.is_about_hidden_owners() => is_hidden && !plan.is_routed(),
+                _ if mistake.is_about_hidden_owners() => {
+                    is_hidden && !plan.is_routed() && plan.host_probes == HostProbes::None
+                }
                 _ => plan.lasting.is_none() && plan.managed.is_some() == managed,
             };
             if fits {

@@ -1,7 +1,8 @@
 //! The nodes' observations: upstream health after a probe delay, and the addresses as probed from outside.
 
 use super::kernel::Kernel;
-use super::obstacles::Obstacle;
+use super::obstacles::{Distance, Obstacle};
+use super::paths::SimPaths;
 use super::provider::SimProvider;
 use super::rooms::Rooms;
 use crate::runtime::{Executor, SimRuntime};
@@ -17,8 +18,8 @@ use twinsite_agents::{
 };
 use twinsite_consensus::AsyncRuntime;
 use twinsite_controller::{
-    AnnouncedView, EndpointView, FloatingIpView, LoadView, NodeReport, OutsideView, RedisView, StoreView,
-    UpstreamView,
+    AnnouncedView, EndpointView, FloatingIpView, LoadView, NodeReport, OutsideView, PathView, RedisView,
+    StoreView, UpstreamView,
 };
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{
@@ -48,6 +49,32 @@ struct Machines {
     addresses: BTreeMap<IpAddr, FloatingIpName>,
     /// The site of every current or former node.
     sites: BTreeMap<NodeId, SiteName>,
+    /// The sites beyond the router.
+    far_sites: BTreeSet<SiteName>,
+}
+
+impl Machines {
+    fn is_far(&self, node: NodeId) -> bool {
+        self.sites.get(&node).is_some_and(|site| self.far_sites.contains(site))
+    }
+
+    fn obstacle(&self, node: NodeId) -> Option<Obstacle> {
+        self.now.get(&node)?.1.obstacle()
+    }
+
+    /// Whether an observer can open a connection to a host. A host's connection to itself passes no obstacle.
+    fn connects(&self, observer: NodeId, host: NodeId) -> bool {
+        let distance = match self.sites.get(&observer) {
+            _ if self.is_far(observer) => Distance::Routed,
+            site if site == self.sites.get(&host) => Distance::Site,
+            _ => Distance::Segment,
+        };
+        // `Unreached` concerns only incoming connections.
+        let is_blind =
+            self.obstacle(observer).is_some_and(|it| it != Obstacle::Unreached && it.cuts_off(distance));
+        observer == host
+            || !(is_blind || self.obstacle(host).is_some_and(|it| it.refuses_connections(distance)))
+    }
 }
 
 impl ProbeModel {
@@ -55,7 +82,8 @@ impl ProbeModel {
     pub(super) fn new(spec: &ClusterSpec, provider: SimProvider) -> Self {
         let health = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), true)).collect();
         let addresses = spec.floating_ips.iter().map(|ip| (ip.address, ip.name.clone())).collect();
-        let machines = Machines { addresses, ..Machines::default() };
+        let far_sites = spec.sites.iter().filter(|site| site.witness).map(|site| site.name.clone()).collect();
+        let machines = Machines { addresses, far_sites, ..Machines::default() };
         Self { health: watch::Sender::new(health), provider, machines: Arc::new(Mutex::new(machines)) }
     }
 
@@ -85,17 +113,27 @@ impl ProbeModel {
         is_reached: impl Fn(NodeId) -> bool,
     ) -> Option<(NodeId, Token)> {
         let machines = self.machines();
-        let near = machines.sites.get(&observer);
-        let lets_in = |site: &SiteName, kernel: &Kernel| match kernel.obstacle() {
-            Some(Obstacle::Unreached) => near == Some(site),
-            obstacle => !obstacle.is_some_and(Obstacle::refuses_connections),
-        };
         // Packets to a routed address reach one machine only, even if others would answer.
         let routed = self.provider.routing(ip);
         let is_routed = |node: NodeId| routed.as_ref().is_none_or(|routed| routed.to == Some(node));
         let reached = machines.now.iter().filter(|(node, _)| is_routed(**node) && is_reached(**node));
-        let mut reached = reached.filter(|(_, (site, kernel))| lets_in(site, kernel));
+        let mut reached = reached.filter(|(node, _)| machines.connects(observer, **node));
         reached.find_map(|(node, (_, kernel))| Some((*node, kernel.answers(ip)?.0)))
+    }
+
+    /// Whether a node probes through a router.
+    pub(super) fn is_far(&self, node: NodeId) -> bool {
+        self.machines().is_far(node)
+    }
+
+    /// Whether an observer can open a connection to a host.
+    pub(super) fn connects(&self, observer: NodeId, host: NodeId) -> bool {
+        self.machines().connects(observer, host)
+    }
+
+    /// Whether large packets pass between two hosts.
+    pub(super) fn carries_large_packets(&self, hosts: [NodeId; 2]) -> bool {
+        hosts.iter().all(|host| self.machines().obstacle(*host) != Some(Obstacle::BlackHole))
     }
 
     /// The newest token under which a node of this site has ever answered for an address, if it is a floating one.
@@ -146,6 +184,7 @@ pub(super) struct SimProbes {
     /// The opinions that the reporter has taken.
     pub(super) votes: Health,
     pub(super) outside: watch::Receiver<ProbeResults>,
+    pub(super) paths: watch::Receiver<SimPaths>,
     /// The announced addresses read back from the site's instances, and the token of the node's last announcement.
     pub(super) announced: watch::Receiver<BTreeMap<UpstreamName, Option<IpAddr>>>,
     pub(super) under: Arc<Mutex<Token>>,
@@ -161,7 +200,10 @@ pub(super) struct SimProbes {
 
 impl ProbeSource for SimProbes {
     fn take_changed_votes(&mut self, state: &State) -> Vec<UpstreamName> {
-        let votes = if self.serves(state) { self.opinions.borrow().clone() } else { Health::new() };
+        let mut votes = if self.serves(state) { self.opinions.borrow().clone() } else { Health::new() };
+        if self.paths.borrow().reaches_no_upstream {
+            votes.values_mut().for_each(|healthy| *healthy = false);
+        }
         let before = std::mem::replace(&mut self.votes, votes);
         let names: BTreeSet<_> = before.keys().chain(self.votes.keys()).collect();
         names.into_iter().filter(|name| before.get(name) != self.votes.get(name)).cloned().collect()
@@ -176,12 +218,16 @@ impl ProbeSource for SimProbes {
         let serves = self.serves(state);
         let (ip_driver, outside) = (self.ip_driver.lock(), self.outside.borrow());
         let provider_statuses = self.provider_statuses.each::<SimRuntime>();
-        let obstacle = self.kernel.obstacle();
+        let (obstacle, paths) = (self.kernel.obstacle(), self.paths.borrow());
         let views = state.floating_ips.keys().map(|ip| {
             let own = ip_driver.get(ip);
             let call_status = provider_statuses.get(ip).cloned().unwrap_or_default();
             let held = own.and_then(|ip_driver| ip_driver.observe().attached);
-            let lets_in = !obstacle.is_some_and(Obstacle::refuses_connections);
+            // Clients arrive all the time, also from the segment.
+            let clients = |from| {
+                let lets_in = !obstacle.is_some_and(|obstacle| obstacle.refuses_connections(from));
+                held.filter(|_| lets_in).map(|_| (443, Duration::ZERO)).into_iter().collect()
+            };
             let view = FloatingIpView {
                 held,
                 drained: own.and_then(|ip_driver| ip_driver.drained()),
@@ -192,9 +238,10 @@ impl ProbeSource for SimProbes {
                 stranger: None,
                 media: None, // media datagrams are not simulated
                 unable: obstacle.filter(|_| serves).and_then(|obstacle| obstacle.found(held.is_some())),
-                // Clients arrive all the time.
-                last_clients: held.filter(|_| lets_in).map(|_| (443, Duration::ZERO)).into_iter().collect(),
-                ..FloatingIpView::default()
+                last_clients: clients(Distance::Segment),
+                last_routed_clients: clients(Distance::Routed),
+                path: if serves { paths.own.clone() } else { PathView::Unknown },
+                observer: paths.observed.get(ip).cloned().unwrap_or_default(),
             };
             (ip.clone(), view)
         });
@@ -221,7 +268,7 @@ impl ProbeSource for SimProbes {
             unannounced: BTreeMap::new(),
             // Unhealthy upstreams are gone here, never late.
             site_reachable: false,
-            load: LoadView::default(),
+            load: LoadView { is_full: obstacle == Some(Obstacle::Full), ..LoadView::default() },
             faults: BTreeMap::new(),
             redis: RedisView {
                 endpoint: self.redis.0.as_ref().map_or(EndpointView::None, PermitIssuer::view),
@@ -239,6 +286,7 @@ impl ProbeSource for SimProbes {
             Ok(()) = self.opinions.changed() => ObservationChange::Opinions,
             () = self.changed.notified() => ObservationChange::Rest,
             Ok(()) = self.outside.changed() => ObservationChange::Rest,
+            Ok(()) = self.paths.changed() => ObservationChange::Rest,
             Ok(()) = self.announced.changed() => ObservationChange::Rest,
         }
     }

@@ -8,6 +8,7 @@ use super::instances::{Files, Writer};
 use super::kernel::Kernel;
 use super::managed_servers::{HostRedis, LocalRedisControl};
 use super::net::{MessageHandlers, NetHandle};
+use super::paths::{HostProbes, PathMonitor};
 use super::probe_model::{ProbeModel, SimProbes};
 use super::provider::SimProvider;
 use super::rooms::{Meetings, Rooms};
@@ -47,6 +48,7 @@ pub(super) struct ProcessStart {
     pub(super) kernel: Kernel,
     pub(super) guardian: Guardian,
     pub(super) sight: ProbeModel,
+    pub(super) host_probes: HostProbes,
     pub(super) pace: KernelLatency,
     pub(super) provider: SimProvider,
     pub(super) mistake: Option<SeededBug>,
@@ -111,6 +113,14 @@ pub(super) async fn begin(
     let following = SimRuntime::spawn(follow);
     let (sight, site) = (process_start.sight.clone(), process_start.site.clone());
     let outside = probe(me, sight.clone(), process_start.end.net.clone(), raft.clone(), probe_soon);
+    let paths = PathMonitor {
+        me,
+        sight: sight.clone(),
+        net: process_start.end.net.clone(),
+        kernel: process_start.kernel.clone(),
+        host_probes: process_start.host_probes,
+        peers_heard: Arc::clone(&heard),
+    };
     let announced = process_start.files.read_back(site.clone(), raft.clone(), Arc::clone(&read_soon));
     let under = Arc::default();
     let redis = start_redis_tasks(&process_start, &raft, &changed, &supervisor, &stop);
@@ -120,6 +130,7 @@ pub(super) async fn begin(
         opinions: sight.observed_health(),
         votes: super::probe_model::Health::new(),
         outside: outside.clone(),
+        paths: paths.start(raft.clone(), outside.clone()),
         announced,
         under: Arc::clone(&under),
         ip_driver: ip_driver.clone(),

@@ -10,12 +10,21 @@ use tokio::task::unconstrained;
 use twinsite_model::DisabledRules;
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 95] = [
+pub(super) const COUNTED: [&str; 104] = [
     "hosts that strangers did not reach",
     "service ports that a firewall dropped",
     "certificates that ended",
     "service ports in use by others",
     "interfaces that were missing",
+    "lost carriers",
+    "lost default routes",
+    "hosts that the router dropped",
+    "black holes for large packets",
+    "hosts that reached no upstream",
+    "nodes that a client filled",
+    "obstacles at all hosts",
+    "carriers that flapped",
+    "headlines that were judged",
     "misfortunes that nothing healed",
     "dark addresses that were judged",
     "managed Redis servers that were killed",

@@ -8,6 +8,7 @@ use super::managed::SimManagedRedis;
 use super::net::Net;
 use super::node::Node;
 use super::oracle::{Fence, Oracle};
+use super::partial_failures::HeadlineChecker;
 use super::pending::{Disaster, FaultRepair, Replacement, RequestOutcome};
 use super::plan::{ClusterFault, Plan};
 use super::probe_model::ProbeModel;
@@ -49,6 +50,7 @@ pub(super) struct SimulationRun {
     pub(super) oracle: Oracle,
     pub(super) addresses: OwnershipChecker,
     pub(super) liveness: LivenessChecker,
+    pub(super) headlines: HeadlineChecker,
     pub(super) watches: Watches,
     pub(super) meetings: Meetings,
     pub(super) managed: Option<SimManagedRedis>,
@@ -146,6 +148,7 @@ impl SimulationRun {
             oracle: Oracle::default(),
             addresses: OwnershipChecker::new(ips),
             liveness,
+            headlines: HeadlineChecker::default(),
             watches: Watches::default(),
             meetings,
             managed,
@@ -230,6 +233,11 @@ impl SimulationRun {
         let settled = self.liveness.takeover() + 3_000 * MS;
         self.run_with_requests(settled);
         self.count("misfortunes that nothing healed", 1);
+        if let ClusterFault::Partial(which) = injected_fault {
+            self.event(|run, number| run.check_lasting_partial_failure(number, which));
+            self.plan.lasting = None;
+            return;
+        }
         self.event(|life, number| life.inject_fault(number, injected_fault));
         let owner_lives = matches!(injected_fault, ClusterFault::Obstacle(_));
         self.run_with_requests(settled + self.liveness.longest(owner_lives) + 1_000 * MS);
@@ -237,7 +245,7 @@ impl SimulationRun {
     }
 
     /// Advances time to `until` while operators send requests.
-    fn run_with_requests(&mut self, until: TrueTime) {
+    pub(super) fn run_with_requests(&mut self, until: TrueTime) {
         while Executor::now() < until && self.oracle.has_no_violation() {
             self.send_random_request();
             let pause = self.around(self.plan.ask_every);
@@ -276,6 +284,7 @@ impl SimulationRun {
                 self.undo(node, undo);
             }
             self.check_liveness();
+            self.check_headline();
         }
     }
 
@@ -360,6 +369,7 @@ impl SimulationRun {
         let (sight, pace, mistake) = (self.sight.clone(), self.plan.pace, self.mistake);
         let (watches, provider, meetings) =
             (self.watches.clone(), self.provider.clone(), self.meetings.clone());
+        let host_probes = self.plan.host_probes;
         let note = self.disaster.note.as_ref().filter(|(survivor, _)| *survivor == node);
         let recovery = note.map(|(_, note)| note.clone());
         let (site, files) = (spec.nodes[node].site.clone(), self.files.clone());
@@ -375,6 +385,7 @@ impl SimulationRun {
             kernel,
             guardian,
             sight,
+            host_probes,
             pace,
             provider,
             mistake,
