@@ -105,7 +105,8 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
     for (_, _, is_node, _) in &cases {
         let mut proxy = with_routes(&upstreams, routes).await;
         proxy.enable_tls(&[&certificate]).await;
-        proxy.proxy.set_nodes(is_node.then_some(proxy.own.ip()).into_iter().collect());
+        let cluster = is_node.then_some(proxy.own.ip()).into_iter().collect();
+        proxy.proxy.set_networks(twinsite_proxy::OwnNetworks { cluster, segments: Vec::new() });
         proxies.push((proxy, None));
     }
     let (mut clients, mut rounds_left) = (JoinSet::new(), 4);
