@@ -17,7 +17,7 @@ use twinsite_controller::{
     CallId, Controller, ControllerEffect, Input, NodeReport, Notice, OperatorAnswer, OperatorRefusal,
     OperatorRequest, ProposalFailure, ProposalId, QuorumRoundError, Release, Renewal, RenewalAnswer, RoundId,
 };
-use twinsite_model::{NodeId, Proposal};
+use twinsite_model::{NodeId, Proposal, WallTime};
 
 /// Capacity of each input queue. Reports and renewals are rejected when it is full, and their senders retry.
 const INPUTS_MAX: usize = 1_024;
@@ -129,6 +129,14 @@ impl ControllerHandle {
         self.inspect(move |controller| controller.provider_digest(M::boot_now(), M::wall_now(), &state)).await
     }
 
+    /// Returns the time for a proposal that bypasses the controller. The wall clock itself could have stepped,
+    /// and would then end pauses early.
+    pub async fn proposal_time<M: NodeRuntime>(&self) -> WallTime {
+        let time = self.inspect(|controller| controller.proposal_time(M::boot_now(), M::wall_now()));
+        // The earliest time leaves the state's time unchanged.
+        time.await.unwrap_or_default()
+    }
+
     /// Runs a read-only closure on the controller, for `explain` and `plan`.
     pub async fn inspect<T: Send + 'static>(
         &self,
@@ -172,6 +180,8 @@ impl<M: NodeRuntime> ControllerTask<M> {
     ) {
         let mut status = self.raft.status();
         let (_, mut changes) = self.raft.subscribe();
+        // The controller's estimate of the cluster's time begins with the stored state.
+        self.step(Input::Applied, &results);
         // A new receiver treats the current value as seen, and this node may already be the leader.
         self.set_leader_term(self.leader_term(&mut status), &results);
         loop {

@@ -99,7 +99,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
 
     async fn propose(&self, command: Command) -> Result<(), String> {
         let proposal = Proposal {
-            at: M::wall_now(),
+            at: self.controller_task.proposal_time::<M>().await,
             by: format!("node {}", self.name),
             request: None,
             expected_revision: None,

@@ -694,7 +694,7 @@ pub struct Event {
     pub text: ::prost::alloc::string::String,
     #[prost(
         oneof = "event::Event",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64, 65"
     )]
     pub event: ::core::option::Option<event::Event>,
 }
@@ -778,6 +778,9 @@ pub mod event {
         /// The host name of a dynamic upstream has other addresses.
         #[prost(message, tag = "64")]
         UpstreamResolved(super::UpstreamResolved),
+        /// The cluster's time was set to the leader's clock.
+        #[prost(message, tag = "65")]
+        ClockCorrected(super::ClockCorrected),
     }
 }
 /// The cluster has a new server certificate.
@@ -887,6 +890,16 @@ pub struct NodeRetired {
     pub node: u64,
     #[prost(string, tag = "2")]
     pub node_name: ::prost::alloc::string::String,
+}
+/// The cluster's time was set to the leader's clock. Pauses and other running timers keep their length.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClockCorrected {
+    /// The former time, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    /// The new time, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub to_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FormatRaised {

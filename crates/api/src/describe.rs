@@ -109,6 +109,7 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
         }
         Event::Resumed { expired: true, .. } => "the pause expired".to_owned(),
         Event::Resumed { by, .. } => format!("the pause was ended by {by}"),
+        Event::ClockCorrected { from, to } => format!("the cluster's time was set from {from} to {to}"),
         Event::BreakerReset { by } => format!("the breaker was closed by {by}"),
         Event::GenerationRaised { generation, statement } => {
             format!("FORCED RECOVERY: generation {generation}; {statement}")

@@ -4,6 +4,7 @@
 //! of the addresses ([`crate::decide`]), verdicts, records, alarms and leader placement. The logic is
 //! level-triggered, so a lost input delays a decision but never loses it.
 
+use crate::clock::ClusterClock;
 use crate::explanation::Explanation;
 use crate::headline::{self, Summary};
 use crate::index::Index;
@@ -38,8 +39,7 @@ pub struct Controller {
     pub(crate) leader_term: Option<LeaderTerm>,
     pub(crate) index: Index,
     pub(crate) timing: Timing,
-    /// The state's wall clock, and the local time at which it last exceeded the extrapolated value.
-    clock: (WallTime, BootTime),
+    pub(crate) clock: ClusterClock,
     pub(crate) tickets: u64,
     rounds: u64,
     pub(crate) transfer_tried: Option<BootTime>,
@@ -78,7 +78,7 @@ impl Controller {
             leader_term: None,
             index: Index::default(),
             timing: Timing::of(Profile::default()),
-            clock: (WallTime(0), BootTime::default()),
+            clock: ClusterClock::default(),
             tickets: 0,
             rounds: 0,
             transfer_tried: None,
@@ -107,8 +107,9 @@ impl Controller {
         inputs: Vec<Input>,
     ) -> Vec<ControllerEffect> {
         let mut effects = Vec::new();
-        self.sync_with_state(now, state);
-        let wall = self.wall(now, wall);
+        self.sync_with_state(state);
+        self.clock.observe(now, wall, state, self.me, self.leading.is_some());
+        let (own_wall, wall) = (wall, self.clock.time(now, wall));
         let mut affected = EvaluationScope::Nothing;
         for input in inputs {
             self.follow_leadership(now, &input, &mut effects);
@@ -119,6 +120,7 @@ impl Controller {
             }
             affected = affected.union(self.apply_input(now, wall, state, input, &mut effects));
         }
+        self.correct_clock(now, own_wall, state, &mut effects);
         self.decide(now, wall, state, &affected, &mut effects);
         effects
     }
@@ -164,7 +166,7 @@ impl Controller {
         let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
             return crate::ProviderDigest::default();
         };
-        let wall = self.wall(now, wall);
+        let wall = self.clock.time(now, wall);
         provider_calls::digest(&View {
             leader_term,
             index: &self.index,
@@ -256,7 +258,7 @@ impl Controller {
     ) -> Option<T> {
         let spec = state.spec.as_ref()?;
         let timing = spec.timing();
-        let wall = self.wall(now, wall);
+        let wall = self.clock.time(now, wall);
         let mut index = self.index.clone();
         index.refresh(state);
         let nothing;
@@ -271,19 +273,7 @@ impl Controller {
         Some(look(&view, leads))
     }
 
-    /// Returns the later of the wall clock and the time extrapolated from the state's clock. A clock that
-    /// once jumped ahead must not freeze pauses and windows until real time catches up. The extrapolation
-    /// runs slightly slow, so that real time does catch up.
-    fn wall(&self, now: BootTime, wall: WallTime) -> WallTime {
-        let (seen, at) = self.clock;
-        let passed = now.since(at);
-        wall.max(seen.plus(passed / 8 * 7))
-    }
-
-    fn sync_with_state(&mut self, now: BootTime, state: &State) {
-        if state.wall > self.wall(now, WallTime(0)) {
-            self.clock = (state.wall, now);
-        }
+    fn sync_with_state(&mut self, state: &State) {
         let changes = self.index.refresh(state);
         if let Some(leader_term) = &mut self.leader_term {
             leader_term.opinions.count_again(changes.verdicts);

@@ -104,6 +104,8 @@ pub(crate) enum Subject {
     Pause,
     /// The end of an abandoned drill.
     Drill,
+    /// The cluster's time.
+    Clock,
     /// The storage format.
     Format,
     /// Rooms of the embedded store.

@@ -6,6 +6,7 @@
 mod alarms;
 mod breaker;
 mod certificates;
+mod clock;
 mod controller;
 mod crash_loop;
 mod decide;

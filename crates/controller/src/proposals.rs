@@ -23,7 +23,7 @@ impl Controller {
         effects: &mut Vec<ControllerEffect>,
     ) -> bool {
         let may = self.leader_term.as_ref().is_some_and(|leader_term| leader_term.may_propose(now, subject));
-        if !may {
+        if !may || (self.clock.is_correcting() && *subject != Subject::Clock) {
             return false;
         }
         for command in commands {
@@ -149,6 +149,7 @@ impl Controller {
         state: &State,
         request: &OperatorRequest,
     ) -> Result<(), OperatorRefusal> {
+        let wall = self.clock.time(now, wall);
         if let PreparedRequest::Propose(_, proposal) = self.prepare(now, wall, state, CallId(0), request)? {
             // A copy of the state applies the command, because separate checks could diverge from the state machine.
             state.clone().apply(state.revision.0 + 1, &proposal).result?;
@@ -172,6 +173,9 @@ impl Controller {
         };
         if let Some(revision) = request.request.as_ref().map_or(Ok(None), |id| state.earlier_call(id))? {
             return Ok(PreparedRequest::Known(OperatorAnswer::Repeated { revision }));
+        }
+        if self.clock.is_correcting() {
+            return Err(OperatorRefusal::NotDone);
         }
         let pending = PendingProposal { call: Some(call), ..PendingProposal::own(Subject::Request(call)) };
         let propose = |pending, command| {

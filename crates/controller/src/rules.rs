@@ -82,9 +82,12 @@ pub(crate) fn lacks_store(view: &View<'_>, target: &NodeSpec) -> bool {
 }
 
 /// Whether a node has a lesser fault. Failing requests do not count, because only a node with clients can have them.
+/// Neither does the history of another node.
 pub(crate) fn is_degraded(view: &View<'_>, node: &NodeSpec) -> bool {
     let report = view.fresh_report(node.id);
-    report.is_some_and(|report| report.faults.keys().any(|kind| *kind != FaultKind::Requests))
+    report.is_some_and(|report| {
+        report.faults.keys().any(|kind| !matches!(kind, FaultKind::Requests | FaultKind::History))
+    })
 }
 
 fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {

@@ -23,7 +23,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -143,6 +143,9 @@ pub mod log_proposal {
         /// Since format 11. Records the addresses of a dynamic upstream.
         #[prost(message, tag = "62")]
         SetUpstreamAddresses(super::UpstreamAddresses),
+        /// Since format 14. Sets the cluster's time.
+        #[prost(message, tag = "63")]
+        CorrectClock(super::CorrectClock),
     }
 }
 /// The revision of a part of the state.
@@ -180,6 +183,16 @@ pub struct UpstreamAddresses {
     /// The addresses, of 4 or 16 bytes each.
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+}
+/// Sets the cluster's time.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CorrectClock {
+    /// Number of corrections before this one.
+    #[prost(uint64, tag = "1")]
+    pub after: u64,
+    /// The new time, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub to_ms: u64,
 }
 /// Withdraws a certificate before it expires.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -764,6 +777,9 @@ pub struct Snapshot {
     /// Since format 12. The revision of each floating IP and upstream.
     #[prost(message, repeated, tag = "34")]
     pub object_revisions: ::prost::alloc::vec::Vec<ObjectRevision>,
+    /// Since format 14. Number of corrections of the cluster's time.
+    #[prost(uint64, tag = "35")]
+    pub clock_corrections: u64,
 }
 /// A node incarnation whose loss the breaker has counted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -3,6 +3,7 @@
 
 mod acme;
 mod automation;
+mod clock;
 mod drills;
 mod history;
 mod members;
@@ -126,6 +127,7 @@ impl State {
                 Ok(self.begin_pause(pause))
             }
             Command::Resume { expired } => Ok(self.resume(*expired, by)),
+            Command::CorrectClock { after, to } => Ok(self.correct_clock(*after, proposal.at, *to)),
             Command::ResetBreaker => Ok(self.reset_breaker(by)),
             Command::RaiseGeneration { generation, statement } => {
                 if *generation <= self.generation {

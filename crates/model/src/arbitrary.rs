@@ -286,6 +286,7 @@ fn other_command() -> BoxedStrategy<Command> {
         (wall(), text()).prop_map(|(until, reason)| Command::Pause { until, reason }),
         any::<bool>().prop_map(|expired| Command::Resume { expired }),
         Just(Command::ResetBreaker),
+        any::<(u64, u64)>().prop_map(|(after, to)| Command::CorrectClock { after, to: WallTime(to) }),
         ticket_secret().prop_map(|secret| Command::RotateTicketKey { secret }),
         (any::<u64>(), text()).prop_map(|(generation, statement)| Command::RaiseGeneration {
             generation: Generation(generation),
@@ -521,6 +522,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             format: if numbers[4] % 4 == 0 { Format::FIRST } else { Format::NEWEST },
             generation: Generation(numbers[1]),
             wall: WallTime(numbers[2]),
+            clock_corrections: numbers[6],
             spec,
             spec_revision: Revision(numbers[3]),
             pending_spec: rest.5.5.0,
@@ -578,6 +580,9 @@ fn in_its_format(mut state: State) -> State {
         state.lost_lives.clear();
         change_all(&mut state.floating_ips, |ip| ip.failed_owners = FailedOwners::default());
         state.withdrawn_certificates.clear();
+    }
+    if state.format < Format::FOUNDING {
+        state.clock_corrections = 0;
     }
     state
 }

@@ -79,7 +79,9 @@ impl Proposal {
             self.command,
             Command::PinRoom { .. } | Command::TouchRooms { .. } | Command::ExpireRooms { .. }
         );
-        self.is_by_controller() || !of_sessions
+        // A correction sets the clock itself, and a repeated one must not restore the former time.
+        let corrects = matches!(self.command, Command::CorrectClock { .. });
+        !corrects && (self.is_by_controller() || !of_sessions)
     }
 }
 
@@ -355,6 +357,13 @@ pub enum Command {
         /// The addresses.
         addresses: BTreeSet<IpAddr>,
     },
+    /// Sets the cluster's time, which was [`Proposal::at`] at that moment. Running timers keep their length.
+    CorrectClock {
+        /// Number of corrections before this one. The command has no effect at another count, so a retry is safe.
+        after: u64,
+        /// The new time.
+        to: WallTime,
+    },
 }
 
 /// A verdict to record.
@@ -378,6 +387,7 @@ impl Command {
             Self::BeginDrill { .. } | Self::StopDrill { .. } | Self::EndDrill { .. } => Format::DRILLS,
             Self::RotateTicketKey { .. } => Format::EDGE,
             Self::Redis(_) => Format::REDIS,
+            Self::CorrectClock { .. } => Format::FOUNDING,
             Self::Acme(_) | Self::SetUpstreamAddresses { .. } => Format::WEB,
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
             Self::WithdrawCertificate { .. } => Format::AVAILABILITY,

@@ -68,6 +68,13 @@ pub enum Event {
     NodeRetired(NodeId),
     /// The cluster uses a newer encoding.
     FormatRaised(Format),
+    /// The cluster's time was set to the leader's clock.
+    ClockCorrected {
+        /// The former time.
+        from: WallTime,
+        /// The new time.
+        to: WallTime,
+    },
     /// A node started with a new incarnation.
     NodeStarted {
         /// The node.

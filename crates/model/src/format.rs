@@ -33,7 +33,7 @@ impl Format {
     /// Keeps the last moves of every address and the last specification of any size, and allows more than 100 nodes.
     /// Reports carry only changed votes.
     pub const SCALE: Self = Self(13);
-    /// Adds the identity of a founding, corrections of the cluster's time, and a floating IP's prefix and gateway.
+    /// Adds corrections of the cluster's time, and a floating IP's prefix and gateway. Every member compares foundings.
     pub const FOUNDING: Self = Self(14);
     /// The newest format that this program reads and writes.
     pub const NEWEST: Self = Self::FOUNDING;

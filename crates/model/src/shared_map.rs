@@ -26,7 +26,6 @@ pub fn retain<K: Ord + Clone, V: Clone>(map: &mut SharedMap<K, V>, keeps: impl F
 }
 
 /// Changes every value.
-#[cfg(test)]
 pub(crate) fn change_all<K: Ord + Clone, V: Clone>(map: &mut SharedMap<K, V>, change: impl Fn(&mut V)) {
     map.clone().keys().for_each(|key| change(&mut map[key]));
 }

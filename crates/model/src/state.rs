@@ -52,15 +52,13 @@ pub struct State {
     pub format: Format,
     /// How many forced recoveries there have been, plus one.
     pub generation: Generation,
-    /// The leader's wall clock as of the last command. It never goes back.
+    /// The cluster's time as of the last command. Only [`crate::Command::CorrectClock`] sets it back.
     ///
     /// Only the leader's own proposals advance it. Session commands carry the clock of any node, so they are
     /// recorded at the state's time. One wrong clock therefore cannot affect the whole cluster.
-    ///
-    /// A leader whose clock is ahead does move it ahead, until real time catches up. It keeps advancing
-    /// meanwhile, because a leader whose wall clock is behind it adds elapsed boot time instead. Pauses,
-    /// windows and room lifetimes thus keep their duration.
     pub wall: WallTime,
+    /// Number of corrections of [`Self::wall`].
+    pub clock_corrections: u64,
     /// The specification in force; none until the first one is applied. It has one upstream for each address
     /// of a dynamic upstream.
     pub spec: Option<Arc<ClusterSpec>>,
@@ -280,6 +278,7 @@ impl Default for State {
             format: Format::FIRST,
             generation: Generation(1),
             wall: WallTime(0),
+            clock_corrections: 0,
             spec: None,
             written_spec: None,
             resolved: BTreeMap::new(),

@@ -117,6 +117,9 @@ pub fn event_to_pb(names: &NodeNames, event: &Event) -> v1::Event {
             Wire::Paused(v1::Paused { until_ms: until.0, by: by.clone(), reason: reason.clone() })
         }
         Event::Resumed { expired, by } => Wire::Resumed(v1::Resumed { expired: *expired, by: by.clone() }),
+        Event::ClockCorrected { from, to } => {
+            Wire::ClockCorrected(v1::ClockCorrected { from_ms: from.0, to_ms: to.0 })
+        }
         Event::BreakerReset { by } => Wire::BreakerReset(v1::BreakerReset { by: by.clone() }),
         Event::GenerationRaised { generation, statement } => Wire::GenerationRaised(v1::GenerationRaised {
             generation: generation.0,
@@ -304,6 +307,7 @@ pub fn event(wire: v1::Event) -> Result<Event, UnknownWireValue> {
         },
         Wire::Paused(e) => Event::Paused { until: WallTime(e.until_ms), by: e.by, reason: e.reason },
         Wire::Resumed(e) => Event::Resumed { expired: e.expired, by: e.by },
+        Wire::ClockCorrected(e) => Event::ClockCorrected { from: WallTime(e.from_ms), to: WallTime(e.to_ms) },
         Wire::BreakerReset(e) => Event::BreakerReset { by: e.by },
         Wire::GenerationRaised(e) => {
             Event::GenerationRaised { generation: Generation(e.generation), statement: e.statement }
@@ -463,6 +467,7 @@ mod tests {
             Event::Paused { until: WallTime(9), by: text(), reason: text() },
             Event::Resumed { expired: true, by: text() },
             Event::BreakerReset { by: text() },
+            Event::ClockCorrected { from: WallTime(9), to: WallTime(5) },
             Event::GenerationRaised { generation: Generation(4), statement: text() },
             Event::AnnouncedChanged {
                 upstream: upstream.clone(),

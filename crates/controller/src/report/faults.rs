@@ -24,11 +24,13 @@ pub enum FaultKind {
     Requests,
     /// The probe target of a floating IP does not respond.
     ProbeTarget,
+    /// Another node belongs to a second founding, or has lost its disk.
+    History,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Disk,
         Self::Clock,
         Self::Descriptors,
@@ -37,6 +39,7 @@ impl FaultKind {
         Self::PeerLink,
         Self::Requests,
         Self::ProbeTarget,
+        Self::History,
     ];
 
     /// Returns the name in messages between nodes, and in logs.
@@ -50,6 +53,7 @@ impl FaultKind {
             Self::PeerLink => "peer-link",
             Self::Requests => "requests",
             Self::ProbeTarget => "probe-target",
+            Self::History => "history",
         }
     }
 }

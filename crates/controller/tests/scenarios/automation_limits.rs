@@ -147,6 +147,7 @@ fn an_address_released_during_a_pause_is_still_placed() {
 fn a_pause_ends_even_where_the_states_clock_is_ahead() {
     let mut cluster = Cluster::new(|_| {});
     cluster.wall_ahead = 10 * 365 * 24 * 3_600_000; // The leader's clock is ten years ahead.
+    cluster.elect();
     cluster.request(OperatorAction::ResetBreaker).unwrap();
     cluster.wall_ahead = 0;
     cluster.elect();

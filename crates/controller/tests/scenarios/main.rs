@@ -5,6 +5,7 @@
 
 mod automation_limits;
 mod availability;
+mod clock;
 mod cluster;
 mod drills;
 mod explanations;

@@ -109,6 +109,7 @@ pub(crate) fn describe_event(event: &Event, name: impl Fn(NodeId) -> String) -> 
         Event::CertificateOrderFailed { hosts, .. } => format!("the order of certificate {hosts} failed"),
         Event::CertificateUpdated { hosts, status } => format!("certificate {hosts}: {status}"),
         Event::UpstreamResolved { upstream, .. } => format!("{upstream} has other addresses"),
+        Event::ClockCorrected { .. } => "cluster time corrected".to_owned(),
         Event::FormatRaised(_) => "format version raised".to_owned(),
         Event::ProviderCallSent { call, .. } => format!("{} calls the provider", name(call.by)),
         Event::ProviderCallRecalled { .. } => "the provider call is recalled".to_owned(),

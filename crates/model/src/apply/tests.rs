@@ -2,6 +2,7 @@
 
 mod acme;
 mod availability;
+mod clock;
 mod drills;
 mod dynamic;
 mod journal;

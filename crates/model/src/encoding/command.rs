@@ -104,6 +104,9 @@ pub(super) fn write(command: &Command) -> Wire {
             Wire::Pause(wire::Pause { until_ms: until.0, reason: reason.clone() })
         }
         Command::Resume { expired } => Wire::Resume(wire::Resume { expired: *expired }),
+        Command::CorrectClock { after, to } => {
+            Wire::CorrectClock(wire::CorrectClock { after: *after, to_ms: to.0 })
+        }
         Command::ResetBreaker => Wire::ResetBreaker(wire::ResetBreaker {}),
         Command::RaiseGeneration { generation, statement } => Wire::RaiseGeneration(wire::RaiseGeneration {
             generation: generation.0,
@@ -237,6 +240,7 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         },
         Wire::Pause(c) => Command::Pause { until: WallTime(c.until_ms), reason: c.reason },
         Wire::Resume(c) => Command::Resume { expired: c.expired },
+        Wire::CorrectClock(c) => Command::CorrectClock { after: c.after, to: WallTime(c.to_ms) },
         Wire::ResetBreaker(wire::ResetBreaker {}) => Command::ResetBreaker,
         Wire::RaiseGeneration(c) => {
             Command::RaiseGeneration { generation: Generation(c.generation), statement: c.statement }

@@ -35,7 +35,7 @@ fn every_command_is_written_and_read_as_in_the_golden_files() {
     }
 }
 
-fn states() -> [(&'static str, State); 14] {
+fn states() -> [(&'static str, State); 15] {
     [
         ("state", samples::rich_state()),
         ("state-empty", State::default()),
@@ -51,6 +51,7 @@ fn states() -> [(&'static str, State); 14] {
         ("state-acme", samples::state_with_acme()),
         ("state-object-revisions", samples::state_with_object_revisions()),
         ("state-scale", samples::state_of_format_13()),
+        ("state-corrected-clock", samples::state_with_corrected_clock()),
     ]
 }
 

@@ -28,6 +28,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         format: state.format.0,
         generation: state.generation.0,
         wall_ms: state.wall.0,
+        clock_corrections: state.clock_corrections,
         spec: state.spec_as_written().map(|written| spec::write(written)),
         spec_revision: state.spec_revision.0,
         nodes: state.nodes.iter().map(write_node).collect(),
@@ -115,6 +116,9 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             "this format has neither these nor digests of calls",
         ));
     }
+    if format < Format::FOUNDING && state.clock_corrections > 0 {
+        return Err(DecodeError::invalid("clock_corrections", "this format has none"));
+    }
     let written = state.spec.as_ref().map(spec::read).transpose()?;
     let pins = table(state.pins, "pins", read_pin)?.into();
     let sessions = EmbeddedSessions { token: required_token(state.sessions_token)?, pins };
@@ -125,6 +129,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         format,
         generation: Generation(state.generation),
         wall: WallTime(state.wall_ms),
+        clock_corrections: state.clock_corrections,
         spec: None,
         written_spec: None,
         resolved: table(state.resolved, "resolved", read_addresses)?,

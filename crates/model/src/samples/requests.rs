@@ -39,3 +39,8 @@ pub(crate) fn state_with_object_revisions() -> State {
 pub(crate) fn state_of_format_13() -> State {
     State { format: Format::SCALE, ..state_with_object_revisions() }
 }
+
+/// A state whose time was corrected twice.
+pub(crate) fn state_with_corrected_clock() -> State {
+    State { format: Format::FOUNDING, clock_corrections: 2, ..state_of_format_13() }
+}

@@ -107,6 +107,7 @@ pub(crate) fn rich_state() -> State {
         format: Format(1),
         generation: Generation(2),
         wall: WallTime(1_800_000_000_999),
+        clock_corrections: 0,
         spec: Some(Arc::new(spec())),
         spec_revision: Revision(3),
         pending_spec: None,

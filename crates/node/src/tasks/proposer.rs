@@ -2,7 +2,7 @@
 
 use super::shared::NodeShared;
 use std::time::Duration;
-use twinsite_agents::{NodeRuntime, PeerRpc};
+use twinsite_agents::PeerRpc;
 use twinsite_consensus::{LogIndex, TokioRuntime};
 use twinsite_model::{Command, NodeId, Proposal, Revision};
 
@@ -19,7 +19,8 @@ fn leader(shared: &NodeShared) -> Option<NodeId> {
 /// committed twice, so it must be idempotent or name the revision that it expects.
 pub(super) async fn commit(shared: &NodeShared, command: Command) -> Result<Revision, String> {
     loop {
-        let proposal = Proposal::by_controller(TokioRuntime::wall_now(), command.clone());
+        let at = shared.controller_task.proposal_time::<TokioRuntime>().await;
+        let proposal = Proposal::by_controller(at, command.clone());
         let outcome = match leader(shared) {
             Some(leader) if leader == shared.me => {
                 let applied = tokio::time::timeout(ATTEMPT_TIMEOUT, shared.raft.propose(&proposal)).await;
