@@ -1,5 +1,5 @@
 //! Detects a program that crashes on every owner in turn, such as a faulty release. The address then waits
-//! for all voters, so that the best node is chosen rather than the first available one.
+//! for a missing voter that could own it and runs another version. Any other node is no better than the available ones.
 
 use crate::view::View;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use twinsite_model::{BootTime, Owner, Reason};
 
 /// An owner that exits within this time after a takeover counts as killed by it.
 const SHORT_LIFE: Duration = Duration::from_mins(1);
-/// Longest time that the address waits for all voters to report.
+/// Longest time that the address waits for a voter with another version.
 const VOTERS_WAIT: Duration = Duration::from_secs(30);
 
 /// Returns the program version if two successive owners each replaced a lost owner and exited soon after.
@@ -42,25 +42,22 @@ fn replaced<'a>(view: &View<'a>, ip: &FloatingIpSpec, owner: &Owner) -> Option<&
     (lost.incarnation >= before.incarnation).then_some(before)
 }
 
-/// Deadline of the wait for all voters to report; `None` if they have, or the deadline has passed.
+/// Deadline of the wait for a voter with another version; `None` if none is missing, or the deadline has passed.
 pub(crate) fn waits_until(
     view: &View<'_>,
     ip: &FloatingIpSpec,
     owner: &Owner,
     reason: Reason,
 ) -> Option<BootTime> {
-    fatal_version(view, ip, owner, reason)?;
+    let fatal = fatal_version(view, ip, owner, reason)?;
     let last_seen = view
         .leader_term
         .lease_manager
         .last_grant(&ip.name, owner.token)
         .unwrap_or(view.leader_term.elected_at);
     let until = last_seen + VOTERS_WAIT;
-    let all_heard = view
-        .spec
-        .nodes
-        .iter()
-        .filter(|node| node.kind.votes())
-        .all(|node| view.fresh_report(node.id).is_some());
-    (view.now < until && !all_heard).then_some(until)
+    let runs_another_version = |node| view.state.nodes.get(&node).is_some_and(|life| life.version != fatal);
+    let mut missing =
+        view.spec.candidates(ip).filter(|node| node.kind.votes() && view.fresh_report(node.id).is_none());
+    (view.now < until && missing.any(|node| runs_another_version(node.id))).then_some(until)
 }

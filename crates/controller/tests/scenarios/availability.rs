@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};
 use std::time::Duration;
 use twinsite_controller::{Alarm, Notice, Obstacle, OperatorAction, ReleaseSource};
 use twinsite_model::spec::{Failback, ProviderKind};
-use twinsite_model::{Incarnation, NodeId, Reason};
+use twinsite_model::{Command, Format, Incarnation, NodeId, Reason};
 
 const SECOND: Duration = Duration::from_secs(1);
 const CANDIDATES: [NodeId; 4] = [GRA_1, GRA_2, SBG_1, SBG_2];
@@ -173,26 +173,49 @@ fn an_address_that_was_never_reachable_does_not_move() {
     assert_eq!(cluster.owner(), owner);
 }
 
-#[test]
-fn a_crash_loop_waits_for_all_voters() {
-    let mut cluster = Cluster::new(|_| {});
-    let lose = |cluster: &mut Cluster| {
+/// Crashes three owners in a row, and returns the time until the next owner. `missing` is silent during the last crash.
+fn downtime_after_crashes(mut cluster: Cluster, missing: Option<NodeId>) -> Duration {
+    let mut crash = |missing: Option<NodeId>| {
+        cluster.silent.extend(missing);
+        cluster.run(SECOND / 2);
         let owner = cluster.owner().unwrap();
         cluster.silent.insert(owner.node);
         cluster.release(&ip(), &owner, ReleaseSource::Guardian);
-        cluster.run(SECOND / 2);
-        assert!(cluster.owner().unwrap().token >= owner.token);
+        let took = cluster.run_until("the next owner", |cluster| {
+            cluster.owner_node() != Some(owner.node) && cluster.is_settled()
+        });
+        // The crashed node restarts, so that only the last owner and `missing` are silent.
+        cluster.silent.remove(&owner.node);
+        cluster.record_incarnation(owner.node, owner.incarnation.0 + 1);
+        took
     };
-    lose(&mut cluster);
-    lose(&mut cluster);
-    assert!(!cluster.silent.contains(&cluster.owner_node().unwrap()), "one that died is replaced at once");
-    lose(&mut cluster);
-    let (owner, ended) = (cluster.owner(), cluster.now);
-    cluster.run(10 * SECOND);
-    assert_eq!(cluster.owner(), owner, "voters are missing");
-    cluster.run_until("the next owner", |cluster| cluster.owner() != owner);
-    let took = cluster.since(ended);
+    assert!(crash(None) < SECOND && crash(None) < SECOND);
+    crash(missing)
+}
+
+fn with_another_version(node: NodeId) -> Cluster {
+    let mut cluster = Cluster::new(|_| {});
+    let (incarnation, version) = (Incarnation(900), "0.0.1-other".to_owned());
+    cluster.commit(Command::RecordLife { node, incarnation, format_max: Format::NEWEST, version });
+    cluster
+}
+
+#[test]
+fn a_crash_loop_does_not_wait_for_the_same_version() {
+    let took = downtime_after_crashes(Cluster::new(|_| {}), Some(SBG_2));
+    assert!(took < SECOND, "{took:?}");
+}
+
+#[test]
+fn a_crash_loop_waits_for_a_candidate_with_another_version() {
+    let took = downtime_after_crashes(with_another_version(SBG_2), Some(SBG_2));
     assert!((25 * SECOND..31 * SECOND).contains(&took), "{took:?}");
+}
+
+#[test]
+fn a_crash_loop_does_not_wait_for_a_witness() {
+    let took = downtime_after_crashes(with_another_version(WITNESS), Some(WITNESS));
+    assert!(took < SECOND, "{took:?}");
 }
 
 #[test]

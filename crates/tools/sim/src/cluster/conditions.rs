@@ -49,7 +49,6 @@ impl SimulationRun {
             // No voters count during a membership change, because the majority is about to change.
             voters: if self.is_complete() { node_set(ids.iter().map(|_| true)) } else { 0 },
             running,
-            crashed: node_set(self.nodes.iter().map(super::node::Node::has_crashed)),
             well: running & node_set((0..ids.len()).map(|place| self.is_within_timings(place))),
             able: running & node_set(obstacles().map(|obstacle| obstacle.is_none() && is_served)),
             serving: node_set(obstacles().map(|obstacle| !obstacle.is_some_and(Obstacle::silences))),

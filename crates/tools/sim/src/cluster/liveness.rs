@@ -25,8 +25,6 @@ pub(super) struct Condition {
     pub(super) voters: NodeSet,
     /// Nodes that run.
     pub(super) running: NodeSet,
-    /// Nodes whose program has ended, on hosts that run.
-    pub(super) crashed: NodeSet,
     /// Nodes that run within the timings.
     pub(super) well: NodeSet,
     /// Hosts that could serve external clients if they held the address.
@@ -113,15 +111,9 @@ struct Address {
     is_routed: bool,
     /// When an external client was last served.
     answered: TrueTime,
-    /// The node that held it last, and since when.
-    holder: Option<(usize, TrueTime)>,
-    is_dark: bool,
-    /// Number of holders in a row whose program ended.
-    crashes: u32,
+    /// The node that held it last.
+    holder: Option<usize>,
 }
-
-/// Time for which an address waits for all voters after the program of two owners in a row ended.
-const VOTERS_WAIT: TrueTime = 30_000_000_000;
 
 /// State of the liveness checker.
 pub(super) struct LivenessChecker {
@@ -131,8 +123,6 @@ pub(super) struct LivenessChecker {
     addresses: BTreeMap<FloatingIpName, Address>,
     /// When each host last ran but could not serve external clients.
     unable: [TrueTime; PLACES_MAX],
-    /// When each node's process was last seen crashed.
-    crashed: [TrueTime; PLACES_MAX],
     /// When the provider last failed to execute calls.
     provider_failed: TrueTime,
     /// Downtime before this time is ignored, because an operator requested a move or a pause.
@@ -166,7 +156,7 @@ impl LivenessChecker {
         let group = |quorum, candidate| Group { quorum, candidate, is_well: false, since: 0 };
         let groups = majorities.flat_map(|quorum| (0..nodes).map(move |candidate| group(quorum, candidate)));
         let addresses = addresses.into_iter().map(|(ip, candidates, is_routed)| {
-            (ip, Address { candidates, is_routed, answered: 0, holder: None, is_dark: true, crashes: 0 })
+            (ip, Address { candidates, is_routed, answered: 0, holder: None })
         });
         Self {
             limits: Limits::of(timing),
@@ -174,7 +164,6 @@ impl LivenessChecker {
             groups: groups.collect(),
             addresses: addresses.collect(),
             unable: [0; PLACES_MAX],
-            crashed: [0; PLACES_MAX],
             provider_failed: 0,
             excused: 0,
             judged: 0,
@@ -218,9 +207,6 @@ impl LivenessChecker {
         for place in members(unable(&before) | unable(&condition)) {
             self.unable[place] = now;
         }
-        for place in members(before.crashed | condition.crashed) {
-            self.crashed[place] = now;
-        }
         if !before.provider || !condition.provider {
             self.provider_failed = now;
         }
@@ -236,15 +222,7 @@ impl LivenessChecker {
         oracle: &mut Oracle,
     ) {
         let Some(address) = self.addresses.get_mut(ip) else { return };
-        match (members(holders).next(), address.holder) {
-            (None, _) => address.is_dark = true,
-            (Some(holder), Some((last, _))) if holder == last && !address.is_dark => {}
-            (Some(holder), last) => {
-                let crashed = last.is_some_and(|(last, since)| self.crashed[last] >= since);
-                address.crashes = if crashed { address.crashes + 1 } else { 0 };
-                (address.holder, address.is_dark) = (Some((holder, now)), false);
-            }
-        }
+        address.holder = members(holders).next().or(address.holder);
         if holders & self.condition.serving != 0 {
             address.answered = now;
             return;
@@ -282,7 +260,7 @@ impl LivenessChecker {
     /// rule does not apply.
     fn more_time(&self, address: &Address, candidate: usize, since: TrueTime) -> Option<TrueTime> {
         let was_unable = |place: &usize| self.unable[*place] >= since;
-        let holder = address.holder.map(|(holder, _)| holder);
+        let holder = address.holder;
         let tried = members(address.candidates)
             .filter(|place| *place != candidate && Some(*place) != holder)
             .filter(was_unable)
@@ -291,14 +269,12 @@ impl LivenessChecker {
         if address.is_routed && tried > 0 {
             return None;
         }
-        let crashed = address.holder.is_some_and(|(holder, since)| self.crashed[holder] >= since);
-        let voters = if address.crashes + u32::from(crashed) >= 2 { VOTERS_WAIT } else { 0 };
         let detection = match holder.filter(was_unable) {
             Some(_) if address.is_routed => self.limits.routed_detection,
             Some(_) => self.limits.detection,
             None => 0,
         };
-        Some(voters + detection + self.limits.attempt * tried)
+        Some(detection + self.limits.attempt * tried)
     }
 }
 
@@ -319,7 +295,6 @@ mod tests {
         Condition {
             voters: WHOLE,
             running: WHOLE,
-            crashed: 0,
             well: WHOLE,
             able: 0b01111,
             serving: 0b01111,

@@ -209,11 +209,6 @@ impl Node {
         }
     }
 
-    /// Whether the process has exited while the machine still runs.
-    pub(super) const fn has_crashed(&self) -> bool {
-        self.process.is_none() && self.guardian.is_some()
-    }
-
     /// Whether a graceful shutdown is in progress.
     pub(super) fn is_ending(&self) -> bool {
         matches!(&*self.process_state(), NodeProcessState::Running(running) if running.is_ending())
