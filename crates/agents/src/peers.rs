@@ -49,6 +49,15 @@ pub trait PeerRpc: Clone + Send + Sync + 'static {
     /// Checks whether a node responds.
     fn ping(&self, to: NodeId, timeout: Duration) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
+    /// Checks whether a message of several packets passes in both directions. The default suits a network without packets.
+    fn ping_large(
+        &self,
+        to: NodeId,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        self.ping(to, timeout)
+    }
+
     /// Sends a lease renewal to a node.
     fn renew(
         &self,

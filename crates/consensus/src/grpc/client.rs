@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "the real transport: real sockets have real time")]
 
 use super::identity::PeerIdentity;
+use super::small_segments::SmallSegmentConnector;
 use super::tls::PeerTls;
 use super::{GENERATION, MESSAGE_BYTES_MAX, PIECE_BYTES_MAX};
 use crate::pb::{self, install_snapshot_request::Part, raft_service_client::RaftServiceClient};
@@ -88,15 +89,13 @@ impl GrpcTransport {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
             .map_err(|error| unreachable(error.to_string()))?
-            .tcp_nodelay(true)
-            .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);
         if let Some(tls) = &self.tls {
             let expected = PeerIdentity { cluster: self.cluster.clone(), node: to.node };
             endpoint = tls.secure(endpoint, expected).map_err(|error| unreachable(error.to_string()))?;
         }
-        Ok(endpoint.connect_lazy())
+        Ok(endpoint.connect_with_connector_lazy(SmallSegmentConnector { address, timeout: CONNECT_TIMEOUT }))
     }
 
     /// Updates the connection state from the result of a call.

@@ -1,5 +1,6 @@
 //! Mutual TLS between peers.
 
+use super::certificate_clock::CertificateClock;
 use super::identity::PeerIdentity;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -84,14 +85,14 @@ impl ServerCertVerifier for PeerVerifier {
         intermediates: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
-        now: UnixTime,
+        _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let parsed = ParsedCertificate::try_from(end_entity)?;
         verify_server_cert_signed_by_trust_anchor(
             &parsed,
             &self.roots,
             intermediates,
-            now,
+            CertificateClock::now(),
             self.algorithms.all,
         )?;
         if PeerIdentity::from_certificate(end_entity).as_ref() == Ok(&self.expected) {

@@ -18,7 +18,7 @@ use tonic::{Code, Response, Status};
 use twinsite_agents::{ConnectionSync, PermitGrant, ReleaseAck, ReportAck, SyncMessage, urgent_runtime};
 use twinsite_api::ApiError;
 use twinsite_consensus::LogIndex;
-use twinsite_consensus::grpc::{PeerIdentity, PeerTls};
+use twinsite_consensus::grpc::{PeerIdentity, PeerTls, SmallSegmentConnector};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
@@ -35,6 +35,10 @@ const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// Time without any response after which a connection is replaced, because TCP may wait for minutes after a
 /// partition. One timed-out call is not enough: many callers give up long before a response could arrive.
 const STALE_AFTER: Duration = Duration::from_millis(500);
+/// Time for which the clock in a ping response counts.
+const CLOCK_FRESH: Duration = Duration::from_secs(3);
+/// Padding of a large ping, in bytes. It fills several packets, and fits into the initial congestion window.
+const LARGE_BYTES: usize = 8 << 10;
 
 /// Traffic class. Each class has its own connection, so that neither waits for the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +57,8 @@ struct Connection {
     unanswered_since: Option<Instant>,
     /// Duration of the last answered ping.
     round_trip: Option<Duration>,
+    /// The node's clock in the last answered ping, and the time of its arrival.
+    clock: Option<(WallTime, Instant)>,
 }
 
 /// Why a call to a peer failed.
@@ -153,6 +159,12 @@ impl PeerClient {
     /// Returns the round-trip time of the last ping that a node answered.
     pub fn round_trip(&self, to: NodeId) -> Option<Duration> {
         self.connections().get(&(to, CallPriority::Urgent))?.round_trip
+    }
+
+    /// Returns the current time on a node's clock, if it has recently answered a ping.
+    pub fn clock(&self, of: NodeId) -> Option<WallTime> {
+        let (clock, at) = self.connections().get(&(of, CallPriority::Urgent))?.clock?;
+        (at.elapsed() < CLOCK_FRESH).then(|| clock.plus(at.elapsed()))
     }
 
     /// Whether a node is in the specification.
@@ -331,8 +343,6 @@ impl PeerClient {
         let refused = |why: String| PeerError::Refused { node: to, why };
         let endpoint = Endpoint::from_shared(format!("https://{address}"))
             .map_err(|error| refused(error.to_string()))?
-            .tcp_nodelay(true)
-            .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);
         // Accept only the expected node's certificate, regardless of which process listens at the address.
@@ -342,7 +352,8 @@ impl PeerClient {
         // A connection's task runs on the runtime in which the connection is created.
         let runtime = if lane == CallPriority::Urgent { urgent_runtime() } else { Handle::current() };
         let _entered = runtime.enter();
-        let channel = endpoint.connect_lazy();
+        let channel =
+            endpoint.connect_with_connector_lazy(SmallSegmentConnector { address, timeout: CONNECT_TIMEOUT });
         connection.channel = Some(channel.clone());
         Ok(channel)
     }
@@ -373,11 +384,16 @@ impl twinsite_agents::PeerRpc for PeerClient {
     }
 
     async fn ping(&self, to: NodeId, timeout: Duration) -> Result<(), PeerError> {
-        let took = self.echo(to, 0, timeout).await?.took;
+        let PingResult { took, clock } = self.echo(to, 0, timeout).await?;
         if let Some(connection) = self.connections().get_mut(&(to, CallPriority::Urgent)) {
             connection.round_trip = Some(took);
+            connection.clock = clock.map(|clock| (clock, Instant::now()));
         }
         Ok(())
+    }
+
+    async fn ping_large(&self, to: NodeId, timeout: Duration) -> Result<(), PeerError> {
+        self.echo(to, LARGE_BYTES, timeout).await.map(drop)
     }
 
     async fn renew(

@@ -23,6 +23,18 @@ const OF_ONE_MAX: usize = 64;
 /// Maximum concurrent connections in total.
 const OF_ALL_MAX: usize = 512;
 
+/// The newest failure of any listener of this process, as one line with cause and remedy.
+static FAILURE: Mutex<Option<String>> = Mutex::new(None);
+
+/// Returns why a connection could not be accepted since the last call, if any.
+pub(super) fn take_failure() -> Option<String> {
+    FAILURE.lock().unwrap_or_else(PoisonError::into_inner).take()
+}
+
+fn record_failure(problem: String) {
+    *FAILURE.lock().unwrap_or_else(PoisonError::into_inner) = Some(problem);
+}
+
 /// Returns an endless stream of admitted connections. tonic's own stream retries a failed accept immediately,
 /// which would busy-loop on the threads that renew the lease.
 pub(super) fn incoming(
@@ -37,6 +49,11 @@ pub(super) fn incoming(
                     Ok((stream, from)) => {
                         let Some(place) = places.try_acquire(from.ip()) else {
                             metrics::counter!("twinsite_guests_refused_total", "at" => at).increment(1);
+                            if places.is_full() {
+                                record_failure(format!(
+                                    "the {at} port has {OF_ALL_MAX} connections, and rejects more: find their sources (`ss -tn`), and block them"
+                                ));
+                            }
                             continue; // dropping the stream closes it
                         };
                         stream.set_nodelay(true).ok(); // only an optimisation
@@ -47,6 +64,9 @@ pub(super) fn incoming(
                     }
                     Err(error) => {
                         metrics::counter!("twinsite_accept_failures_total", "at" => at).increment(1);
+                        record_failure(format!(
+                            "the {at} port cannot accept connections ({error}): raise LimitNOFILE, or restart the node"
+                        ));
                         if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
                             warned = Some(Instant::now());
                             tracing::warn!(%error, at, "cannot accept; if too many files are open, raise LimitNOFILE");
@@ -66,6 +86,10 @@ struct ConnectionLimiter(Arc<Mutex<HashMap<IpAddr, usize>>>);
 impl ConnectionLimiter {
     fn counts(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_full(&self) -> bool {
+        self.counts().values().sum::<usize>() >= OF_ALL_MAX
     }
 
     fn try_acquire(&self, of: IpAddr) -> Option<ConnectionSlot> {
@@ -160,6 +184,7 @@ mod tests {
         let address = |last: u8| IpAddr::from([10, 0, 0, last]);
         let mut held: Vec<_> = (0..OF_ONE_MAX).map(|_| places.try_acquire(address(1)).unwrap()).collect();
         assert!(places.try_acquire(address(1)).is_none());
+        assert!(!places.is_full(), "one address causes no fault of the node");
         held.push(places.try_acquire(address(2)).unwrap());
         held.remove(0);
         held.push(places.try_acquire(address(1)).unwrap());
@@ -167,6 +192,7 @@ mod tests {
             held.extend((0..OF_ONE_MAX).map_while(|_| places.try_acquire(address(other))));
         }
         assert_eq!(held.len(), OF_ALL_MAX);
+        assert!(places.is_full());
         held.clear();
         assert!(places.counts().is_empty(), "who has gone takes no memory");
     }

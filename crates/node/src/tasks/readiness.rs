@@ -1,11 +1,14 @@
 //! Readiness of a node: whether it runs, takes part and could serve, and if not, why. `/ready`, systemd and the journal
-//! report the same status.
+//! report the same status. Lesser faults, which `self_check` finds, leave a node ready.
+
+mod self_check;
 
 use super::peer_diagnosis;
 use super::preflight::{PreflightFailures, eligible_ips};
 use super::removed::{REMOVED, is_removed};
 use super::shared::NodeShared;
 use arc_swap::ArcSwapOption;
+use futures_util::future::join;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
@@ -79,8 +82,13 @@ pub(super) struct ReadinessMonitor {
 }
 
 impl ReadinessMonitor {
-    /// Repeats the check until cancelled. The task only informs, so the node keeps running without it.
+    /// Repeats the checks until cancelled. The task only informs, so the node keeps running without it.
     pub(super) async fn run(self, stop: CancellationToken) {
+        let checks = join(self.check_readiness(), self_check::run(&self.shared, &self.loaded.node));
+        stop.run_until_cancelled(checks).await;
+    }
+
+    async fn check_readiness(&self) {
         let mut report = ReadinessLog::default();
         let mut doubt = DiagnosisSchedule::new(Instant::now());
         let mut isolated = None;
@@ -98,11 +106,7 @@ impl ReadinessMonitor {
             let problem = removed.or_else(|| isolated.clone()).or(restored).or_else(unable);
             self.readiness.set_problem(problem.clone());
             report.publish(&self.about, problem, now);
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
-            }
+            tokio::time::sleep(LOOK_EVERY).await;
         }
     }
 

@@ -24,7 +24,7 @@ use tonic::transport::Server;
 use twinsite_agents::{PeerRequestHandler, urgent_runtime};
 use twinsite_announce::AnnounceEndpoint;
 use twinsite_api::WatchHub;
-use twinsite_consensus::grpc::{PeerCheck, service};
+use twinsite_consensus::grpc::{PeerCheck, listen_with_small_segments, service};
 use twinsite_host::config::HostConfig;
 
 /// Keep-alive interval and timeout.
@@ -43,7 +43,11 @@ pub(super) struct NodeListeners {
 impl NodeListeners {
     /// Binds the addresses.
     pub(super) async fn bind(loaded: &HostConfig) -> Result<Self, NodeError> {
-        let peer = bind("node.peer", loaded.me.peer).await?;
+        let peer = listen_with_small_segments(loaded.me.peer).map_err(|source| NodeError::Bind {
+            key: "node.peer",
+            address: loaded.me.peer,
+            source,
+        })?;
         let api = bind("node.api", loaded.me.api).await?;
         let metrics = match &loaded.node.metrics {
             Some(config) => {

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-use twinsite_consensus::grpc::TlsError;
+use twinsite_consensus::grpc::{CertificateClock, TlsError};
 use twinsite_host::identity::TlsCredentials;
 use twinsite_host::live_credentials::LiveCredentials;
 
@@ -64,6 +64,7 @@ where
 
 fn server_config(credentials: &TlsCredentials, port: Port) -> Result<Arc<ServerConfig>, TlsError> {
     let mut config = credentials.server()?;
+    Arc::make_mut(&mut config).time_provider = Arc::new(CertificateClock);
     if matches!(port, Port::Api) {
         Arc::make_mut(&mut config).alpn_protocols.push(b"http/1.1".to_vec()); // for HTTP/JSON
     }

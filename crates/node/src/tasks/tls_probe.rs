@@ -14,12 +14,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use twinsite_connector::crypto_provider;
+use twinsite_consensus::grpc::{CertificateClock, connect_with_segment_size};
 use twinsite_host::identity::{TlsCredentials, server_name};
 use twinsite_model::{ClusterName, WallTime};
 
 /// First bytes from an HTTP/2 client: the preface and empty settings (RFC 9113 section 3.4). A server that has refused the
 /// client's certificate answers with an alert, any other one with its own settings.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+/// Segment size of the handshake with small messages, in bytes. Its packets fit into the 576 bytes that IPv4 guarantees.
+const SMALL_SEGMENT_BYTES: u32 = 536;
 
 /// Cause and remedy for a path that silently drops large packets.
 pub const LARGE_PACKETS_LOST: &str = "small messages pass, large ones do not: a part of the path (a tunnel?) has a smaller MTU \
@@ -97,6 +101,7 @@ impl TlsProbe {
                 .with_root_certificates(roots.clone())
                 .with_client_auth_cert(chain.clone(), key.clone_key())?;
             config.alpn_protocols = vec![b"h2".to_vec()];
+            config.time_provider = Arc::new(CertificateClock);
             Ok(TlsConnector::from(Arc::new(config)))
         };
         let mut classical = crypto_provider();
@@ -111,8 +116,12 @@ impl TlsProbe {
     /// Attempts a handshake with the server at the address. A concurrent handshake with small messages
     /// distinguishes a silent server from lost large packets.
     pub async fn probe(&self, address: SocketAddr, timeout: Duration) -> Result<(), TlsProbeError> {
-        let attempt = |connector| tokio::time::timeout(timeout, self.attempt_handshake(connector, address));
-        match tokio::join!(attempt(&self.connector), attempt(&self.small_connector)) {
+        let large = self.attempt_handshake(&self.connector, TcpStream::connect(address));
+        let small = self.attempt_handshake(
+            &self.small_connector,
+            connect_with_segment_size(address, SMALL_SEGMENT_BYTES),
+        );
+        match tokio::join!(tokio::time::timeout(timeout, large), tokio::time::timeout(timeout, small)) {
             (Ok(result), _) => result,
             (Err(_), Ok(Ok(()))) => Err(TlsProbeError::LargePacketsLost),
             (Err(_), _) => {
@@ -121,13 +130,19 @@ impl TlsProbe {
         }
     }
 
+    /// Whether an ordinary handshake times out. It costs half as much as [`Self::probe`].
+    pub(super) async fn times_out(&self, address: SocketAddr, timeout: Duration) -> bool {
+        let large = self.attempt_handshake(&self.connector, TcpStream::connect(address));
+        tokio::time::timeout(timeout, large).await.is_err()
+    }
+
     async fn attempt_handshake(
         &self,
         connector: &TlsConnector,
-        address: SocketAddr,
+        connecting: impl Future<Output = io::Result<TcpStream>>,
     ) -> Result<(), TlsProbeError> {
         let unreachable = |error: io::Error| TlsProbeError::Unreachable(error.to_string());
-        let stream = TcpStream::connect(address).await.map_err(unreachable)?;
+        let stream = connecting.await.map_err(unreachable)?;
         let mut tls =
             connector.connect(self.name.clone(), stream).await.map_err(|error| classify_error(&error))?;
         tls.write_all(PREFACE).await.map_err(|error| classify_error(&error))?;
