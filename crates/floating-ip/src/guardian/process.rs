@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use twinsite_model::{FloatingIpName, Incarnation, InterfaceName};
 
@@ -42,6 +42,8 @@ const HEARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between records of extended leases, for each further held address. A record has all addresses, and each is renewed
 /// several times a second. An outdated deadline is earlier, so a later guardian only acts sooner.
 const RECORD_PAUSE_PER_ADDRESS: Duration = Duration::from_millis(1);
+/// Timeout for a write of the record, where the guardian waits for one.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the `Hello` frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -86,7 +88,10 @@ pub async fn run(
     tracing::info!(data = %config.data.display(), "guarding");
     loop {
         let accepted = tokio::select! {
-            () = stop.cancelled() => return Ok(()),
+            () = stop.cancelled() => {
+                let _blocked = timeout(RECORD_TIMEOUT, keeper.record.flush()).await;
+                return Ok(());
+            }
             Some(ended) = watching.join_next() => match ended {
                 Ok(()) => continue,
                 // A process is now unwatched. The next guardian finds it in the record.
@@ -207,8 +212,7 @@ impl IncarnationRegistry {
 async fn guard(stream: UnixStream, keeper: GuardianContext) -> io::Result<()> {
     let process = Process::peer_of(&stream)?;
     let mut line = FrameReader { stream, buffer: Vec::new() };
-    let hello =
-        tokio::time::timeout(HELLO_TIMEOUT, line.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    let hello = timeout(HELLO_TIMEOUT, line.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
     let Some(Frame::Hello { incarnation }) = hello else { return Err(io::ErrorKind::InvalidData.into()) };
     let mut speaker = keeper.lives.register(incarnation);
     let mut watched = speaker.inherit().await;
@@ -216,7 +220,14 @@ async fn guard(stream: UnixStream, keeper: GuardianContext) -> io::Result<()> {
     watched.reconnected();
     // Once recorded, the process is known to any later guardian and may acquire addresses.
     let (pid, started) = (process.pid, process.started);
+    let is_new = !keeper.record.has(incarnation);
     keeper.record.put(ProcessRecord { incarnation, pid, started, held: watched.held() });
+    // A known process may hold addresses, so its watch must not wait for the disk.
+    if is_new && timeout(RECORD_TIMEOUT, keeper.record.flush()).await.is_err() {
+        keeper.record.remove(incarnation);
+        keeper.lives.unregister(incarnation, speaker.number);
+        return Err(io::Error::other("the data directory does not complete a write"));
+    }
     line.acknowledge()?;
     tracing::info!(%incarnation, "a node is guarded");
     Watch { incarnation, speaker, process, line: Some(line), watched, keeper, next_record: Instant::now() }

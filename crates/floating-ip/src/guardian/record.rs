@@ -3,6 +3,9 @@
 //! A guardian may be killed and restarted while its node hangs. The hung node cannot reconnect, so the new
 //! guardian needs the record. The file is not synced, because it only has to outlive the guardian. After a
 //! reboot (a new boot ID) no process is left to watch.
+//!
+//! A separate thread writes the file, so that a blocked file system cannot stop the guardian. An outdated record is safe:
+//! its deadlines are earlier, and a later guardian kills a recorded process that does not report.
 
 use super::LeasedAddress;
 use super::protocol::{Frame, decode, encode};
@@ -12,7 +15,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread;
+use tokio::sync::watch;
+use twinsite_machine::raise_thread_priority;
 use twinsite_model::Incarnation;
 
 const FILE: &str = "guardian.record";
@@ -20,6 +27,8 @@ const FILE: &str = "guardian.record";
 const BYTES_MAX: u64 = 4 << 20;
 /// Size of the header: length and checksum.
 const HEAD: usize = 8;
+/// Stack size of the writing thread. The guardian locks all its memory.
+const STACK_BYTES: usize = 256 << 10;
 
 /// The guardian's record of one incarnation of a node.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,12 +42,19 @@ pub(super) struct ProcessRecord {
 
 /// The record file. Clones share it.
 #[derive(Clone)]
-pub(super) struct Record(Arc<Mutex<Inner>>);
+pub(super) struct Record {
+    content: watch::Sender<RecordContent>,
+    /// Wakes the writing thread, which ends with the last clone.
+    wake: SyncSender<()>,
+    /// The version that the thread has last tried to write.
+    written: watch::Receiver<u64>,
+}
 
-struct Inner {
-    file: File,
-    boot: String,
-    lives: BTreeMap<Incarnation, ProcessRecord>,
+#[derive(Clone)]
+struct RecordContent {
+    /// Number of changes so far.
+    version: u64,
+    lives: BTreeMap<Incarnation, Arc<ProcessRecord>>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -79,13 +95,45 @@ impl Record {
                 Vec::new()
             }
         };
-        let known = lives.iter().map(|life| (life.incarnation, life.clone())).collect();
-        Ok((Self(Arc::new(Mutex::new(Inner { file, boot, lives: known }))), lives))
+        // A single write, so that a kill cannot leave a partial record.
+        Ok((Self::start(boot, &lives, move |bytes| file.write_all_at(bytes, 0))?, lives))
+    }
+
+    fn start(
+        boot: String,
+        lives: &[ProcessRecord],
+        write: impl Fn(&[u8]) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<Self> {
+        let lives = lives.iter().map(|life| (life.incarnation, Arc::new(life.clone()))).collect();
+        let (content, newest) = watch::channel(RecordContent { version: 0, lives });
+        let ((wake, woken), (done, written)) = (sync_channel(1), watch::channel(0));
+        thread::Builder::new().name("record".to_owned()).stack_size(STACK_BYTES).spawn(move || {
+            raise_thread_priority();
+            for () in woken {
+                let RecordContent { version, lives } = newest.borrow().clone();
+                if let Err(error) = write(&bytes(&boot, lives.values().map(Arc::as_ref))) {
+                    tracing::warn!(%error, "writing the record for a later guardian failed");
+                }
+                done.send_replace(version);
+            }
+        })?;
+        Ok(Self { content, wake, written })
+    }
+
+    /// Whether the record has an incarnation.
+    pub(super) fn has(&self, incarnation: Incarnation) -> bool {
+        self.content.borrow().lives.contains_key(&incarnation)
+    }
+
+    /// Waits until the changes so far are written.
+    pub(super) async fn flush(&self) {
+        let version = self.content.borrow().version;
+        drop(self.written.clone().wait_for(|written| *written >= version).await);
     }
 
     /// Records an incarnation and its current addresses.
     pub(super) fn put(&self, life: ProcessRecord) {
-        self.change(|lives| drop(lives.insert(life.incarnation, life)));
+        self.change(|lives| drop(lives.insert(life.incarnation, Arc::new(life))));
     }
 
     /// Removes an incarnation that has exited and whose addresses are free.
@@ -93,13 +141,12 @@ impl Record {
         self.change(|lives| drop(lives.remove(&incarnation)));
     }
 
-    fn change(&self, change: impl FnOnce(&mut BTreeMap<Incarnation, ProcessRecord>)) {
-        let mut inner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        change(&mut inner.lives);
-        // A single write, so that a kill cannot leave a partial record.
-        if let Err(error) = inner.file.write_all_at(&bytes(&inner.boot, inner.lives.values()), 0) {
-            tracing::warn!(%error, "writing the record for a later guardian failed");
-        }
+    fn change(&self, change: impl FnOnce(&mut BTreeMap<Incarnation, Arc<ProcessRecord>>)) {
+        self.content.send_modify(|content| {
+            change(&mut content.lives);
+            content.version += 1;
+        });
+        let _already_woken = self.wake.try_send(());
     }
 }
 
@@ -169,14 +216,29 @@ mod tests {
         ProcessRecord { incarnation: Incarnation(incarnation), pid: 77, started: 99, held }
     }
 
-    #[test]
-    fn the_next_guardian_reads_the_record() {
+    #[tokio::test]
+    async fn a_blocked_write_delays_no_change() {
+        let (sender, writes) = sync_channel(0); // a write blocks until the test receives it
+        let write = move |bytes: &[u8]| sender.send(bytes.to_vec()).map_err(io::Error::other);
+        let record = Record::start("boot".to_owned(), &[], write).unwrap();
+        (1..=1_000).for_each(|incarnation| record.put(life(incarnation)));
+        (1..1_000).for_each(|incarnation| record.remove(Incarnation(incarnation)));
+        assert!(tokio::time::timeout(Duration::from_millis(20), record.flush()).await.is_err());
+        drop(record);
+        let writes: Vec<_> = writes.iter().collect();
+        assert!(writes.len() <= 2, "only the newest content waits");
+        assert_eq!(read(writes.last().unwrap()).unwrap().1, [life(1_000)]);
+    }
+
+    #[tokio::test]
+    async fn the_next_guardian_reads_the_record() {
         let data = tempfile::tempdir().unwrap();
         let (record, before) = Record::open(data.path()).unwrap();
         assert_eq!(before, []);
         record.put(life(1));
         record.put(life(2));
         record.remove(Incarnation(1)); // shorter than the previous content
+        record.flush().await;
         let (_, lives) = Record::open(data.path()).unwrap();
         assert_eq!(lives, [life(2)]);
     }
