@@ -14,10 +14,6 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::io::Errno;
 use std::io;
 use std::net::IpAddr;
-use std::time::Duration;
-
-/// Margin by which the address's lifetime exceeds its lease. The kernel counts whole seconds.
-const OUTLIVES: Duration = Duration::from_secs(1);
 
 /// A lifetime that never ends (`INFINITY_LIFE_TIME`).
 const FOR_EVER: u32 = u32::MAX;
@@ -65,10 +61,10 @@ impl AddressHandle {
         })
     }
 
-    /// Adds or refreshes the address, with a lifetime slightly above `rest`. The kernel then removes it.
-    /// `None` means an infinite lifetime.
-    pub(super) fn put(&mut self, rest: Option<Duration>) -> io::Result<()> {
-        let mut message = self.message()?;
+    /// Adds or refreshes the address on the interface with this index. The kernel removes it after the lifetime, in
+    /// seconds. `None` means an infinite lifetime.
+    pub(super) fn put(&mut self, index: u32, seconds: Option<u32>) -> io::Result<()> {
+        let mut message = self.message(index);
         // A host address: it adds no route, and is not chosen as the source of outgoing connections.
         let mut flags = AddressFlags::Noprefixroute;
         if self.ip.is_ipv6() {
@@ -78,7 +74,7 @@ impl AddressHandle {
         message.header.scope = AddressScope::Universe;
         message.attributes.push(AddressAttribute::Flags(flags));
         let mut lifetime = CacheInfo::default();
-        lifetime.ifa_valid = rest.map_or(FOR_EVER, |rest| seconds(rest + OUTLIVES));
+        lifetime.ifa_valid = seconds.unwrap_or(FOR_EVER);
         lifetime.ifa_preferred = 0;
         message.attributes.push(AddressAttribute::CacheInfo(lifetime));
         self.line.change(RouteMessage::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE)
@@ -86,10 +82,10 @@ impl AddressHandle {
 
     /// Removes the address, if present.
     pub(super) fn remove(&mut self) -> io::Result<()> {
-        let message = match self.message() {
+        let message = match self.interface() {
             // The address vanished with its interface.
             Err(error) if is_errno(&error, Errno::NODEV) => return Ok(()),
-            message => message?,
+            interface => self.message(interface?.index),
         };
         match self.line.change(RouteMessage::DelAddress(message), 0) {
             Err(error) if is_errno(&error, Errno::ADDRNOTAVAIL) => Ok(()),
@@ -194,16 +190,16 @@ impl AddressHandle {
         Ok(routes.any(|kind| kind == RouteType::Local))
     }
 
-    fn message(&mut self) -> io::Result<AddressMessage> {
+    fn message(&self, index: u32) -> AddressMessage {
         let mut message = AddressMessage::default();
         message.header = AddressHeader {
             family: self.family(),
             prefix_len: self.host_prefix(),
-            index: self.interface()?.index,
+            index,
             ..AddressHeader::default()
         };
         message.attributes = vec![AddressAttribute::Local(self.ip), AddressAttribute::Address(self.ip)];
-        Ok(message)
+        message
     }
 
     /// Prefix length of a single host.
@@ -242,9 +238,4 @@ pub(super) fn list_addresses(
         addresses.max().map(|(_, address)| (address, message.header.index))
     };
     Ok(socket.list(RouteMessage::GetAddress(request))?.into_iter().filter_map(own).collect())
-}
-
-fn seconds(duration: Duration) -> u32 {
-    let whole = duration.as_secs() + u64::from(duration.subsec_nanos() > 0);
-    u32::try_from(whole).unwrap_or(FOR_EVER - 1)
 }

@@ -29,8 +29,8 @@ use twinsite_model::{HardwareAddress, Token};
 
 /// Longest window for which an address is unblocked. A frozen holder's kernel keeps answering for this long.
 pub const LIT_AT_MOST: Duration = Duration::from_millis(160);
-/// Interval between refreshes of the address's lifetime.
-const ADDRESS_EVERY: Duration = Duration::from_millis(500);
+/// Interval between refreshes of the address's lifetime, which may be as short as a second.
+const ADDRESS_EVERY: Duration = Duration::from_millis(250);
 
 /// The name, address and interface of a floating IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -281,7 +281,11 @@ impl Worker {
                 "kernel cannot destroy stale connections; they may still send data"
             ),
         }
-        presence.begin(lease)?;
+        presence.begin(lease.clone())?;
+        let (refreshed, shared) = (Arc::clone(&self.presence), Arc::clone(&self.shared));
+        thread::Builder::new()
+            .name("address".to_owned())
+            .spawn(move || refresh_lifetime(&refreshed, &lease, &shared))?;
         presence.wait_delivered()
     }
 
@@ -296,11 +300,6 @@ impl Worker {
         let link = locked(&self.presence).link_watch();
         self.holding = Some(ActiveLease { lease: lease.clone(), lit_at: Instant::now() });
         self.join_group(&lease);
-        let (presence, shared) = (Arc::clone(&self.presence), Arc::clone(&self.shared));
-        let lifetime = lease.clone();
-        thread::Builder::new()
-            .name("address".to_owned())
-            .spawn(move || refresh_lifetime(&presence, &lifetime, &shared))?;
         let announcing = AddressAnnouncer::new(self.place.address, &interface, link);
         let (earlier, token) = (Arc::clone(&self.earlier), lease.token());
         let orphans = Arc::new(move || earlier(token));

@@ -87,7 +87,7 @@ impl InterfaceAddress {
         if rest.is_zero() {
             return Ok(false);
         }
-        self.address.put(self.layers.lifetime(rest))?;
+        self.address.put(interface.index, self.layers.lifetime(rest))?;
         if !lease.holds() {
             // The process stalled meanwhile, so the lifetime would exceed the lease.
             self.address.remove()?;

@@ -8,6 +8,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Minimum remaining lease for unblocking, because a kernel tick lasts up to ten milliseconds.
 const LAST: Duration = Duration::from_millis(20);
+/// Longest time by which the kernel removes an expired address late, on a processor that is awake. It checks at most
+/// once a second, so the change of another address can postpone the check (`check_lifetime`, `addrconf_verify_rtnl`).
+const EXPIRY_DELAY_MAX: Duration = Duration::from_millis(1_100);
+/// Longest lifetime in seconds. The kernel's timers are coarser for longer ones.
+const LIFETIME_MAX: u32 = 10;
 /// A wall-clock deadline that never passes.
 const NEVER: u64 = u64::MAX;
 
@@ -53,9 +58,11 @@ impl Layers {
         })
     }
 
-    /// Returns the address's lifetime for the remaining lease; `None` for an infinite one.
-    pub(super) fn lifetime(self, rest: Duration) -> Option<Duration> {
-        self.lifetime.then_some(rest)
+    /// Returns the longest lifetime, in seconds, with which the address is gone before the lease ends; `None` for an
+    /// infinite one. A short rest gets the kernel's minimum of one second, so that the whole lease can be used.
+    pub(super) fn lifetime(self, rest: Duration) -> Option<u32> {
+        let seconds = u32::try_from(rest.saturating_sub(EXPIRY_DELAY_MAX).as_secs()).unwrap_or(u32::MAX);
+        self.lifetime.then_some(seconds.clamp(1, LIFETIME_MAX))
     }
 }
 
@@ -66,6 +73,12 @@ mod tests {
     use twinsite_model::Token;
 
     #[test]
+    fn a_late_expiry_still_precedes_the_end_of_the_lease() {
+        let lifetime = |millis| Layers::ALL.lifetime(Duration::from_millis(millis)).unwrap();
+        assert_eq!([20, 300, 2_100, 3_000, 3_100, 6_000, 600_000].map(lifetime), [1, 1, 1, 1, 2, 4, 10]);
+    }
+
+    #[test]
     fn each_layer_ends_with_the_lease_and_the_element_sooner() {
         let lease = Lease::new(Token::new(1, 1), boot_now() + Duration::from_secs(2));
         let now = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos()).unwrap();
@@ -73,7 +86,6 @@ mod tests {
         assert_eq!(moment.timeout, Some(LIT_AT_MOST));
         assert!((now..=now + 2_100_000_000).contains(&moment.deadline), "{}", moment.deadline - now);
         assert!((now + 160_000_000..moment.deadline).contains(&moment.deadline_min));
-        assert_eq!(Layers::ALL.lifetime(LAST), Some(LAST));
 
         let one = |layer| Layers::only(&[layer]).window(&lease).unwrap();
         assert_eq!((one(Layer::Element).timeout, one(Layer::Element).deadline), (Some(LIT_AT_MOST), NEVER));

@@ -1,14 +1,14 @@
 //! Floating IPs on an interface of this host, in a network that several hosts share.
 //!
 //! Any host could add the address to its interface. So each host's kernel blocks the address when the lease
-//! expires, regardless of the state of the process. Three layers enforce this, each sufficient within its
-//! granularity:
+//! expires, regardless of the state of the process. Three layers enforce this:
 //!
 //! 1. An element in a packet filter set, with a sub-second timeout. It is refreshed many times a second
 //!    during the lease (milliseconds).
 //! 2. A wall-clock deadline in the next rule, extended before it would end a window. It covers a stall
 //!    between checking the lease and writing the element (milliseconds).
-//! 3. The lifetime of the address (seconds, or longer on an idle processor). It covers a flush of the packet filter.
+//! 3. The lifetime of the address (one or two seconds, or longer on an idle processor). It covers a flush of the
+//!    packet filter, if at least 2.1 s of the lease remain.
 //!
 //! A blocked ("dark") address is not on the interface. The rules drop packets from and to it, ARP with it as
 //! the sender, advertisements, and duplicate address detection.
@@ -373,7 +373,7 @@ pub fn clear(
 
 /// Adds an address to an interface permanently, unless this host already has it.
 pub(crate) fn ensure_assigned(ip: IpAddr, interface: &InterfaceName) -> Result<(), AddressProviderError> {
-    if_missing(ip, interface, |address| address.put(None))
+    if_missing(ip, interface, |address| address.interface().and_then(|on| address.put(on.index, None)))
 }
 
 /// Checks that this host has the address, or that the interface for it exists. Read-only.

@@ -73,7 +73,12 @@ impl HolderProcess {
 
     /// Holds the address under an epoch, and keeps renewing the lease while it is valid.
     pub(crate) fn hold(&mut self, epoch: u64) {
-        self.order(&format!("hold {epoch}"));
+        self.hold_with(epoch, LEASE);
+    }
+
+    /// Like [`Self::hold`], with another length of the lease.
+    pub(crate) fn hold_with(&mut self, epoch: u64, lease: Duration) {
+        self.order(&format!("hold {epoch} {}", lease.as_millis()));
     }
 
     /// Holds the address for one lease without renewal. Returns the latest possible expiry.
@@ -195,10 +200,11 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
             renewing.abort();
         }
         match words[..] {
-            ["hold", epoch] => {
+            ["hold", epoch, millis] => {
+                let lease = Duration::from_millis(millis.parse().unwrap());
                 let token = Token::new(1, epoch.parse().unwrap());
-                hold(&runtime, &netlink, token, LEASE);
-                renewing = Some(runtime.spawn(renew(Arc::clone(&netlink), token)));
+                hold(&runtime, &netlink, token, lease);
+                renewing = Some(runtime.spawn(renew(Arc::clone(&netlink), token, lease)));
             }
             ["once", epoch, millis] => {
                 let lease = Duration::from_millis(millis.parse().unwrap());
@@ -244,13 +250,13 @@ fn hold(runtime: &Runtime, netlink: &Netlink, token: Token, lease: Duration) {
 }
 
 /// Renews like a node: an expired lease is never renewed.
-async fn renew(netlink: Arc<Netlink>, token: Token) {
+async fn renew(netlink: Arc<Netlink>, token: Token, lease: Duration) {
     loop {
         let sent = boot_now();
         if netlink.until(token).is_none() {
             return;
         }
-        if let Err(error) = netlink.hold(token, sent + LEASE).await {
+        if let Err(error) = netlink.hold(token, sent + lease).await {
             eprintln!("{error}");
         }
         tokio::time::sleep(RENEW_EVERY).await;

@@ -10,11 +10,12 @@ use std::net::{IpAddr, TcpStream};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 use twinsite_floating_ip::Layer;
+use twinsite_model::{Profile, Timing};
 
-/// Longest time that an address outlives a freeze without the packet filter. Its lifetime is the remaining
-/// lease (a second here) plus a second, rounded up. The kernel checks lifetimes about once a second and
-/// rounds again (`check_lifetime` in `net/ipv4/devinet.c`).
-const ADDRESS_OUTLIVES: Duration = Duration::from_millis(4_500);
+const WAN: Timing = Timing::of(Profile::Wan);
+/// Longest time that an address may outlive a freeze without the packet filter. With `wan`, the leader's wait ends
+/// no sooner, because it began with the last renewal.
+const ADDRESS_OUTLIVES: Duration = WAN.lease.saturating_add(WAN.slack).saturating_sub(WAN.renew);
 /// Time within which the holder's open sockets would resolve their peer or retransmit.
 const AFTERWARDS: Duration = Duration::from_millis(500);
 
@@ -49,6 +50,10 @@ struct FrozenHolder {
 impl FrozenHolder {
     fn new(hosts: &Hosts, watch: &Watch, mut holder: HolderProcess, address: IpAddr, epoch: u64) -> Self {
         holder.hold(epoch);
+        Self::freeze(hosts, watch, holder, address)
+    }
+
+    fn freeze(hosts: &Hosts, watch: &Watch, holder: HolderProcess, address: IpAddr) -> Self {
         watch.forget();
         let unblocked_at = Instant::now();
         watch.wait("it answers", hosts, |watch| watch.seen_after(FrameKind::Answer, unblocked_at) > 0);
@@ -95,7 +100,7 @@ fn the_kernel_blocks_a_frozen_holder() {
     });
 }
 
-/// The packet filter is flushed while the holder is frozen, so the address's lifetime must end it.
+/// The packet filter is flushed while the holder is frozen, so the address's lifetime must end it before the wait.
 #[test]
 fn a_frozen_holder_is_fenced_even_without_its_rules() {
     if holder::run_if_child() {
@@ -107,7 +112,8 @@ fn a_frozen_holder_is_fenced_even_without_its_rules() {
         let what = format!("{address}: spoke after its holder was frozen and its rules were flushed");
         let mut times = Times::new(what, ADDRESS_OUTLIVES);
         for round in 0..count("TWINSITE_FREEZES", 1) {
-            let frozen = FrozenHolder::new(hosts, &watch, holder, address, 2 * round as u64 + 1);
+            holder.hold_with(2 * round as u64 + 1, WAN.lease);
+            let frozen = FrozenHolder::freeze(hosts, &watch, holder, address);
             hosts.at("a", "nft flush ruleset");
             times.note(frozen.kept_sending_for(&watch, ADDRESS_OUTLIVES));
             holder = frozen.thaw(&watch);
