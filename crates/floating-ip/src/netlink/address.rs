@@ -6,7 +6,8 @@ use super::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeader, AddressMessage, AddressScope, CacheInfo,
+    AddressAttribute, AddressFlags, AddressHeader, AddressHeaderFlags, AddressMessage, AddressScope,
+    CacheInfo,
 };
 use netlink_packet_route::link::LinkFlags;
 use netlink_packet_route::route::{RouteHeader, RouteType};
@@ -136,6 +137,14 @@ impl AddressHandle {
     /// Whether any interface of this host has the address.
     pub(super) fn is_assigned(&mut self) -> io::Result<bool> {
         Ok(!self.found()?.is_empty())
+    }
+
+    /// Whether an interface has the address as a holder assigns it: with a host prefix and a lifetime.
+    pub(super) fn is_leased(&mut self) -> io::Result<bool> {
+        let mut headers = self.found()?.into_iter().map(|found| found.header);
+        Ok(headers.any(|it| {
+            it.prefix_len == self.host_prefix() && !it.flags.contains(AddressHeaderFlags::Permanent)
+        }))
     }
 
     /// Returns the address's assignments on this host.

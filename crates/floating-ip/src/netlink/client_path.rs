@@ -139,7 +139,7 @@ impl NetworkReading {
             && *self.filters.entry(index).or_insert_with(|| has_strict_filter(name));
         is_dropped.then(|| {
             ClientPath::NoRoute(format!(
-                "the route to clients does not leave by `{name}`, so `rp_filter` drops their packets there: route the replies through `{name}`"
+                "the route to clients does not leave by `{name}`, so `rp_filter` drops their packets there: set `gateway` in the [[floating_ip]]"
             ))
         })
     }

@@ -5,6 +5,9 @@
 //! firewall restart). The rules are then verified, and the address is unblocked only if they are complete.
 
 mod installation;
+mod removal;
+
+pub use removal::{installed_rules, remove_rules};
 
 use super::nftables::{self, Batch, Change};
 use super::placement::{OWN_PREFIX, Placement, TableSharing};

@@ -135,6 +135,7 @@ impl FirewallRefresher {
             holding: None,
             membership: None,
             announcing: None,
+            is_removed: true,
         };
         thread::Builder::new().name("floating-ip".to_owned()).spawn(move || worker.run(&given))?;
         Ok(Self { orders, shared })
@@ -203,6 +204,9 @@ struct Worker {
     /// Present while the group refreshes the window.
     membership: Option<Membership>,
     announcing: Option<JoinHandle<()>>,
+    /// Whether the address has not been added since its last removal. The node may then have deleted the rules, and
+    /// another program may use the address.
+    is_removed: bool,
 }
 
 /// The current lease, and the time of the last refresh.
@@ -261,6 +265,7 @@ impl Worker {
 
     /// Installs the rules before it adds the address.
     fn prepare(&mut self, lease: Lease) -> io::Result<()> {
+        self.is_removed = false;
         if self.holding.is_some() {
             stale_sockets::discard_lists();
         }
@@ -373,6 +378,9 @@ impl Worker {
 
     /// Blocks the address with the rules. Removes the address instead if that fails or the rules are incomplete.
     fn block(&mut self) -> io::Result<()> {
+        if self.is_removed {
+            return Ok(());
+        }
         let held = self.holding.take();
         if let Some(holding) = &held {
             holding.lease.end();
@@ -403,6 +411,9 @@ impl Worker {
 
     /// Blocks the address, removes it even if blocking failed, and verifies the removal.
     fn remove(&mut self) -> io::Result<()> {
+        if self.is_removed {
+            return Ok(());
+        }
         let darkened = self.block();
         locked(&self.presence).clear()?;
         darkened?;
@@ -412,6 +423,7 @@ impl Worker {
         }
         self.set_error(ErrorSource::Light, None);
         self.set_error(ErrorSource::Address, None);
+        self.is_removed = true;
         Ok(())
     }
 

@@ -1,11 +1,10 @@
 //! Finds the own tables that earlier processes have left in the kernel, and the address that each one blocks.
 
-use super::nftables::{self, message};
+use super::nftables;
 use super::placement::OWN_PREFIX;
 use super::rule_label::RuleLabel;
 use super::socket::NetlinkSocket;
-use netlink_packet_netfilter::nftables::{NfTablesMessage, TableAttribute, TableMessage};
-use netlink_packet_netfilter::{NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
+use netlink_packet_netfilter::NetfilterProtoFamily;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -15,20 +14,10 @@ const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::Inet;
 
 /// Returns the blocked address, by table name.
 pub(super) fn list(line: &mut NetlinkSocket) -> io::Result<BTreeMap<String, IpAddr>> {
-    let all = NfTablesMessage::GetTable(TableMessage { attributes: Vec::new() });
-    let tables: Vec<NetfilterMessage> = line.list(message(FAMILY, all))?;
-    let attributes = tables.into_iter().flat_map(|table| match table.inner {
-        NetfilterMessageInner::NfTables(NfTablesMessage::NewTable(table)) => table.attributes,
-        _ => Vec::new(),
-    });
     let mut found = BTreeMap::new();
-    for attribute in attributes {
-        if let TableAttribute::Name(name) = attribute
-            && name.starts_with(OWN_PREFIX)
-        {
-            let rules = nftables::labels(line, FAMILY, &name)?;
-            found.extend(rules.iter().find_map(RuleLabel::gated_address).map(|ip| (name, ip)));
-        }
+    for name in nftables::table_names(line, FAMILY)?.into_iter().filter(|name| name.starts_with(OWN_PREFIX)) {
+        let rules = nftables::labels(line, FAMILY, &name)?;
+        found.extend(rules.iter().find_map(RuleLabel::gated_address).map(|ip| (name, ip)));
     }
     Ok(found)
 }

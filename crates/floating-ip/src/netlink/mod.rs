@@ -34,6 +34,7 @@ mod nftables;
 mod placement;
 mod preflight;
 mod refresh_group;
+mod reply_routes;
 mod route_lookup;
 mod route_message;
 mod routing_message;
@@ -46,12 +47,14 @@ mod tickle;
 
 pub(crate) use client_path::DISTANT_CLIENTS;
 pub use client_path::{ClientPath, NetworkReading, client_path, is_beyond_router, local_addresses};
+pub use firewall::{installed_rules, remove_rules};
 pub use firewall_refresher::LIT_AT_MOST;
 pub use forwarding::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
 pub use layers::Layer;
 pub use listeners::{HostListener, HostListeners, Program};
 pub use placement::TableSharing;
 pub use preflight::{HostFinding, obstacle, preflight_check};
+pub use reply_routes::{ReplyRoute, route_replies};
 
 use crate::clock::Lease;
 use crate::connection::ConnectionTuple;

@@ -79,6 +79,21 @@ pub(super) fn commit(
     line.transact::<NetfilterMessage>(&bytes)
 }
 
+/// Returns the names of all tables of a family.
+pub(super) fn table_names(line: &mut NetlinkSocket, family: NetfilterProtoFamily) -> io::Result<Vec<String>> {
+    let all = NfTablesMessage::GetTable(TableMessage { attributes: Vec::new() });
+    let tables: Vec<NetfilterMessage> = line.list(message(family, all))?;
+    let attributes = tables.into_iter().flat_map(|table| match table.inner {
+        NetfilterMessageInner::NfTables(NfTablesMessage::NewTable(table)) => table.attributes,
+        _ => Vec::new(),
+    });
+    let names = attributes.filter_map(|attribute| match attribute {
+        TableAttribute::Name(name) => Some(name),
+        _ => None,
+    });
+    Ok(names.collect())
+}
+
 /// Returns the rules of a table; none if the table is missing.
 pub(super) fn labels(
     line: &mut NetlinkSocket,

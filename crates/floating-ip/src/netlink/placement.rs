@@ -63,6 +63,11 @@ impl Placement {
         if family == NetfilterProtoFamily::NetDev { &self.egress_table } else { &self.table }
     }
 
+    /// Whether a table of any family is this placement's, also if it was created for another interface.
+    pub(super) fn is_table_on_any_interface(&self, table: &str) -> bool {
+        table.strip_prefix(&self.table).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
+    }
+
     /// Returns the full name of a set or chain of `rules.rs`.
     pub(super) fn object(&self, name: &str) -> String {
         if is_base_chain(name) { name.to_owned() } else { format!("{name}{}", self.suffix) }

@@ -145,6 +145,14 @@ impl RuleSet {
         self.begin_period();
     }
 
+    /// Records that an address has no rules under this name any more.
+    pub(super) fn forget_address(&mut self, table: &str, address: IpAddr) {
+        self.installations.retain(|name, it| name != table || it.address != address);
+        if let Some(leftovers) = &mut self.leftovers {
+            leftovers.retain(|name, blocked| name != table || *blocked != address);
+        }
+    }
+
     /// Makes every address verify its rules before its next window.
     pub(super) fn begin_period(&mut self) {
         self.period.0 += 1;

@@ -16,6 +16,7 @@ mod many;
 mod measured;
 mod media;
 mod outside;
+mod removal;
 mod takeover;
 
 use holder::HolderProcess;

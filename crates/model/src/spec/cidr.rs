@@ -24,6 +24,16 @@ fn bits(address: IpAddr) -> (u128, u32) {
 }
 
 impl Cidr {
+    /// The first address of the prefix.
+    pub const fn base(&self) -> IpAddr {
+        self.base
+    }
+
+    /// The length of the prefix, in bits.
+    pub const fn length(&self) -> u8 {
+        self.length
+    }
+
     /// Whether the prefix contains the address.
     pub fn contains(&self, address: IpAddr) -> bool {
         let ((base, width), (given, given_width)) = (bits(self.base), bits(address));

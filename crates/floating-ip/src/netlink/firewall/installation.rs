@@ -1,6 +1,7 @@
 //! Creates the tables of an address, verifies them, and removes the tables that they replace.
 
 use super::Firewall;
+use super::removal::note_installation;
 use crate::netlink::locked;
 use crate::netlink::nftables::{self, Change};
 use crate::netlink::placement::Placement;
@@ -16,13 +17,14 @@ use netlink_packet_netfilter::nftables::{
 };
 use rustix::io::Errno;
 use std::io;
+use std::net::IpAddr;
 
 /// `include/uapi/linux/netfilter_arp.h`.
 const NF_ARP_OUT: u32 = 1;
 /// Ahead of other filters, so that they never see packets of a blocked address (`NF_IP_PRI_RAW`).
 const PRIORITY: i32 = -300;
 /// The families in which this program may have tables.
-const FAMILIES: [NetfilterProtoFamily; 3] =
+pub(super) const FAMILIES: [NetfilterProtoFamily; 3] =
     [NetfilterProtoFamily::Inet, NetfilterProtoFamily::NetDev, NetfilterProtoFamily::ARP];
 
 impl Firewall {
@@ -62,6 +64,7 @@ impl Firewall {
             batch.extend(table.rules.iter().map(|rule| self.rule(table, rule)));
         }
         rule_set.commit(batch)?;
+        note_installation(&self.name, self.address);
         rule_set.deadlines.remove(&self.key);
         let (interface, is_shared) = (self.interface.clone(), self.placement.is_shared());
         rule_set.record(&self.name, Installation { address: self.address, interface, has_egress, is_shared });
@@ -98,25 +101,12 @@ impl Firewall {
 
     /// Returns the changes for an empty set and empty chains in a shared table. They keep the other addresses.
     fn join_table(&self, table: &Table, rules: &[RuleLabel]) -> Vec<Change> {
-        let mut changes = self.leave_base_chains(table.family, rules);
+        let mut changes = leave_base_chains(table.family, rules, self.address);
         changes.extend([self.set(table), self.no_elements(table)]);
         for chain in table.chains.iter().filter(|chain| chain.seen.is_none()) {
             changes.extend([self.chain(table, chain), self.no_rules(table, chain.name)]);
         }
         changes
-    }
-
-    /// Returns the changes that delete this address's rules from the base chains of a shared table.
-    fn leave_base_chains(&self, family: NetfilterProtoFamily, rules: &[RuleLabel]) -> Vec<Change> {
-        let delete = |rule: &RuleLabel| {
-            let attributes = vec![
-                RuleAttribute::Table(rule.table.clone()),
-                RuleAttribute::Chain(rule.chain.clone()),
-                RuleAttribute::Handle(rule.handle),
-            ];
-            (family, NfTablesMessage::DeleteRule(RuleMessage { attributes }), 0)
-        };
-        rules.iter().filter(|rule| rule.gated_address() == Some(self.address)).map(delete).collect()
     }
 
     /// Removes the rules that the address had under another name or in another place, because they would keep blocking
@@ -126,7 +116,7 @@ impl Firewall {
             let shared = Placement::shared(self.address, &self.interface);
             for family in FAMILIES {
                 let rules = nftables::labels(&mut rule_set.line, family, shared.table(family))?;
-                nftables::commit(&mut rule_set.line, None, self.leave_base_chains(family, &rules))?;
+                nftables::commit(&mut rule_set.line, None, leave_base_chains(family, &rules, self.address))?;
                 // The name may have been used for an address of the other family, or on another kernel.
                 if self.tables.iter().all(|table| table.family != family) {
                     remove_table(rule_set, family, &self.name)?;
@@ -213,6 +203,23 @@ impl Firewall {
         }
         (table.family, NfTablesMessage::NewChain(ChainMessage { attributes }), NLM_F_CREATE)
     }
+}
+
+/// Returns the changes that delete an address's rules from the base chains of a shared table.
+pub(super) fn leave_base_chains(
+    family: NetfilterProtoFamily,
+    rules: &[RuleLabel],
+    address: IpAddr,
+) -> Vec<Change> {
+    let delete = |rule: &RuleLabel| {
+        let attributes = vec![
+            RuleAttribute::Table(rule.table.clone()),
+            RuleAttribute::Chain(rule.chain.clone()),
+            RuleAttribute::Handle(rule.handle),
+        ];
+        (family, NfTablesMessage::DeleteRule(RuleMessage { attributes }), 0)
+    };
+    rules.iter().filter(|rule| rule.gated_address() == Some(address)).map(delete).collect()
 }
 
 fn remove_table(rule_set: &mut RuleSet, family: NetfilterProtoFamily, name: &str) -> io::Result<()> {

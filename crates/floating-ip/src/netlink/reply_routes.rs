@@ -1,0 +1,138 @@
+//! Routes the packets from a floating IP through its own network, if that is not the host's.
+//!
+//! A rule selects a routing table by the source address. The host's other traffic is not affected. Strict reverse path
+//! filtering looks up the same table, so it accepts the clients' packets.
+
+use super::address::read_link;
+use super::route_lookup::{list_routes, list_rules};
+use super::route_message::Link;
+use super::routing_message::{
+    FRA_PRIORITY, FRA_SRC, FRA_TABLE, NextHop, RTA_DST, RTA_GATEWAY, RTA_OIF, RTA_TABLE, RTM_DELROUTE,
+    RTM_DELRULE, RTM_NEWROUTE, RTM_NEWRULE, RawMessage, Selector, family, host_prefix,
+};
+use super::socket::NetlinkSocket;
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::route::{RouteFlags, RouteHeader, RouteProtocol, RouteScope, RouteType};
+use netlink_packet_route::rule::{RuleAction, RuleHeader};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use twinsite_model::InterfaceName;
+use twinsite_model::spec::Cidr;
+
+/// Priority of the rules: ahead of the main table, and of rules that were added without a priority.
+const RULE_PRIORITY: u32 = 30_000;
+/// The numbers of the tables, far above those that people choose.
+const FIRST_TABLE: u32 = 1 << 30;
+
+/// The way from a floating IP to its clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplyRoute {
+    /// The floating IP.
+    pub address: IpAddr,
+    /// The interface by which its packets leave.
+    pub interface: InterfaceName,
+    /// The addresses that are reached directly.
+    pub prefix: Option<Cidr>,
+    /// The router to all other addresses.
+    pub gateway: IpAddr,
+}
+
+impl ReplyRoute {
+    /// The number follows from the routes, so addresses of one network share a table, and every process finds it.
+    fn table(&self) -> u32 {
+        let prefix = self.prefix.map(|prefix| prefix.to_string()).unwrap_or_default();
+        FIRST_TABLE
+            + crc32c::crc32c(format!("{} {prefix} {}", self.interface, self.gateway).as_bytes()) % FIRST_TABLE
+    }
+}
+
+/// Adds the missing rules and routes of `wanted`, and removes all others of the addresses in `managed`. The kernel's
+/// state is read each time, so outside changes are repaired. After an error, the other tables are still written.
+pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::Result<()> {
+    let mut socket = NetlinkSocket::open_strict()?;
+    let mut found = BTreeSet::new();
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let rules = list_rules(&mut socket, family)?.into_iter();
+        let own = rules.filter(|rule| rule.priority == RULE_PRIORITY && rule.table >= FIRST_TABLE);
+        found.extend(own.filter_map(|rule| Some((rule.source.base?, rule.table))));
+    }
+    let rules: Vec<_> = wanted.iter().map(|route| (route.address, route.table())).collect();
+    let tables: BTreeMap<_, _> = rules.iter().map(|(_, table)| *table).zip(wanted).collect();
+    let mut result = Ok(());
+    for (table, route) in &tables {
+        let filled = fill_table(&mut socket, *table, route).map_err(|error| {
+            let ReplyRoute { interface, gateway, .. } = route;
+            io::Error::new(error.kind(), format!("the route through {gateway} on `{interface}`: {error}"))
+        });
+        result = result.and(filled);
+    }
+    for &(address, table) in rules.iter().filter(|rule| !found.contains(rule)) {
+        socket.change(rule(RTM_NEWRULE, address, table), NLM_F_CREATE | NLM_F_EXCL)?;
+        tracing::info!(ip = %address, table, "routing rule of a floating IP added");
+    }
+    for (address, table) in found.clone() {
+        if !managed.contains(&address) || rules.contains(&(address, table)) {
+            continue;
+        }
+        found.remove(&(address, table));
+        // The table goes first, because only its rule leads to it.
+        if !tables.contains_key(&table) && found.iter().all(|(_, used)| *used != table) {
+            empty_table(&mut socket, family(address), table)?;
+        }
+        socket.change(rule(RTM_DELRULE, address, table), 0)?;
+        tracing::info!(ip = %address, table, "routing rule of a floating IP removed");
+    }
+    result
+}
+
+fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io::Result<()> {
+    let address_family = family(wanted.address);
+    let interface = read_link(socket, Link::named(wanted.interface.as_str()))?.header.index;
+    let found = list_routes(socket, address_family, table)?;
+    let direct =
+        wanted.prefix.map(|prefix| (Selector { base: Some(prefix.base()), length: prefix.length() }, None));
+    for (destination, gateway) in direct.into_iter().chain([(Selector::default(), Some(wanted.gateway))]) {
+        if found
+            .iter()
+            .any(|route| route.destination == destination && route.hops == [NextHop { interface, gateway }])
+        {
+            continue;
+        }
+        // The host need not have an address in the gateway's network.
+        let (scope, flags) = match gateway {
+            Some(_) => (RouteScope::Universe, RouteFlags::Onlink),
+            None => (RouteScope::Link, RouteFlags::empty()),
+        };
+        let (protocol, kind) = (RouteProtocol::Static, RouteType::Unicast);
+        let header = RouteHeader { address_family, protocol, scope, kind, flags, ..RouteHeader::default() };
+        let request = route(RTM_NEWROUTE, header, table, destination).with_number(RTA_OIF, interface);
+        let request =
+            gateway.into_iter().fold(request, |request, gateway| request.with_address(RTA_GATEWAY, gateway));
+        socket.change(request, NLM_F_CREATE | NLM_F_REPLACE)?;
+    }
+    Ok(())
+}
+
+fn empty_table(socket: &mut NetlinkSocket, address_family: AddressFamily, table: u32) -> io::Result<()> {
+    let header = RouteHeader { address_family, scope: RouteScope::NoWhere, ..RouteHeader::default() };
+    let found = list_routes(socket, address_family, table)?;
+    found
+        .iter()
+        .try_for_each(|found| socket.change(route(RTM_DELROUTE, header.clone(), table, found.destination), 0))
+}
+
+fn route(kind: u16, header: RouteHeader, table: u32, destination: Selector) -> RawMessage {
+    let header = RouteHeader { destination_prefix_length: destination.length, ..header };
+    let message = RawMessage::new(kind, &header).with_number(RTA_TABLE, table);
+    destination.base.into_iter().fold(message, |message, base| message.with_address(RTA_DST, base))
+}
+
+fn rule(kind: u16, source: IpAddr, table: u32) -> RawMessage {
+    let (src_len, action) = (host_prefix(source), RuleAction::ToTable);
+    RawMessage::new(kind, &RuleHeader { family: family(source), src_len, action, ..RuleHeader::default() })
+        .with_address(FRA_SRC, source)
+        .with_number(FRA_PRIORITY, RULE_PRIORITY)
+        .with_number(FRA_TABLE, table)
+}
