@@ -192,6 +192,10 @@ pub(super) async fn run_until_stopped(
         tasks.spawn(supervisor.permanent("the replication of connections", spreading));
     }
     if let Some(proxy) = shared.proxy.clone() {
+        let reviewing = super::traffic_faults::run(Arc::clone(&shared), proxy.clone(), stop.clone());
+        tasks.spawn(supervisor.permanent("the review of real traffic", reviewing));
+        let checking = super::file_roots::run(Arc::clone(&shared), stop.clone());
+        tasks.spawn(supervisor.permanent("the check of file roots", checking));
         let passive =
             super::passive::run(proxy, Arc::clone(&shared.probes), shared.sessions.clone(), stop.clone());
         tasks.spawn(supervisor.permanent("the passive health check", passive));

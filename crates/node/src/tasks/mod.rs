@@ -8,6 +8,7 @@
 //! | `reconcile` | applies the replicated state to the local components |
 //! | `observe`, `passive` | this node's observations |
 //! | `faults` | this node's lesser faults |
+//! | `traffic_faults`, `file_roots` | lesser faults: failing requests, used-up ports, unusable directories of static files |
 //! | `floating_ip_deps`, `guardian_handle` | dependencies for holding a floating IP; the connection to the guardian |
 //! | `providers`, `provider_clients` | API clients for the providers of routed addresses, and their preflight checks |
 //! | `announcing`, `restarting` | delivers `announcedIp`; restarts instances that read it only at start-up |
@@ -49,6 +50,7 @@ mod drill_follower;
 mod drill_runner;
 mod dynamic_upstreams;
 mod faults;
+mod file_roots;
 mod floating_ip_deps;
 mod gauges;
 mod guardian_handle;
@@ -84,6 +86,7 @@ mod shutdown;
 mod ticket_keys;
 mod tls_acceptor;
 mod tls_probe;
+mod traffic_faults;
 mod urgent;
 mod voters;
 
