@@ -6,7 +6,9 @@
 use crate::machine::NodeRuntime;
 use crate::move_spans::MoveSpans;
 use crate::notices;
+use crate::peers::PeerRpc;
 use crate::supervise::Supervisor;
+use crate::transfer_leadership::transfer_leadership_to;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,9 +54,10 @@ pub struct ControllerBusy;
 
 impl ControllerHandle {
     /// Starts the controller task.
-    pub fn start<M: NodeRuntime>(
+    pub fn start<M: NodeRuntime, P: PeerRpc>(
         me: NodeId,
         raft: Consensus<M>,
+        peers: P,
         supervisor: &Supervisor,
         stop: CancellationToken,
     ) -> Self {
@@ -67,6 +70,7 @@ impl ControllerHandle {
             controller: Controller::new(me),
             notices: notices.clone(),
             raft,
+            peers,
             supervisor: supervisor.clone(),
             renewals: BTreeMap::new(),
             operators: BTreeMap::new(),
@@ -155,10 +159,11 @@ struct Inboxes {
     ordinary: mpsc::Receiver<Message>,
 }
 
-struct ControllerTask<M: NodeRuntime> {
+struct ControllerTask<M: NodeRuntime, P> {
     controller: Controller,
     notices: broadcast::Sender<Notice>,
     raft: Consensus<M>,
+    peers: P,
     supervisor: Supervisor,
     renewals: BTreeMap<CallId, oneshot::Sender<RenewalAnswer>>,
     operators: BTreeMap<CallId, oneshot::Sender<Result<OperatorAnswer, OperatorRefusal>>>,
@@ -170,7 +175,7 @@ struct ControllerTask<M: NodeRuntime> {
     move_spans: MoveSpans,
 }
 
-impl<M: NodeRuntime> ControllerTask<M> {
+impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
     async fn run(
         mut self,
         mut inboxes: Inboxes,
@@ -332,9 +337,9 @@ impl<M: NodeRuntime> ControllerTask<M> {
                 }
             }
             ControllerEffect::TransferLeadership { to } => {
-                let raft = self.raft.clone();
+                let (raft, peers) = (self.raft.clone(), self.peers.clone());
                 drop(M::spawn(async move {
-                    match raft.transfer_leadership(to).await {
+                    match transfer_leadership_to(&raft, &peers, to).await {
                         Ok(()) => tracing::info!(%to, "leadership transferred"),
                         Err(error) => tracing::info!(%to, %error, "leadership transfer failed"),
                     }
@@ -387,6 +392,7 @@ impl<M: NodeRuntime> ControllerTask<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::single_node::NoPeers;
     use std::sync::Arc;
     use tokio::time::{Instant, sleep};
     use twinsite_consensus::grpc::GrpcTransport;
@@ -414,7 +420,7 @@ mod tests {
 
     fn start_controller(raft: &Raft) -> ControllerHandle {
         let stop = CancellationToken::new();
-        ControllerHandle::start(ME, raft.clone(), &Supervisor::new(stop.clone()), stop)
+        ControllerHandle::start(ME, raft.clone(), NoPeers, &Supervisor::new(stop.clone()), stop)
     }
 
     async fn wait_for_leader_term(controller_task: &ControllerHandle) {

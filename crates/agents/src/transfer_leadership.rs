@@ -1,22 +1,41 @@
-//! Transfers the leadership and the primary Redis before a node stops.
+//! Transfers the leadership, and waits for the transfer of the primary Redis before a node stops.
 
+use crate::controller_task::ControllerHandle;
 use crate::machine::NodeRuntime;
+use crate::peers::PeerRpc;
 use crate::quorum::wait_for_change;
 use crate::timing::timing;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use twinsite_consensus::Consensus;
+use twinsite_consensus::{Consensus, TransferError};
 use twinsite_model::{NodeId, RedisMode, State};
 
 /// Time that two Redis servers need to swap roles after the fence. A replica acknowledges at least once a second.
 const ROLE_SWAP: Duration = Duration::from_millis(1_500);
 
-/// Transfers the leadership to another voter, so that the cluster is not leaderless during an election.
-pub async fn transfer_leadership<M: NodeRuntime>(me: NodeId, raft: &Consensus<M>) {
+/// Transfers the leadership of a node that could keep it. The target must first exchange a large message, because
+/// heartbeats also pass a path that drops log entries and TLS handshakes.
+pub(crate) async fn transfer_leadership_to<M: NodeRuntime, P: PeerRpc>(
+    raft: &Consensus<M>,
+    peers: &P,
+    to: NodeId,
+) -> Result<(), TransferError> {
+    peers.ping_large(to, timing(raft).election_max).await.map_err(|_| TransferError::Unreachable(to))?;
+    raft.transfer_leadership(to).await
+}
+
+/// Transfers the leadership of a leaving node, so that the cluster is not leaderless during an election. Voters with a
+/// fault come last.
+pub async fn transfer_leadership<M: NodeRuntime>(
+    me: NodeId,
+    raft: &Consensus<M>,
+    controller: &ControllerHandle,
+) {
     let status = raft.status().borrow().clone();
     if !status.is_leader {
         return;
     }
+    let faulty = faulty_nodes(raft, controller).await;
     let state = raft.state();
     let owner_sites: BTreeSet<_> =
         state.floating_ips.keys().filter_map(|ip| state.owner_site(ip).cloned()).collect();
@@ -25,13 +44,24 @@ pub async fn transfer_leadership<M: NodeRuntime>(me: NodeId, raft: &Consensus<M>
     let mut successors: Vec<_> = status.voters().filter(|node| *node != me && !is_leaving(node)).collect();
     successors.sort_by_key(|node| {
         let lag = status.members.get(node).and_then(|member| member.matched).map(|index| index.0);
-        (std::cmp::Reverse(lag), site(node).is_some_and(|site| owner_sites.contains(&site)), *node)
+        let is_near_owner = site(node).is_some_and(|site| owner_sites.contains(&site));
+        (faulty.contains(node), std::cmp::Reverse(lag), is_near_owner, *node)
     });
     for heir in successors {
         if raft.transfer_leadership(heir).await.is_ok() {
             return;
         }
     }
+}
+
+/// Returns the nodes that report a fault which hinders a leader.
+async fn faulty_nodes<M: NodeRuntime>(raft: &Consensus<M>, controller: &ControllerHandle) -> Vec<NodeId> {
+    let state = raft.state();
+    let reports =
+        controller.inspect(move |controller| controller.reports(M::boot_now(), M::wall_now(), &state));
+    let reports = M::timeout(timing(raft).election_min, reports).await.ok().and_then(Result::ok);
+    let faulty = reports.into_iter().flatten().filter(|report| report.leader_fault().is_some());
+    faulty.map(|report| report.node).collect()
 }
 
 /// Waits until no planned change of the primary Redis needs this node. The leader starts one when the primary's node reports that
@@ -50,5 +80,23 @@ pub async fn wait_for_redis_handover<M: NodeRuntime>(me: NodeId, raft: &Consensu
         && M::timeout(timeout, wait_for_change(raft, &mut changes, is_needed)).await.is_err()
     {
         tracing::warn!("handover of the primary Redis timed out");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::single_node::{NoPeers, SingleNode};
+    use twinsite_model::Incarnation;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn no_transfer_begins_without_a_large_message() {
+        let node = SingleNode::start(Incarnation(1), |_| {}).await;
+        let to = node.raft.node();
+        assert_eq!(node.raft.transfer_leadership(to).await, Ok(()));
+        assert_eq!(
+            transfer_leadership_to(&node.raft, &NoPeers, to).await,
+            Err(TransferError::Unreachable(to))
+        );
     }
 }

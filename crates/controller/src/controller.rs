@@ -10,6 +10,7 @@ use crate::headline::{self, Summary};
 use crate::index::Index;
 use crate::input::{CallId, ControllerEffect, Input, ProposalId, QuorumRoundError, RoundId};
 use crate::leader_term::{LeaderTerm, ReportChange};
+use crate::leadership::TransferPlanner;
 use crate::lease_manager::{GrantOutcome, LeaseManager, NearFailover};
 use crate::lease_messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 use crate::notice::Alarm;
@@ -42,7 +43,7 @@ pub struct Controller {
     pub(crate) clock: ClusterClock,
     pub(crate) tickets: u64,
     rounds: u64,
-    pub(crate) transfer_tried: Option<BootTime>,
+    pub(crate) transfer_planner: TransferPlanner,
 }
 
 /// Scope of the re-evaluation after an input.
@@ -81,7 +82,7 @@ impl Controller {
             clock: ClusterClock::default(),
             tickets: 0,
             rounds: 0,
-            transfer_tried: None,
+            transfer_planner: TransferPlanner::default(),
         }
     }
 

@@ -9,8 +9,8 @@ use crate::placement::{self, PlacementDecision};
 use crate::report::report_freshness;
 use crate::view::View;
 use crate::{
-    alarms, certificates, drills, format, journal, leadership, pause, provider_calls, redis, rooms,
-    site_health, withdrawal,
+    alarms, certificates, drills, format, journal, pause, provider_calls, redis, rooms, site_health,
+    withdrawal,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -334,11 +334,12 @@ impl EvaluationPass<'_> {
     }
 
     fn leadership(&mut self) {
-        let Some(view) = self.view() else { return };
-        match leadership::transfer(&view, self.controller.me, self.controller.transfer_tried) {
+        let mut planner = std::mem::take(&mut self.controller.transfer_planner);
+        let next = self.view().map_or(Err(None), |view| planner.next(&view, self.controller.me));
+        self.controller.transfer_planner = planner;
+        match next {
             Err(wake) => self.wake_at(wake),
             Ok(transfer) => {
-                self.controller.transfer_tried = Some(self.now);
                 let notice = Notice::LeadershipMoves { to: transfer.to, why: transfer.why };
                 self.effects.push(ControllerEffect::Notice(notice));
                 self.effects.push(ControllerEffect::TransferLeadership { to: transfer.to });

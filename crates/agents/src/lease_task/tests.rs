@@ -61,8 +61,13 @@ impl LeaseFixture {
         let lead = SingleNode::start(INCARNATION, |_| {}).await;
         let me = lead.spec.nodes[0].id;
         let stop = CancellationToken::new();
-        let controller_task =
-            ControllerHandle::start(me, lead.raft.clone(), &Supervisor::new(stop.clone()), stop.clone());
+        let controller_task = ControllerHandle::start(
+            me,
+            lead.raft.clone(),
+            NoPeers,
+            &Supervisor::new(stop.clone()),
+            stop.clone(),
+        );
         let assigned_driver = watch::Sender::new(Some(Arc::clone(ip_driver) as Arc<dyn FloatingIpDriver>));
         let identity = LeaseIdentity { ip: lead.ip(), node: me, incarnation: INCARNATION };
         let agent = LeaseTask::new(

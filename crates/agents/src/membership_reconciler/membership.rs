@@ -66,7 +66,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         }
         // A leader cannot remove itself; its successor does.
         if !wanted.contains_key(&self.me) {
-            transfer_leadership(self.me, &self.raft).await;
+            transfer_leadership(self.me, &self.raft, &self.controller_task).await;
             return;
         }
         let gone = status.members.keys().find(|id| !wanted.contains_key(id));

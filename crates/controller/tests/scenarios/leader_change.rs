@@ -1,5 +1,7 @@
 //! A new leader takes over the journal and the leases that its predecessors granted.
 
+mod transfers;
+
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, ip, move_request};
 use std::time::Duration;
 use twinsite_controller::{ControllerEffect, OperatorAction, ReleaseSource, election_order};

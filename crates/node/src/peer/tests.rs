@@ -116,9 +116,14 @@ impl PeerServerFixture {
         tokio::time::timeout(TIMEOUT, leading).await.unwrap().unwrap();
 
         let stop = CancellationToken::new();
-        let controller_task =
-            ControllerHandle::start(me, raft.clone(), &Supervisor::new(stop.clone()), stop.clone());
         let peers = PeerClient::new(me, &spec, authority.node(&spec, me), DialMap::default());
+        let controller_task = ControllerHandle::start(
+            me,
+            raft.clone(),
+            peers.clone(),
+            &Supervisor::new(stop.clone()),
+            stop.clone(),
+        );
         let store = Arc::new(EmbeddedStore::new(StubCluster(raft.clone())));
         let view = tokio::sync::watch::Sender::new(ClusterView::default());
         let sessions = Sessions::start(

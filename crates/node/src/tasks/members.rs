@@ -70,7 +70,12 @@ impl NodeBackend {
             self.may_remove(node, began + JUDGE_TIMEOUT).await?;
             if node == self.shared.me && !dry_run {
                 // The next leader removes this node, so that no election is needed.
-                twinsite_agents::transfer_leadership(self.shared.me, &self.shared.raft).await;
+                twinsite_agents::transfer_leadership(
+                    self.shared.me,
+                    &self.shared.raft,
+                    &self.shared.controller_task,
+                )
+                .await;
                 self.require_leader()?;
             }
             self.change(caller, mutation, OperatorAction::RetireNode(node)).await?

@@ -105,7 +105,8 @@ async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(),
         loaded.node.dial.clone(),
     );
     renewal::start(&credentials, &peers, transport, &supervisor, &stop);
-    let controller_task = ControllerHandle::start(loaded.me.id, raft.clone(), &supervisor, stop.clone());
+    let controller_task =
+        ControllerHandle::start(loaded.me.id, raft.clone(), peers.clone(), &supervisor, stop.clone());
     let quorum = QuorumWatch::default();
     let store = rooms::store(&loaded, &raft, &peers)?;
     let mut options = SessionsOptions::new(loaded.me.id);

@@ -19,7 +19,7 @@ pub(super) async fn shut_down(
     if let Some(proxy) = &shared.proxy {
         proxy.set_draining(true);
     }
-    transfer_leadership(shared.me, &shared.raft).await;
+    transfer_leadership(shared.me, &shared.raft, &shared.controller_task).await;
     follow_stop.cancel();
     if !following.is_finished() {
         drop(following.await);

@@ -83,7 +83,8 @@ pub(super) async fn begin(
     let raft = Raft::prepare(process_start.options.clone(), disk, process_start.end.clone()).await?;
     let stop = CancellationToken::new();
     let supervisor = Supervisor::new(stop.clone());
-    let controller_task = ControllerHandle::start(me, raft.clone(), &supervisor, stop.clone());
+    let controller_task =
+        ControllerHandle::start(me, raft.clone(), process_start.end.clone(), &supervisor, stop.clone());
     let (quorum, changed, letting_go) =
         (QuorumWatch::default(), Arc::new(Notify::new()), CancellationToken::new());
     let (draining, heard) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BTreeSet::new())));
@@ -268,7 +269,7 @@ impl NodeHandles {
     pub(super) async fn end(self, me: NodeId) {
         self.draining.store(true, Ordering::Relaxed);
         self.changed.notify_one();
-        transfer_leadership(me, &self.raft).await;
+        transfer_leadership(me, &self.raft, &self.controller_task).await;
         self.letting_go.cancel();
         let following = self.following.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(following) = following {
