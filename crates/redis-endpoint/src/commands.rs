@@ -73,7 +73,10 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         | b"SISMEMBER" | b"SMISMEMBER" | b"SCARD" | b"SSCAN" | b"ZSCORE" | b"ZMSCORE" | b"ZCARD"
         | b"ZCOUNT" | b"ZRANGE" | b"ZRANGEBYSCORE" | b"ZREVRANGE" | b"ZRANK" | b"ZREVRANK" | b"ZSCAN"
         | b"LLEN" | b"LRANGE" | b"LINDEX" | b"GETBIT" | b"BITCOUNT" | b"INFO" | b"TIME" | b"MEMORY"
-        | b"OBJECT" | b"LASTSAVE" | b"PUBSUB" | b"ZREVRANGEBYSCORE" => CommandClass::Repeatable,
+        | b"OBJECT" | b"LASTSAVE" | b"PUBSUB" | b"ZREVRANGEBYSCORE" | b"SINTER" | b"SUNION" | b"SDIFF"
+        | b"SINTERCARD" | b"SRANDMEMBER" | b"HRANDFIELD" | b"LPOS" | b"SORT_RO" | b"LCS" | b"SUBSTR" => {
+            CommandClass::Repeatable
+        }
         // Some options change the reply or the effect of a repetition.
         b"SET" => classify_set(arguments),
         b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" if arguments.clone().count() > 2 => {
@@ -88,6 +91,10 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         | b"RPUSHX" | b"LPOP" | b"RPOP" | b"LSET" | b"LREM" | b"LTRIM" | b"LINSERT" | b"LMOVE"
         | b"RENAME" | b"RENAMENX" | b"COPY" | b"ZREMRANGEBYRANK" | b"EVAL" | b"EVALSHA" | b"EVAL_RO"
         | b"EVALSHA_RO" => CommandClass::Once,
+        // The destination of a stored result may also be one of its sources.
+        b"SINTERSTORE" | b"SUNIONSTORE" | b"SDIFFSTORE" | b"SORT" | b"LMPOP" | b"RPOPLPUSH" => {
+            CommandClass::Once
+        }
         b"SCRIPT" if arguments.next().is_some_and(is_harmless_script_command) => CommandClass::Repeatable,
         b"PUBLISH" | b"SPUBLISH" => CommandClass::Publish,
         b"AUTH" => CommandClass::Here(LocalCommand::Auth),
@@ -129,10 +136,19 @@ fn is_harmless_script_command(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"LOAD") || name.eq_ignore_ascii_case(b"EXISTS")
 }
 
-/// `SET key value [NX|XX] [GET] [EX s|PX ms|EXAT ..|PXAT ..|KEEPTTL]`.
+/// Classifies `SET key value [OPTION]...`. An unknown option may be a condition, as `IFEQ` of newer servers is.
 fn classify_set(arguments: CommandArguments<'_>) -> CommandClass {
-    let is_once = |option: &[u8]| option.eq_ignore_ascii_case(b"NX") || option.eq_ignore_ascii_case(b"GET");
-    if arguments.skip(2).any(is_once) { CommandClass::Once } else { CommandClass::Repeatable }
+    let mut options = arguments.skip(2);
+    while let Some(option) = options.next() {
+        let is_one_of =
+            |names: &[&str]| names.iter().any(|name| option.eq_ignore_ascii_case(name.as_bytes()));
+        if is_one_of(&["EX", "PX", "EXAT", "PXAT"]) {
+            options.next();
+        } else if !is_one_of(&["XX", "KEEPTTL"]) {
+            return CommandClass::Once;
+        }
+    }
+    CommandClass::Repeatable
 }
 
 #[cfg(test)]
@@ -165,8 +181,28 @@ mod tests {
         for line in ["INCR a", "SET a b NX", "SET a b EX 5 get", "EXPIRE a 5 GT", "EVAL return{} 0"] {
             assert_eq!(of(line), CommandClass::Once, "{line}");
         }
+        for line in
+            ["SET a b IFEQ c", "SET a b EX 5 IFNE ex", "SET a b LATER", "SDIFFSTORE a b a", "LMPOP 1 a LEFT"]
+        {
+            assert_eq!(of(line), CommandClass::Once, "{line}");
+        }
+        assert_eq!(of("SET a b xx PXAT 5 KEEPTTL"), CommandClass::Repeatable);
         // The key and the value are not options.
         assert_eq!(of("SET nx get"), CommandClass::Repeatable);
+    }
+
+    /// The names come from `ACL CAT` of Redis 7.0.
+    #[test]
+    fn every_command_on_strings_hashes_sets_and_lists_is_known() {
+        let names = "append blmove blmpop blpop brpop brpoplpush decr decrby get getdel getex getrange getset \
+            hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan \
+            hset hsetnx hstrlen hvals incr incrby incrbyfloat lcs lindex linsert llen lmove lmpop lpop \
+            lpos lpush lpushx lrange lrem lset ltrim mget mset msetnx psetex rpop rpoplpush rpush \
+            rpushx sadd scard sdiff sdiffstore set setex setnx setrange sinter sintercard sinterstore \
+            sismember smembers smismember smove sort sort_ro spop srandmember srem sscan strlen substr \
+            sunion sunionstore";
+        let unknown: Vec<_> = names.split(' ').filter(|name| of(name) == CommandClass::Unknown).collect();
+        assert_eq!(unknown, [""; 0]);
     }
 
     #[test]
