@@ -61,7 +61,8 @@ pub use reconcile::{NodeHooks, StateReconciler};
 pub use recovery::{LostNode, PendingRecovery, RecoveryNote, pending_recovery};
 pub use redis::{
     HeldPermit, LocalRedisStatus, PermitClient, PermitGrant, PermitHolder, PermitIssuer, RedisControl,
-    RedisObservation, RedisRoleChange, RedisRoleReconciler, RedisRouteUpdate, renew_from_peers,
+    RedisEndpointStatus, RedisObservation, RedisPosition, RedisRoleChange, RedisRoleReconciler,
+    RedisRouteUpdate, renew_from_peers,
 };
 pub use release_notice::broadcast_releases;
 pub use report::{ObservationChange, ProbeSource, Reporter};

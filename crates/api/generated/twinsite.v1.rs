@@ -1353,6 +1353,12 @@ pub struct RedisServer {
     pub silence_ms: ::core::option::Option<u64>,
     #[prost(uint64, tag = "7")]
     pub keys: u64,
+    /// Product and release series, such as "Redis 7.0"; empty if unknown.
+    #[prost(string, tag = "8")]
+    pub version: ::prost::alloc::string::String,
+    /// The faults that keep clients from using the server, or soon will. Each is one line with a remedy.
+    #[prost(string, repeated, tag = "9")]
+    pub impairments: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {

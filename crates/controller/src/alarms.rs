@@ -46,7 +46,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     for site in view.spec.sites.iter().filter(|site| view.health(&site.name).all_bad()) {
         alarms.insert(Alarm::SiteUnhealthy { site: site.name.clone() });
     }
-    alarms.extend(redis::alarm(view));
+    alarms.extend(redis::alarms(view));
     alarms.extend(lesser_faults(view));
     let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
     for ip in &view.spec.floating_ips {

@@ -4,6 +4,12 @@
 //! is not seen, and appointed again if it turns out to be healthy. Another server is appointed only when no
 //! endpoint can use the last one (see `twinsite_model::redis`).
 
+mod forecast;
+mod impairment;
+
+#[allow(unused_imports, reason = "the forecast of an address does not call it yet")]
+pub(crate) use forecast::obstacle_after_loss_of;
+
 use crate::next::NextAction;
 use crate::notice::Alarm;
 use crate::operator::OperatorRefusal;
@@ -25,9 +31,13 @@ const FOLLOW_DELAY: Duration = Duration::from_mins(10);
 /// A replica that has been silent for longer does not count for its primary (`min-replicas-max-lag`).
 const COUNTS_WITHIN: Duration = Duration::from_secs(3);
 
+fn is_managed(view: &View<'_>) -> bool {
+    !view.spec.redis.servers.is_empty() && view.state.format >= Format::REDIS
+}
+
 /// Returns the next action for the managed Redis.
 pub(crate) fn next(view: &View<'_>) -> NextAction {
-    if view.spec.redis.servers.is_empty() || view.state.format < Format::REDIS {
+    if !is_managed(view) {
         return NextAction::default();
     }
     let redis = &view.state.redis;
@@ -59,10 +69,18 @@ pub(crate) fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRe
     Err(OperatorRefusal::RedisNotReady { node: view.name(to), why })
 }
 
-/// Returns the current Redis alarm, if any.
+/// Returns the current Redis alarms.
+pub(crate) fn alarms(view: &View<'_>) -> Vec<Alarm> {
+    if is_managed(view) {
+        alarm(view).into_iter().chain(impairment::alarms(view)).collect()
+    } else {
+        Vec::new()
+    }
+}
+
+/// Returns the alarm about a missing primary or replica, if any.
 pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
-    let servers = view.spec.redis.servers.len();
-    if servers == 0 || view.state.format < Format::REDIS {
+    if !is_managed(view) {
         return None;
     }
     // A lost primary stays the primary until there is a better one.
@@ -70,7 +88,7 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
         server(view, primary.node).is_some_and(|server| server.life == primary.life)
     };
     let Some(primary) = view.state.redis.usable().filter(answers) else { return Some(Alarm::RedisMissing) };
-    let is_alone = primary.mode == RedisMode::Solo && servers > 1;
+    let is_alone = primary.mode == RedisMode::Solo && view.spec.redis.servers.len() > 1;
     is_alone.then_some(Alarm::RedisAlone { node: primary.node })
 }
 
@@ -125,7 +143,13 @@ fn has_followed(
     server.offset > 0 && heard.is_some_and(|heard| view.now.since(heard) < primary_for)
 }
 
-/// Returns a lower bound on a replica's last contact with its primary. The replica has all earlier writes.
+/// Whether a server is a replica that has just received data.
+fn follows_closely(server: RedisServerView) -> bool {
+    server.part == RedisRole::Replica { linked: true }
+        && server.silence.is_some_and(|silence| silence <= COUNTS_WITHIN)
+}
+
+/// Returns a lower bound on a replica's last contact with its primary. The data that it received then may be much older.
 fn last_primary_contact(view: &View<'_>, node: NodeId, server: RedisServerView) -> Option<BootTime> {
     let (seen, server) = view.leader_term.redis_last_seen(node, server.life)?;
     Some(seen - server.silence?)
@@ -178,6 +202,9 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     if let Some(to) = successors(view).next().filter(|_| is_stopping && is_automatic) {
         return begin(primary, Some(to), format!("{} is stopping", view.name(primary.node)));
     }
+    if let Some((to, why)) = impairment::takeover(view, primary, seen).filter(|_| is_automatic) {
+        return begin(primary, Some(to), why);
+    }
     match follower(view, primary) {
         Some(to) if is_automatic => {
             begin(primary, Some(to), "the floating IP has moved to its site".to_owned())
@@ -212,7 +239,8 @@ fn follower(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     if !is_stable || is_moving || is_at_owner(view, primary.node) {
         return None;
     }
-    successors(view).find(|node| is_at_owner(view, *node))
+    let is_fit = |node| server(view, node).is_some_and(|server| impairment::is_fit(view, node, server));
+    successors(view).find(|node| is_at_owner(view, *node) && is_fit(*node))
 }
 
 /// Returns the nodes that can take over as primary without loss: their server is a linked replica, and they
@@ -258,8 +286,14 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
             return appoint(view, after, (to, target), None);
         }
         let limit = view.leader_term.redis_since() + CHANGE_MAX;
-        if view.now < limit && server(view, last.node).is_some() {
+        let is_forced = impairment::is_forced(view, last, switch, to);
+        let may_swap =
+            !is_forced || follows_closely(target) || matches!(target.part, RedisRole::Primary { .. });
+        if view.now < limit && server(view, last.node).is_some() && may_swap {
             return NextAction::wait(Some(limit), "the servers to swap roles");
+        }
+        if is_forced {
+            return appoint(view, after, (to, target), loss(view, last, (to, target)));
         }
     }
     // A solo primary has more data on its disk than any other server, and restarts quickly if its host is alive.
@@ -285,7 +319,8 @@ fn has_handed_over(view: &View<'_>, last: &RedisPrimary) -> bool {
     })
 }
 
-/// Estimates the writes that the next primary may lack, because the last one acknowledged writes before replicating them.
+/// Returns an upper bound on the writes that the next primary lacks, because the last one acknowledged writes before
+/// replicating or saving them.
 fn loss(
     view: &View<'_>,
     last: &RedisPrimary,
@@ -294,23 +329,17 @@ fn loss(
     if (node, server.life) == (last.node, last.life) {
         return None;
     }
-    if node == last.node {
-        // The data on disk was at most a second old when the server exited (`appendfsync everysec`).
-        return Some(RedisLoss { last: Some(Duration::from_secs(1)), bytes: 0 });
-    }
-    let Some(heard) = last_primary_contact(view, node, server) else {
-        return Some(RedisLoss { last: None, bytes: 0 });
-    };
-    let over = view.leader_term.redis_since();
-    // The last data that the replica received may have been delayed. A primary accepts no writes once its
-    // replica lags by more than this.
-    let followed = over.since(heard) + COUNTS_WITHIN;
-    // Use a tighter estimate if this leader has seen the last primary.
-    let seen = view.leader_term.redis_last_seen(last.node, last.life);
-    let seen = seen.filter(|_| has_followed(view, last, (node, server), Duration::ZERO));
-    // One node's link may be slower than a quorum's. Its reports time out only after a lease.
-    let delay = view.timing.lease;
-    let compared = seen.map(|(at, last)| (over.since(at) + delay, last.offset.saturating_sub(server.offset)));
-    let (window, bytes) = compared.into_iter().fold((followed, 0), Ord::min);
-    Some(RedisLoss { last: Some(window), bytes })
+    let window = view.leader_term.redis_last_seen(node, server.life).and_then(|(seen, server)| {
+        let behind = if DisabledRules::for_thread().has(DisabledRule::RedisLossFromContact) {
+            server.silence? + COUNTS_WITHIN
+        } else {
+            server.condition.progress.filter(|progress| progress.token == last.token)?.behind
+        };
+        // One node's link may be slower than a quorum's. Its reports time out only after a lease.
+        let age = view.timing.outlast(behind) + view.timing.lease;
+        // No write was acknowledged after the fence.
+        let fenced = view.leader_term.redis_since();
+        Some((age + fenced.since(seen)).saturating_sub(seen.since(fenced)).max(view.timing.lease))
+    });
+    Some(RedisLoss { last: window, bytes: 0 })
 }

@@ -3,10 +3,15 @@
 mod faults;
 mod paths;
 mod redis;
+pub(crate) mod redis_faults;
 
 pub use faults::{FaultKind, NodeFaults};
 pub use paths::{ObserverView, PathFault, PathQuality, PathView};
-pub use redis::{EndpointView, RedisRole, RedisServerView, RedisView};
+pub use redis::{
+    EndpointView, RedisAccess, RedisAccessFailure, RedisCondition, RedisMemory, RedisProgress, RedisRole,
+    RedisServerView, RedisView,
+};
+pub use redis_faults::redis_impairments;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

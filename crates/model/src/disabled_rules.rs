@@ -64,6 +64,20 @@ pub enum DisabledRule {
     RedisNotWaitedFor,
     /// Managed Redis: a restarted server continues as the primary, with the data from its disk.
     RedisLifeIgnored,
+    /// Managed Redis: a primary that cannot write to its disk stays primary.
+    RedisDiskIgnored,
+    /// Managed Redis: a primary that the owner's endpoint does not reach stays primary.
+    RedisUnreachedStays,
+    /// Managed Redis: a replica takes over although it has the same fault.
+    RedisSuccessorUnchecked,
+    /// Managed Redis: a replica takes over from a primary that has reached `maxmemory`.
+    RedisMovesForMemory,
+    /// Managed Redis: takeovers from an impaired primary follow each other without a pause.
+    RedisTakeoversUnlimited,
+    /// Managed Redis: a replica counts as long as it responds, however far behind it is.
+    RedisLagIgnored,
+    /// Managed Redis: the reported loss begins at the replica's last contact, whatever its offset.
+    RedisLossFromContact,
     /// Redis permits: a permit counts from the quorum's response instead of from the request.
     PermitFromReceipt,
     /// Permits: an endpoint is reported as stopped as soon as the stop is requested.
@@ -100,7 +114,7 @@ pub enum DisabledRule {
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 52] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -130,6 +144,13 @@ impl DisabledRule {
         Self::RoomsWithoutQuorum,
         Self::RedisNotWaitedFor,
         Self::RedisLifeIgnored,
+        Self::RedisDiskIgnored,
+        Self::RedisUnreachedStays,
+        Self::RedisSuccessorUnchecked,
+        Self::RedisMovesForMemory,
+        Self::RedisTakeoversUnlimited,
+        Self::RedisLagIgnored,
+        Self::RedisLossFromContact,
         Self::PermitFromReceipt,
         Self::EndpointNotWaitedFor,
         Self::LostOwnerWaitsForBreaker,

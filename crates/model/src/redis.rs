@@ -127,7 +127,7 @@ pub struct RedisLoss {
 impl fmt::Display for RedisLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.last, self.bytes) {
-            (None, _) => f.write_str("anything"),
+            (None, _) => f.write_str("an unknown number of writes"),
             (Some(last), 0) => write!(f, "the last {} ms", last.as_millis()),
             (Some(last), bytes) => write!(f, "the last {} ms, and {bytes} bytes before", last.as_millis()),
         }

@@ -121,7 +121,7 @@ pub struct ReportedCertificate {
     pub authority_ends_ms: u64,
 }
 /// A node's observations of the managed Redis.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportedRedis {
     /// Whether the node's host runs an endpoint.
     #[prost(bool, tag = "1")]
@@ -138,6 +138,27 @@ pub struct ReportedRedis {
     /// Whether the endpoint has no server that responds.
     #[prost(bool, tag = "5")]
     pub endpoint_waits: bool,
+    /// Whether the host should run an endpoint, but none reports to the node.
+    #[prost(bool, tag = "6")]
+    pub endpoint_silent: bool,
+    /// Product and release series of the server; empty if unknown.
+    #[prost(string, tag = "7")]
+    pub server_version: ::prost::alloc::string::String,
+    /// Results of the probes from this host to each server.
+    #[prost(message, repeated, tag = "8")]
+    pub access: ::prost::alloc::vec::Vec<ReportedRedisAccess>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedRedisAccess {
+    /// The node on the server's host.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Time from the first to the last of the consecutive failures, in nanoseconds. Absent: the probe succeeded.
+    #[prost(uint64, optional, tag = "2")]
+    pub failing_ns: ::core::option::Option<u64>,
+    /// Whether the last probe failed at the login.
+    #[prost(bool, tag = "3")]
+    pub login_failed: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedRedisServer {
@@ -162,6 +183,20 @@ pub struct ReportedRedisServer {
     /// nanoseconds. Absent: no contact yet.
     #[prost(uint64, optional, tag = "7")]
     pub silence_ns: ::core::option::Option<u64>,
+    /// Time for which the server has been unable to write to its disk, in nanoseconds.
+    #[prost(uint64, optional, tag = "8")]
+    pub disk_failing_ns: ::core::option::Option<u64>,
+    /// Whether the server is close to `maxmemory`.
+    #[prost(bool, tag = "9")]
+    pub memory_low: bool,
+    /// Whether the server has recently rejected a write for lack of memory.
+    #[prost(bool, tag = "10")]
+    pub memory_exhausted: bool,
+    /// The server has every write of the primary with this token that is older than `behind_ns`.
+    #[prost(message, optional, tag = "11")]
+    pub progress_token: ::core::option::Option<Token>,
+    #[prost(uint64, tag = "12")]
+    pub behind_ns: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedUpstream {

@@ -22,7 +22,7 @@ pub use pin::{Gossip, NodeConnections, PIN_BATCH_MAX, PinEvent, PinUpdate, RoomP
 pub use placement::{PlacementError, PlacementResult, PlacementSource};
 pub use redis::{
     RedisAdmin, RedisConfig, RedisConfigError, RedisCredentials, RedisServer, RedisServerInfo, RedisStore,
-    RedisStream, SecretSource, primary_by_sentinels,
+    RedisStream, SecretSource, primary_by_sentinels, version_warning,
 };
 pub use runtime::{Runtime, RuntimeInstant};
 pub use sessions::{ClusterView, PinFeed, Quorum, Sessions, SessionsOptions};

@@ -1,17 +1,20 @@
 //! Reconciles the role of the local Redis server and records its status.
 
+use super::probes::{self, RedisPosition};
+use super::status::{LocalRedisStatus, RedisEndpointStatus};
 use crate::machine::NodeRuntime;
 use crate::quorum::wait_for_change;
 use crate::timing::timing;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
+use twinsite_controller::report::RedisAccessFailure;
 use twinsite_controller::{RedisRole, RedisServerView};
-use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, RedisMode, State};
+use twinsite_model::{DisabledRule, DisabledRules, NodeId, RedisMode, State};
 
 /// Timeout for a response from the server. A hung server counts as absent.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -22,12 +25,41 @@ const INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// The observed state of a Redis server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisObservation {
-    /// The part that is reported to the leader.
+    /// The part that is reported to the leader. Its condition is derived later, from several observations.
     pub server: RedisServerView,
     /// The primary that the server replicates from, or tries to.
     pub follows: Option<SocketAddr>,
     /// Whether the server accepts writes only while it has a replica.
     pub paired: bool,
+    /// The replication ID, which names the history that the offset belongs to.
+    pub history: u64,
+    /// The highest offset that a replica of this primary has acknowledged.
+    pub acknowledged: u64,
+    /// Whether the server appends its writes to a file, from which it would restart.
+    pub persistent: bool,
+    /// Whether the server cannot write to its disk.
+    pub disk_fails: bool,
+    /// Used memory as a percentage of `maxmemory`; 0 without a limit.
+    pub memory_percent: u64,
+    /// Whether the server rejected a write for lack of memory.
+    pub out_of_memory: bool,
+}
+
+#[cfg(test)]
+impl RedisObservation {
+    pub(super) const fn of(server: RedisServerView) -> Self {
+        Self {
+            server,
+            follows: None,
+            paired: false,
+            history: 0,
+            acknowledged: 0,
+            persistent: false,
+            disk_fails: false,
+            memory_percent: 0,
+            out_of_memory: false,
+        }
+    }
 }
 
 /// A role change for a Redis server.
@@ -44,36 +76,23 @@ pub enum RedisRoleChange {
     HandOver(SocketAddr),
 }
 
-/// Client for the local Redis server.
+/// Client for the Redis servers and the local endpoint.
 pub trait RedisControl: Send + Sync + 'static {
-    /// Inspects the server. Returns `None` if it does not respond or has not loaded all of its data.
+    /// Inspects the local server. Returns `None` if it does not respond or has not loaded all of its data.
     fn inspect(&self, at: SocketAddr) -> impl Future<Output = Option<RedisObservation>> + Send;
 
     /// Requests a role change. The next inspection shows whether it succeeded.
     fn change_role(&self, at: SocketAddr, order: RedisRoleChange) -> impl Future<Output = ()> + Send;
+
+    /// Queries any server from this host, with the credentials of the local endpoint.
+    fn probe(&self, at: SocketAddr)
+    -> impl Future<Output = Result<RedisPosition, RedisAccessFailure>> + Send;
+
+    /// Returns the state of the local endpoint.
+    fn endpoint(&self) -> RedisEndpointStatus;
 }
 
-/// Latest status of the local Redis server, with its time. Clones share it.
-#[derive(Debug, Clone, Default)]
-pub struct LocalRedisStatus(Arc<Mutex<Option<(BootTime, RedisServerView)>>>);
-
-impl LocalRedisStatus {
-    /// Returns the status from the last inspection.
-    pub fn latest<M: NodeRuntime>(&self) -> Option<RedisServerView> {
-        let (looked, server) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
-        Some(RedisServerView { age: M::boot_now().since(looked), ..server })
-    }
-
-    /// Stores the result of an inspection that started at `looked`. Returns whether it must be reported immediately.
-    fn record(&self, looked: BootTime, seen: Option<RedisServerView>) -> bool {
-        let known = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let kind = |server: RedisServerView| (server.life, server.part);
-        let before = std::mem::replace(known, seen.map(|seen| (looked, seen)));
-        before.map(|(_, before)| kind(before)) != seen.map(kind)
-    }
-}
-
-/// Task that keeps the local Redis server in its assigned role.
+/// Task that keeps the local Redis server in its assigned role, and probes all servers.
 pub struct RedisRoleReconciler<M: NodeRuntime, C: RedisControl> {
     /// This node.
     pub me: NodeId,
@@ -90,15 +109,25 @@ pub struct RedisRoleReconciler<M: NodeRuntime, C: RedisControl> {
 impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
     /// Reconciles until cancelled.
     pub async fn run(self, stop: CancellationToken) {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
+            () = self.follow_state() => {}
+            () = probes::run(self.me, &self.raft, &self.control, &self.beside) => {}
+        }
+    }
+
+    async fn follow_state(&self) {
         let (_, mut changes) = self.raft.subscribe();
         loop {
+            self.beside.record_endpoint(self.control.endpoint());
             let state = self.raft.state();
             let at =
                 state.spec.as_ref().and_then(|spec| spec.redis_server(self.me)).map(|server| server.address);
             if let Some(at) = at {
                 self.reconcile(&state, at).await;
             } else {
-                self.beside.record(M::boot_now(), None);
+                self.beside.record(M::boot_now(), None, None);
             }
             // Commands wait until the leader has seen both new roles.
             let is_swapping =
@@ -110,7 +139,6 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             };
             tokio::select! {
                 biased;
-                () = stop.cancelled() => return,
                 () = wait_for_change(&self.raft, &mut changes, |now| now.redis == state.redis) => {}
                 () = M::sleep(again) => {}
             }
@@ -118,19 +146,22 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
     }
 
     async fn reconcile(&self, state: &State, at: SocketAddr) {
-        let seen = self.inspect(at).await;
+        let seen = self.inspect(state, at).await;
         let Some(order) = seen.and_then(|seen| wanted(state, self.me, &seen)) else { return };
         tracing::info!(?order, "this node is changing the role of its local Redis");
         if M::timeout(2 * ANSWER_TIMEOUT, self.control.change_role(at, order)).await.is_err() {
             return; // The next inspection follows soon.
         }
-        self.inspect(at).await;
+        self.inspect(state, at).await;
     }
 
-    async fn inspect(&self, at: SocketAddr) -> Option<RedisObservation> {
+    async fn inspect(&self, state: &State, at: SocketAddr) -> Option<RedisObservation> {
         let looked = M::boot_now();
         let seen = M::timeout(ANSWER_TIMEOUT, self.control.inspect(at)).await.ok().flatten();
-        if self.beside.record(looked, seen.map(|seen| seen.server)) {
+        let inspected = seen.map(|seen| (self.me, seen.server.life));
+        let primary =
+            state.redis.primary.as_ref().filter(|primary| Some((primary.node, primary.life)) == inspected);
+        if self.beside.record(looked, seen.as_ref(), primary.map(|primary| primary.token)) {
             tracing::info!(?seen, "local Redis changed state");
             self.changed.notify_one();
         }
@@ -166,6 +197,7 @@ fn wanted(state: &State, me: NodeId, seen: &RedisObservation) -> Option<RedisRol
 #[cfg(test)]
 mod tests {
     use super::*;
+    use twinsite_controller::report::RedisCondition;
     use twinsite_model::spec::RedisServerSpec;
     use twinsite_model::{RedisIncarnation, RedisPrimary, RedisSwitch, Token, WallTime};
 
@@ -193,18 +225,16 @@ mod tests {
     }
 
     fn seen(life: u64, part: RedisRole, follows: Option<SocketAddr>) -> RedisObservation {
-        RedisObservation {
-            server: RedisServerView {
-                life: RedisIncarnation(life),
-                part,
-                offset: 0,
-                keys: 0,
-                age: Duration::ZERO,
-                silence: None,
-            },
-            follows,
-            paired: false,
-        }
+        let server = RedisServerView {
+            life: RedisIncarnation(life),
+            part,
+            offset: 0,
+            keys: 0,
+            age: Duration::ZERO,
+            silence: None,
+            condition: RedisCondition::default(),
+        };
+        RedisObservation { follows, ..RedisObservation::of(server) }
     }
 
     const LEADS: RedisRole = RedisRole::Primary { replicas: 0 };

@@ -10,6 +10,7 @@ use crate::{format, output};
 use serde_json::{Value, json};
 use twinsite_api::convert::redis_loss;
 use twinsite_api::v1;
+use twinsite_sessions::version_warning;
 
 /// Runs `twinsite redis`.
 pub(super) async fn run(command: &RedisSubcommand) -> Result<Exit, CliError> {
@@ -36,14 +37,19 @@ async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
             "this cluster manages no Redis: there is no [[redis.server]]; add it to cluster.toml, and run `twinsite apply`".to_owned(),
         ));
     };
+    let warnings = warnings(&servers);
     if arguments.client.json {
         let mut shown = redis_json(redis);
         shown["servers"] = servers.iter().map(server_json).collect();
         shown["problems"] = json!(problems);
+        shown["warnings"] = json!(warnings);
         output::json(&shown)?;
         return Ok(exit);
     }
     output::line(&summary(redis, &problems))?;
+    for warning in &warnings {
+        output::line(&format!("  WARNING    {warning}"))?;
+    }
     if !servers.is_empty() {
         output::line(&servers_text(&servers))?;
     }
@@ -64,6 +70,15 @@ async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
         output::line(&table.to_string())?;
     }
     Ok(exit)
+}
+
+/// Returns one line for each fault of a server that responds, and one if the versions differ.
+fn warnings(servers: &[v1::RedisServer]) -> Vec<String> {
+    let faults = servers.iter().flat_map(|server| {
+        server.impairments.iter().map(|why| format!("the Redis beside {}: {why}", server.node_name))
+    });
+    let versions = servers.iter().map(|server| (server.node_name.as_str(), server.version.as_str()));
+    faults.chain(version_warning(versions)).collect()
 }
 
 /// Formats each server as its local node currently sees it.
@@ -96,6 +111,8 @@ fn server_json(server: &v1::RedisServer) -> Value {
         "behind_bytes": server.behind_bytes,
         "silence_ms": server.silence_ms,
         "keys": server.keys,
+        "version": server.version,
+        "impairments": server.impairments,
     })
 }
 

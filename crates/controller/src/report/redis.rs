@@ -1,7 +1,8 @@
 //! The part of a report that is about the managed Redis.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
-use twinsite_model::{RedisIncarnation, Token};
+use twinsite_model::{NodeId, RedisIncarnation, Token};
 
 /// A node's observations of the managed Redis.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -14,6 +15,35 @@ pub struct RedisView {
     pub server_error: Option<String>,
     /// Whether its endpoint has no server that responds, managed or not.
     pub endpoint_waits: bool,
+    /// Whether the host should run an endpoint, but none reports to the node.
+    pub endpoint_silent: bool,
+    /// Product and release series of the node's server; empty if unknown.
+    pub server_version: String,
+    /// Results of the probes from this host, by the server's node. Empty on a host without an endpoint.
+    pub access: BTreeMap<NodeId, RedisAccess>,
+}
+
+/// Whether a host can use a server of the managed Redis.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RedisAccess {
+    /// The last probe succeeded.
+    Reached,
+    /// The last probe failed.
+    Failed {
+        /// The cause of the last failure.
+        cause: RedisAccessFailure,
+        /// Time from the first to the last of the consecutive failures.
+        lasted: Duration,
+    },
+}
+
+/// The reason why a probe of a Redis server failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RedisAccessFailure {
+    /// The connection failed, or the server did not respond.
+    Connection,
+    /// The host's credentials are missing or wrong.
+    Login,
 }
 
 /// Whether a node's endpoint may use a primary.
@@ -44,6 +74,40 @@ pub struct RedisServerView {
     /// Upper bound on the time since a replica's last contact with its primary, when observed; `None` if
     /// there was no contact yet.
     pub silence: Option<Duration>,
+    /// The server's faults and progress. An older node reports the default.
+    pub condition: RedisCondition,
+}
+
+/// The properties of a Redis server that its node derives from several observations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RedisCondition {
+    /// Time for which the server has been unable to write to its disk. A primary then rejects writes.
+    pub disk_failing: Option<Duration>,
+    /// The server's memory, compared with `maxmemory`.
+    pub memory: RedisMemory,
+    /// The writes that a replica or a restarted primary is known to have.
+    pub progress: Option<RedisProgress>,
+}
+
+/// The memory of a Redis server, compared with `maxmemory`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum RedisMemory {
+    /// Enough memory is left, or there is no limit.
+    #[default]
+    Sufficient,
+    /// The server is close to the limit.
+    Low,
+    /// The server has recently rejected a write for lack of memory.
+    Exhausted,
+}
+
+/// The writes of a primary that another server process is known to have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RedisProgress {
+    /// The token of that primary.
+    pub token: Token,
+    /// The server has every write that was older than this at the time of the observation.
+    pub behind: Duration,
 }
 
 /// The role that a Redis server reports.

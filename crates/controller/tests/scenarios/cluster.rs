@@ -378,7 +378,7 @@ impl Cluster {
             }
         }
         if spec.node(node).unwrap().kind.serves() && !spec.redis.servers.is_empty() {
-            report.redis = self.redis.as_seen(node, &self.core.state);
+            report.redis = self.redis.as_seen(node, &self.core.state, self.now);
         }
         self.network.observe(&self.core.state, &mut report);
         report

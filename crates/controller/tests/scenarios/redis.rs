@@ -1,8 +1,11 @@
 //! The managed Redis: two primaries are never in use together, and the server with the most data takes over.
 
+mod impaired;
+
 use crate::cluster::{Cluster, GRA_1, SBG_1, move_request};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use twinsite_controller::report::{RedisAccess, RedisAccessFailure, RedisCondition, RedisProgress};
 use twinsite_controller::{
     Alarm, EndpointView, NoMoveReason, Notice, OperatorAction, OperatorAnswer, RedisRole, RedisServerView,
     RedisView,
@@ -18,8 +21,18 @@ pub(crate) struct Servers {
     known: BTreeMap<NodeId, RedisServerView>,
     /// Servers whose process has exited.
     dead: BTreeSet<NodeId>,
-    /// Number of bytes by which a primary is ahead of its replicas.
-    ahead: u64,
+    /// Age of the newest write that a linked replica has.
+    behind: Duration,
+    /// Whether replication is broken.
+    unlinked: bool,
+    /// Servers that cannot write to their disk.
+    full_disks: BTreeSet<NodeId>,
+    /// Hosts, each with the node of a server that it does not reach.
+    unreached: BTreeSet<(NodeId, NodeId)>,
+    /// Whether endpoints have no commands, and so do not notice a broken path.
+    idle_endpoints: bool,
+    /// Time of the last report of each server that was a linked replica.
+    linked_at: BTreeMap<NodeId, Duration>,
     /// Nodes whose endpoint does not confirm a stop.
     deaf: BTreeSet<NodeId>,
     /// Nodes that know of no endpoint.
@@ -34,8 +47,31 @@ impl Servers {
             && self.known.get(&node).is_some_and(|server| matches!(server.part, RedisRole::Primary { .. }))
     }
 
-    /// Reconciles the role of a node's server, and returns the node's observations.
-    pub(crate) fn as_seen(&mut self, node: NodeId, state: &State) -> RedisView {
+    /// Returns a node's observations. Its faults have always lasted a minute.
+    pub(crate) fn as_seen(&mut self, node: NodeId, state: &State, now: Duration) -> RedisView {
+        let lasted = Duration::from_secs(60);
+        let mut seen = self.reconcile(node, state);
+        if let Some(server) = &mut seen.server {
+            server.condition.disk_failing = self.full_disks.contains(&node).then_some(lasted);
+            if server.part == (RedisRole::Replica { linked: true }) {
+                self.linked_at.insert(node, now);
+            }
+            if let (Some(progress), Some(at)) = (&mut server.condition.progress, self.linked_at.get(&node)) {
+                progress.behind += now.saturating_sub(*at);
+            }
+        }
+        let reaches = |server: NodeId| !self.unreached.contains(&(node, server));
+        let failed = RedisAccess::Failed { cause: RedisAccessFailure::Connection, lasted };
+        let access =
+            |server: &NodeId| (*server, if reaches(*server) { RedisAccess::Reached } else { failed });
+        seen.access = self.known.keys().map(access).collect();
+        seen.endpoint_waits =
+            !self.idle_endpoints && state.redis.usable().is_some_and(|primary| !reaches(primary.node));
+        seen
+    }
+
+    /// Reconciles the role of a node's server, and returns the state of server and endpoint.
+    fn reconcile(&mut self, node: NodeId, state: &State) -> RedisView {
         let redis = &state.redis;
         let stopped = redis.switch.is_some() && !self.deaf.contains(&node);
         let endpoint = match redis.token().filter(|_| stopped) {
@@ -44,12 +80,13 @@ impl Servers {
             None => EndpointView::InUse,
         };
         let hands_over = redis.switch.as_ref().filter(|switch| switch.fenced).and_then(|switch| switch.to);
+        let hands_over = hands_over.filter(|_| !self.unlinked);
         let leads = hands_over.filter(|to| self.is_primary(*to) && !self.outdated.contains(to));
         let leads = leads.or(redis.primary.as_ref().map(|primary| primary.node));
-        let followed = leads.filter(|node| self.is_primary(*node));
+        let followed = leads.filter(|node| self.is_primary(*node) && !self.unlinked);
         let replicas =
             self.known.keys().filter(|other| **other != node && !self.dead.contains(other)).count();
-        let replicas = u32::try_from(replicas).unwrap();
+        let replicas = if self.unlinked { 0 } else { u32::try_from(replicas).unwrap() };
         let Some(server) = self.known.get_mut(&node).filter(|_| !self.dead.contains(&node)) else {
             return RedisView { endpoint, server: None, ..RedisView::default() };
         };
@@ -66,7 +103,9 @@ impl Servers {
         } else if followed.is_some_and(|followed| followed != node) {
             server.part = RedisRole::Replica { linked: true };
             server.silence = Some(Duration::from_secs(1));
-            server.offset = 1_000 - self.ahead;
+            server.offset = 1_000;
+            server.condition.progress =
+                redis.token().map(|token| RedisProgress { token, behind: self.behind });
             server.keys = 10;
         } else if let RedisRole::Replica { linked } = &mut server.part {
             *linked = false;
@@ -84,9 +123,17 @@ impl Servers {
 }
 
 /// Returns the view of a server that has just started.
-const fn started_server(life: RedisIncarnation, keys: u64) -> RedisServerView {
+fn started_server(life: RedisIncarnation, keys: u64) -> RedisServerView {
     let part = RedisRole::Replica { linked: false };
-    RedisServerView { life, part, offset: 0, keys, age: Duration::ZERO, silence: None }
+    RedisServerView {
+        life,
+        part,
+        offset: 0,
+        keys,
+        age: Duration::ZERO,
+        silence: None,
+        condition: RedisCondition::default(),
+    }
 }
 
 fn managed() -> Cluster {
@@ -129,14 +176,15 @@ fn the_server_with_the_data_is_the_first_primary() {
 #[test]
 fn a_replica_replaces_a_dead_server_before_permits_expire() {
     let mut cluster = managed();
-    cluster.redis.ahead = 70;
+    cluster.redis.behind = Duration::from_secs(70);
     cluster.run(Duration::from_secs(1));
     let began = cluster.now;
     cluster.redis.dead.insert(GRA_1);
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
     assert!(cluster.since(began) < permit(&cluster), "{:?}", cluster.since(began));
     let moved = cluster.core.state.redis.moves.back().unwrap();
-    assert_eq!((moved.from, moved.loss.unwrap().bytes), (Some(GRA_1), 70));
+    assert_eq!(moved.from, Some(GRA_1));
+    assert!(moved.loss.unwrap().last.unwrap() > cluster.redis.behind, "{moved:?}");
     assert_eq!(mode(&cluster), Some(RedisMode::Solo));
 }
 
@@ -310,10 +358,13 @@ fn the_loss_covers_the_time_that_reports_waited_for_a_frozen_leader() {
     let frozen = Duration::from_secs(2);
     let mut cluster = managed();
     cluster.run(Duration::from_secs(5));
-    let queued = cluster.report(GRA_1);
+    let queued = [GRA_1, SBG_1].map(|node| cluster.report(node));
     cluster.silent.insert(GRA_1);
+    cluster.redis.unlinked = true;
     cluster.now += frozen;
-    cluster.send(twinsite_controller::Input::Report(queued));
+    for report in queued {
+        cluster.send(twinsite_controller::Input::Report(report));
+    }
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
     let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
     assert!(loss.last.unwrap() > frozen, "{loss:?}");

@@ -10,6 +10,9 @@ use super::wire::{
 use std::time::Duration;
 use twinsite_agents::ReportAck;
 use twinsite_controller::report::{DETAIL_LENGTH_MAX, REPORT_MEDIA_MAX};
+use twinsite_controller::report::{
+    RedisAccess, RedisAccessFailure, RedisCondition, RedisMemory, RedisProgress,
+};
 use twinsite_controller::{
     AnnouncedView, CertificateView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport,
     OutsideView, ProviderDigest, ProviderView, RedisRole, RedisServerView, RedisView, StoreView,
@@ -129,9 +132,31 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
             RedisRole::Primary { replicas } => (Some(replicas), false),
             RedisRole::Replica { linked } => (None, linked),
         };
-        let RedisServerView { life, offset, keys, age, silence, .. } = server;
+        let RedisServerView { life, offset, keys, age, silence, condition, .. } = server;
         let (age_ns, silence_ns) = (nanos(age), silence.map(nanos));
-        pb::ReportedRedisServer { life: life.0, replicas, linked, offset, keys, age_ns, silence_ns }
+        pb::ReportedRedisServer {
+            life: life.0,
+            replicas,
+            linked,
+            offset,
+            keys,
+            age_ns,
+            silence_ns,
+            disk_failing_ns: condition.disk_failing.map(nanos),
+            memory_low: condition.memory == RedisMemory::Low,
+            memory_exhausted: condition.memory == RedisMemory::Exhausted,
+            progress_token: condition.progress.map(|progress| token_to_pb(progress.token)),
+            behind_ns: condition.progress.map_or(0, |progress| nanos(progress.behind)),
+        }
+    });
+    let access = view.access.into_iter().map(|(node, access)| {
+        let (failing_ns, login_failed) = match access {
+            RedisAccess::Reached => (None, false),
+            RedisAccess::Failed { cause, lasted } => {
+                (Some(nanos(lasted)), cause == RedisAccessFailure::Login)
+            }
+        };
+        pb::ReportedRedisAccess { node: node.0, failing_ns, login_failed }
     });
     pb::ReportedRedis {
         endpoint: view.endpoint != EndpointView::None,
@@ -139,6 +164,9 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
         server,
         server_error: view.server_error,
         endpoint_waits: view.endpoint_waits,
+        endpoint_silent: view.endpoint_silent,
+        server_version: view.server_version,
+        access: access.collect(),
     }
 }
 
@@ -158,12 +186,33 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
         keys: server.keys,
         age: Duration::from_nanos(server.age_ns),
         silence: server.silence_ns.map(Duration::from_nanos),
+        condition: RedisCondition {
+            disk_failing: server.disk_failing_ns.map(Duration::from_nanos),
+            memory: match (server.memory_exhausted, server.memory_low) {
+                (true, _) => RedisMemory::Exhausted,
+                (false, true) => RedisMemory::Low,
+                (false, false) => RedisMemory::Sufficient,
+            },
+            progress: server.progress_token.map(|primary| RedisProgress {
+                token: token(primary),
+                behind: Duration::from_nanos(server.behind_ns),
+            }),
+        },
+    });
+    let access = m.access.into_iter().map(|probe| {
+        let cause =
+            if probe.login_failed { RedisAccessFailure::Login } else { RedisAccessFailure::Connection };
+        let failed = |lasted| RedisAccess::Failed { cause, lasted: Duration::from_nanos(lasted) };
+        (NodeId(probe.node), probe.failing_ns.map_or(RedisAccess::Reached, failed))
     });
     RedisView {
         endpoint,
         server,
         server_error: m.server_error.as_deref().map(bounded),
         endpoint_waits: m.endpoint_waits,
+        endpoint_silent: m.endpoint_silent,
+        server_version: bounded(&m.server_version),
+        access: access.collect(),
     }
 }
 

@@ -5,6 +5,7 @@ use crate::redis_protocol::{
     LINE_BYTES_MAX, REPORT_INTERVAL, RedisEndpointMessage, RedisRouteMessage, socket,
 };
 use futures_util::FutureExt;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -15,9 +16,11 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::{
-    LocalRedisStatus, PermitIssuer, QuorumWatch, RedisControl, RedisObservation, RedisRoleChange, timing,
+    LocalRedisStatus, PermitIssuer, QuorumWatch, RedisControl, RedisEndpointStatus, RedisObservation,
+    RedisPosition, RedisRoleChange, timing,
 };
 use twinsite_consensus::TokioRuntime;
+use twinsite_controller::report::{RedisAccessFailure, RedisCondition};
 use twinsite_controller::{RedisRole, RedisServerView, RedisView};
 use twinsite_host::config::NodeConfig;
 use twinsite_host::redis_settings::EndpointSettings;
@@ -31,6 +34,10 @@ use twinsite_sessions::{
 const SETTINGS_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause after the settings could not be written.
 const SETTINGS_RETRY: Duration = Duration::from_secs(10);
+/// Response timeout of a probe. It equals the endpoint's, so that both judge a slow path alike.
+const PROBE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A probe's connection is closed after this time without use, because its server has left the specification.
+const PROBE_IDLE_MAX: Duration = Duration::from_secs(60);
 const PASSWORD_VARIABLE: &str = "TWINSITE_REDIS_PASSWORD";
 
 /// Status of this host's Redis server and endpoint, for reports and metrics. Clones share it.
@@ -42,6 +49,8 @@ pub(super) struct HostRedisStatus {
     endpoint: Arc<Mutex<Option<(Instant, RedisEndpointStats)>>>,
     /// Failure of the last completed inspection of the server.
     error: Arc<Mutex<Option<StoreDownReason>>>,
+    /// The server's version, as of the last successful inspection.
+    version: Arc<Mutex<String>>,
 }
 
 impl HostRedisStatus {
@@ -49,9 +58,9 @@ impl HostRedisStatus {
     pub(super) fn view(&self, permits: Option<&PermitIssuer>) -> RedisView {
         RedisView {
             endpoint: permits.map(PermitIssuer::view).unwrap_or_default(),
-            server: self.beside.latest::<TokioRuntime>(),
             server_error: self.error.lock().unwrap_or_else(PoisonError::into_inner).map(failure),
-            endpoint_waits: self.endpoint().is_some_and(|counts| counts.away_ms > 0),
+            server_version: self.version.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            ..self.beside.view::<TokioRuntime>()
         }
     }
 
@@ -125,16 +134,32 @@ pub(super) async fn publish_settings(data: PathBuf, raft: Raft, quorum: QuorumWa
     }
 }
 
-/// Inspects and controls the local Redis server.
+/// Inspects and controls the local Redis server, and probes all servers.
 pub(super) struct LocalRedisDriver {
     config: NodeConfig,
     here: HostRedisStatus,
     admin: Mutex<Option<(SocketAddr, Arc<RedisAdmin>)>>,
+    /// The clients for probes, with the time of their last use.
+    probes: Mutex<BTreeMap<SocketAddr, (Instant, Arc<RedisAdmin>)>>,
 }
 
 impl LocalRedisDriver {
     pub(super) fn new(config: NodeConfig, here: HostRedisStatus) -> Self {
-        Self { config, here, admin: Mutex::default() }
+        Self { config, here, admin: Mutex::default(), probes: Mutex::default() }
+    }
+
+    fn probe_client(&self, at: SocketAddr) -> Option<Arc<RedisAdmin>> {
+        let mut known = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|_, (used, _)| used.elapsed() < PROBE_IDLE_MAX);
+        let client = if let Some((_, client)) = known.get(&at) {
+            Arc::clone(client)
+        } else {
+            Arc::new(
+                RedisAdmin::new(managed(&self.config, at)?, at).with_response_timeout(PROBE_RESPONSE_TIMEOUT),
+            )
+        };
+        known.insert(at, (Instant::now(), Arc::clone(&client)));
+        Some(client)
     }
 
     fn admin(&self, at: SocketAddr) -> Option<Arc<RedisAdmin>> {
@@ -151,7 +176,7 @@ impl LocalRedisDriver {
 
 impl RedisControl for LocalRedisDriver {
     async fn inspect(&self, at: SocketAddr) -> Option<RedisObservation> {
-        let seen = self.admin(at)?.inspect().await;
+        let seen = self.admin(at)?.examine().await;
         let error = seen
             .as_ref()
             .map_or_else(|why| Some(*why), |seen| seen.partial.then_some(StoreDownReason::Loading));
@@ -160,23 +185,28 @@ impl RedisControl for LocalRedisDriver {
         if let Some(why) = error.filter(|_| error != before) {
             tracing::warn!(%at, why = %failure(why), "this node cannot use its local Redis");
         }
-        let RedisServerInfo {
-            life,
-            leads,
-            replicas,
-            follows,
-            linked,
-            silence,
-            offset,
-            keys,
-            paired,
-            partial,
-            ..
-        } = seen.ok()?;
-        let part = if leads { RedisRole::Primary { replicas } } else { RedisRole::Replica { linked } };
-        let (life, age) = (RedisIncarnation(life), Duration::ZERO);
-        let server = RedisServerView { life, part, offset, keys, age, silence };
-        (!partial).then_some(RedisObservation { server, follows, paired })
+        let seen = seen.ok()?;
+        self.here.version.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&seen.version);
+        (!seen.partial).then(|| observation(&seen))
+    }
+
+    async fn probe(&self, at: SocketAddr) -> Result<RedisPosition, RedisAccessFailure> {
+        match self.probe_client(at).ok_or(RedisAccessFailure::Connection)?.inspect().await {
+            Ok(RedisServerInfo { life, leads, history, offset, .. }) => {
+                Ok(RedisPosition { life: RedisIncarnation(life), leads, history, offset })
+            }
+            Err(StoreDownReason::Authentication) => Err(RedisAccessFailure::Login),
+            Err(_) => Err(RedisAccessFailure::Connection),
+        }
+    }
+
+    fn endpoint(&self) -> RedisEndpointStatus {
+        match self.here.endpoint() {
+            Some(counts) if counts.away_ms > 0 => RedisEndpointStatus::Waiting,
+            Some(_) => RedisEndpointStatus::Connected,
+            None if self.config.redis.is_some() => RedisEndpointStatus::Silent,
+            None => RedisEndpointStatus::Absent,
+        }
     }
 
     async fn change_role(&self, at: SocketAddr, order: RedisRoleChange) {
@@ -193,6 +223,33 @@ impl RedisControl for LocalRedisDriver {
         if let Err(why) = done {
             tracing::warn!(%at, ?order, %why, "this node could not change the role of its local Redis");
         }
+    }
+}
+
+fn observation(seen: &RedisServerInfo) -> RedisObservation {
+    let server = RedisServerView {
+        life: RedisIncarnation(seen.life),
+        part: if seen.leads {
+            RedisRole::Primary { replicas: seen.replicas }
+        } else {
+            RedisRole::Replica { linked: seen.linked }
+        },
+        offset: seen.offset,
+        keys: seen.keys,
+        age: Duration::ZERO,
+        silence: seen.silence,
+        condition: RedisCondition::default(),
+    };
+    RedisObservation {
+        server,
+        follows: seen.follows,
+        paired: seen.paired,
+        history: seen.history,
+        acknowledged: seen.acknowledged,
+        persistent: seen.persistent,
+        disk_fails: seen.disk_fails,
+        memory_percent: seen.memory_percent,
+        out_of_memory: seen.out_of_memory,
     }
 }
 

@@ -3,6 +3,7 @@
 use super::api_convert;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_api::v1;
+use twinsite_controller::report::redis_impairments;
 use twinsite_controller::{
     MediaView, NodeReport, OutsideView, PathQuality, ProbeEvidence, ProviderView, RedisRole, RedisServerView,
     Summary,
@@ -15,6 +16,9 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
     let seen: Vec<_> = seen.filter(|(node, _)| is_managed(state, *node)).collect();
     let leads = |part| matches!(part, RedisRole::Primary { .. });
     let ahead = seen.iter().find(|(_, server)| leads(server.part)).map(|(_, server)| server.offset);
+    let reports: Vec<_> = reports.iter().collect();
+    let version =
+        |node| Some(reports.iter().find(|report| report.node == node)?.redis.server_version.clone());
     let server = |(node, server): &(NodeId, RedisServerView)| v1::RedisServer {
         node: node.0,
         node_name: api_convert::node_name(state, *node),
@@ -26,6 +30,8 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
         behind_bytes: ahead.filter(|_| !leads(server.part)).map(|ahead| ahead.saturating_sub(server.offset)),
         silence_ms: server.silence.map(api_convert::millis),
         keys: server.keys,
+        version: version(*node).unwrap_or_default(),
+        impairments: redis_impairments(state, &reports, *node),
     };
     seen.iter().map(server).collect()
 }

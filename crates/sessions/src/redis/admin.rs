@@ -17,8 +17,10 @@ const LAG_MAX: u64 = 3;
 const HAND_OVER_TIMEOUT: u64 = 2_000;
 
 /// A server's status, as reported by `INFO`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RedisServerInfo {
+    /// Product and release series, such as "Redis 7.0". A series may not read the copy that a newer one sends.
+    pub version: String,
     /// The process incarnation: a prefix of the run ID.
     pub life: u64,
     /// Whether the server is a primary.
@@ -33,6 +35,18 @@ pub struct RedisServerInfo {
     pub silence: Option<Duration>,
     /// Replication offset, in bytes.
     pub offset: u64,
+    /// A prefix of the replication ID. Offsets are comparable only under the same ID.
+    pub history: u64,
+    /// The highest offset that a replica in sync has acknowledged.
+    pub acknowledged: u64,
+    /// Whether the append-only file is enabled, and is not being rewritten.
+    pub persistent: bool,
+    /// Whether the server cannot write to its disk.
+    pub disk_fails: bool,
+    /// Used memory as a percentage of `maxmemory`; 0 without a limit.
+    pub memory_percent: u64,
+    /// Whether the server rejected a write for lack of memory. Only [`RedisAdmin::examine`] sets it.
+    pub out_of_memory: bool,
     /// Number of keys in all databases.
     pub keys: u64,
     /// Whether writes require a replica.
@@ -47,6 +61,8 @@ impl RedisServerInfo {
     fn read(info: &str) -> Self {
         let mut seen = Self::default();
         let (mut host, mut port) = (None, None);
+        let (mut used, mut uncounted, mut limit) = (0, 0, 0);
+        let (mut rewrites, mut rewrite_failed) = (false, false);
         for (key, value) in info.lines().filter_map(|line| line.trim_end().split_once(':')) {
             let number = || value.parse::<u64>().unwrap_or(0);
             let field = |name: &str| {
@@ -54,9 +70,18 @@ impl RedisServerInfo {
                 fields.into_iter().find(|(known, _)| *known == name).map(|(_, value)| value)
             };
             match key {
-                "run_id" => {
-                    seen.life = value.get(..16).and_then(|id| u64::from_str_radix(id, 16).ok()).unwrap_or(0);
-                }
+                "run_id" => seen.life = id_prefix(value),
+                "master_replid" => seen.history = id_prefix(value),
+                // Valkey also reports a fixed `redis_version`.
+                "valkey_version" => seen.version = series("Valkey", value),
+                "redis_version" if seen.version.is_empty() => seen.version = series("Redis", value),
+                "used_memory" => used = number(),
+                "mem_not_counted_for_evict" => uncounted = number(),
+                "maxmemory" => limit = number(),
+                "aof_enabled" => seen.persistent = value == "1",
+                "aof_rewrite_in_progress" | "aof_rewrite_scheduled" => rewrites |= value != "0",
+                "aof_last_bgrewrite_status" => rewrite_failed = value != "ok",
+                "aof_last_write_status" => seen.disk_fails = value != "ok",
                 "role" => seen.leads = value == "master",
                 "master_host" => host = value.parse::<IpAddr>().ok(),
                 "master_port" => port = value.parse::<u16>().ok(),
@@ -78,15 +103,42 @@ impl RedisServerInfo {
                     let field = |name| field(name).and_then(|value| value.parse::<u64>().ok());
                     // A replica is also "online" right after the initial sync, but receives no more data
                     // until it acknowledges.
-                    let follows = field("offset").is_some_and(|acknowledged| acknowledged > 0);
-                    seen.replicas += u32::from(follows && field("lag").is_some_and(|lag| lag <= LAG_MAX));
+                    let acknowledged = field("offset").unwrap_or(0);
+                    if acknowledged > 0 && field("lag").is_some_and(|lag| lag <= LAG_MAX) {
+                        seen.replicas = seen.replicas.saturating_add(1);
+                        seen.acknowledged = seen.acknowledged.max(acknowledged);
+                    }
                 }
                 _ => {}
             }
         }
         seen.follows = host.zip(port).map(SocketAddr::from);
+        seen.memory_percent =
+            used.saturating_sub(uncounted).saturating_mul(100).checked_div(limit).unwrap_or(0);
+        // After a full copy, a replica has no file until a rewrite succeeds.
+        seen.disk_fails = seen.persistent && (seen.disk_fails || (rewrite_failed && !seen.leads));
+        seen.persistent &= !rewrites && !rewrite_failed;
         seen
     }
+}
+
+fn id_prefix(id: &str) -> u64 {
+    id.get(..16).and_then(|id| u64::from_str_radix(id, 16).ok()).unwrap_or(0)
+}
+
+fn series(product: &str, version: &str) -> String {
+    let mut numbers = version.split('.').map(|number| number.parse::<u16>().unwrap_or(0));
+    format!("{product} {}.{}", numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+}
+
+/// Returns a warning if the servers, given as node name and version, run different release series.
+pub fn version_warning<'a>(servers: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<String> {
+    let mut known = servers.into_iter().filter(|(_, version)| !version.is_empty());
+    let (node, version) = known.next()?;
+    let (other, differing) = known.find(|(_, other)| *other != version)?;
+    Some(format!(
+        "{node} has {version} and {other} has {differing}; an older server may be unable to replicate a newer one, so upgrade it"
+    ))
 }
 
 /// An administrative connection to a server. It stays open, so that the server's exit is noticed immediately.
@@ -94,13 +146,20 @@ pub struct RedisAdmin {
     server: RedisServer,
     /// The address at which other servers reach this one.
     at: SocketAddr,
+    response_timeout: Duration,
     live: Mutex<Option<Arc<StoreConnection>>>,
 }
 
 impl RedisAdmin {
     /// Creates a client for a server that other servers reach at `at`.
     pub fn new(server: RedisServer, at: SocketAddr) -> Self {
-        Self { server, at, live: Mutex::default() }
+        Self { server, at, response_timeout: ANSWER_TIMEOUT, live: Mutex::default() }
+    }
+
+    /// Sets the response timeout. The default suits a server on the same host.
+    #[must_use]
+    pub fn with_response_timeout(self, response_timeout: Duration) -> Self {
+        Self { response_timeout, ..self }
     }
 
     async fn connection(&self) -> Result<MultiplexedConnection, StoreDownReason> {
@@ -108,7 +167,7 @@ impl RedisAdmin {
         if let Some(live) = live.as_ref().filter(|live| live.is_open()) {
             return Ok(live.connection.clone());
         }
-        let opened = Arc::new(StoreConnection::open(&self.server, ANSWER_TIMEOUT).await?);
+        let opened = Arc::new(StoreConnection::open(&self.server, self.response_timeout).await?);
         Ok(live.insert(opened).connection.clone())
     }
 
@@ -127,6 +186,36 @@ impl RedisAdmin {
     /// Returns the server's status.
     pub async fn inspect(&self) -> Result<RedisServerInfo, StoreDownReason> {
         Ok(RedisServerInfo::read(&self.run_command::<String>(&["INFO"]).await?))
+    }
+
+    /// Returns the server's status, and tests whether it would accept a write.
+    pub async fn examine(&self) -> Result<RedisServerInfo, StoreDownReason> {
+        let mut seen = self.inspect().await?;
+        if seen.partial || seen.hands_over {
+            return Ok(seen); // A hand-over blocks writes.
+        }
+        // An empty range passes every check of a write, and changes nothing. A replica rejects all writes, but
+        // it also rejects `PING` while its disk fails.
+        let words: &[&str] = if seen.leads { &["SETRANGE", "twinsite:probe", "0", ""] } else { &["PING"] };
+        match self.rejection(words).await?.as_deref() {
+            Some("MISCONF") => seen.disk_fails = true,
+            Some("OOM") => seen.out_of_memory = true,
+            // The node corrects the role and the required replicas, and an ACL may forbid just this key.
+            _ => {}
+        }
+        Ok(seen)
+    }
+
+    /// Runs a command, and returns the error code if the server rejects it.
+    async fn rejection(&self, words: &[&str]) -> Result<Option<String>, StoreDownReason> {
+        let mut connection = self.connection().await?;
+        let answer = redis::cmd(words[0]).arg(&words[1..]).exec_async(&mut connection).await;
+        let Err(error) = answer else { return Ok(None) };
+        if let Some(code) = error.code() {
+            return Ok(Some(code.to_owned()));
+        }
+        *self.live.lock().await = None;
+        Err(reason(&error))
     }
 
     /// Promotes the server to primary. With `paired`, writes require a replica.
@@ -172,6 +261,8 @@ impl RedisAdmin {
         // The primary must know the replica by its address in the specification.
         self.set("replica-announce-ip", &self.at.ip().to_string()).await?;
         self.set("replica-announce-port", &self.at.port().to_string()).await?;
+        // A replica with a full disk would exit, and lose the only other copy. Redis 6 lacks the setting.
+        self.rejection(&["CONFIG", "SET", "replica-ignore-disk-write-errors", "yes"]).await?;
         let (username, password) = self.server.read_credentials().await?;
         if let Some(password) = password {
             self.set("masterauth", &password).await?;
@@ -201,12 +292,44 @@ mod tests {
             life: 255,
             leads: true,
             replicas: 1,
+            acknowledged: 14,
             offset: 28,
             keys: 7,
             paired: true,
             ..RedisServerInfo::default()
         };
         assert_eq!(RedisServerInfo::read(info), expected);
+    }
+
+    #[test]
+    fn parses_memory_persistence_and_version() {
+        let info = "redis_version:7.2.4\nvalkey_version:8.1.3\nused_memory:1000\nmaxmemory:800\n\
+            mem_not_counted_for_evict:280\naof_enabled:1\naof_last_write_status:err\n\
+            master_replid:00000000000000feaaaaaaaaaaaaaaaaaaaaaaaa\n";
+        let expected = RedisServerInfo {
+            version: "Valkey 8.1".to_owned(),
+            memory_percent: 90,
+            persistent: true,
+            disk_fails: true,
+            history: 254,
+            ..RedisServerInfo::default()
+        };
+        assert_eq!(RedisServerInfo::read(info), expected);
+        let fails = |role| {
+            RedisServerInfo::read(&format!("aof_enabled:1\naof_last_bgrewrite_status:err\nrole:{role}"))
+                .disk_fails
+        };
+        assert!(fails("slave") && !fails("master"));
+    }
+
+    #[test]
+    fn only_different_release_series_cause_a_warning() {
+        let warning = |other| {
+            let version = |number| RedisServerInfo::read(&format!("redis_version:{number}")).version;
+            version_warning([("gra-1", &*version("7.0.15")), ("old", ""), ("sbg-1", &*version(other))])
+        };
+        assert_eq!(warning("7.0.11"), None);
+        assert!(warning("8.8.0").unwrap().starts_with("gra-1 has Redis 7.0 and sbg-1 has Redis 8.8;"));
     }
 
     #[test]

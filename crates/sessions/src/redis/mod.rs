@@ -8,7 +8,7 @@ mod scripts;
 mod sentinel;
 mod server;
 
-pub use admin::{RedisAdmin, RedisServerInfo};
+pub use admin::{RedisAdmin, RedisServerInfo, version_warning};
 pub use config::{RedisConfig, RedisConfigError, SecretSource};
 pub use sentinel::primary_by_sentinels;
 pub use server::{RedisCredentials, RedisServer, RedisStream};

@@ -329,7 +329,7 @@ impl SimulationRun {
             self.nodes[node].kernel.excuse(timing.lease);
             if let Some(managed) = &mut self.managed {
                 managed.excuse(node, timing.permit());
-                managed.kept.clock_gap = self.clock_gap;
+                managed.kept.clock_pauses.push((Executor::now(), nanos(missed)));
             }
         }
     }

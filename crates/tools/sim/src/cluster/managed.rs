@@ -2,7 +2,8 @@
 
 use super::managed_check::DurabilityChecker;
 use super::managed_endpoints::{Endpoint, EndpointEvents};
-use super::managed_servers::{HostRedis, Servers};
+use super::managed_impairments::RedisImpairment;
+use super::managed_servers::{HostRedis, Server, Servers};
 use super::net::{Net, NetHandle};
 use super::node::Node;
 use super::oracle::Oracle;
@@ -40,6 +41,8 @@ pub(super) enum ManagedRedisFault {
     EndpointHangs,
     /// An operator requests a switchover of the primary.
     Switched,
+    /// A server keeps running, but cannot serve clients or keep up.
+    Impaired(RedisImpairment),
 }
 
 impl ManagedRedisFault {
@@ -53,6 +56,7 @@ impl ManagedRedisFault {
             Self::EndpointKilled => "Redis endpoints that were killed",
             Self::EndpointHangs => "Redis endpoints that hung",
             Self::Switched => "changes of the primary Redis that a person wanted",
+            Self::Impaired(which) => which.name(),
         }
     }
 }
@@ -190,8 +194,22 @@ impl SimManagedRedis {
         }
     }
 
-    /// Resumes the host's hung server and endpoint.
+    /// Accesses the host's server, if it has one.
+    pub(super) fn with_server(&self, place: usize, work: impl FnOnce(&mut Server)) {
+        if let Some(at) = self.hosts[place].as_ref().and_then(|host| host.server) {
+            self.servers.with(at, work);
+        }
+    }
+
+    pub(super) fn kill_server(&self, place: usize) {
+        if let Some(at) = self.hosts[place].as_ref().and_then(|host| host.server) {
+            self.servers.kill(at, false);
+        }
+    }
+
+    /// Resumes the host's hung server and endpoint, and ends the server's impairments.
     pub(super) fn thaw(&self, place: usize) {
+        self.with_server(place, Server::repair);
         self.freeze(place, ManagedRedisFault::ServerHangs, false);
         self.freeze(place, ManagedRedisFault::EndpointHangs, false);
     }

@@ -2,7 +2,7 @@
 //! writes are kept, except for the loss that the cluster reports.
 
 use super::managed_endpoints::EndpointWrite;
-use super::managed_servers::{Servers, WRITE_BYTES};
+use super::managed_servers::Servers;
 use super::oracle::Oracle;
 use crate::clock::{TrueTime, nanos};
 use crate::violation::Rule;
@@ -21,17 +21,16 @@ pub(super) struct DurabilityChecker {
     last: Option<RedisIncarnation>,
     /// The agreed server incarnation for each token.
     lives: BTreeMap<Token, RedisIncarnation>,
-    /// Reported loss that is not checked yet: the time since which writes may be lost, and the number of
-    /// bytes before that time.
-    unchecked_loss: (TrueTime, u64),
+    /// Reported loss that is not checked yet: the time since which writes may be lost.
+    unchecked_loss: TrueTime,
     /// Acknowledged writes, with the time of each.
     writes: BTreeMap<u64, TrueTime>,
-    /// The token of each endpoint's last acknowledged write.
-    answered: BTreeMap<NodeId, Token>,
+    /// The token and the time of each endpoint's last acknowledged write.
+    answered: BTreeMap<NodeId, (Token, TrueTime)>,
     /// Number of acknowledged writes that were lost and reported as lost.
     pub(super) lost: u64,
-    /// Longest time for which a clock was stopped. A leader cannot count it into a loss.
-    pub(super) clock_gap: TrueTime,
+    /// End and length of each pause of a clock, the newest last. A node cannot count a pause into a loss.
+    pub(super) clock_pauses: Vec<(TrueTime, TrueTime)>,
     /// Number of primary changes.
     pub(super) appointed: u64,
 }
@@ -43,12 +42,12 @@ impl Default for DurabilityChecker {
             over_since: 0,
             newest: None,
             last: None,
-            unchecked_loss: (TrueTime::MAX, 0),
+            unchecked_loss: TrueTime::MAX,
             lives: BTreeMap::new(),
             writes: BTreeMap::new(),
             answered: BTreeMap::new(),
             lost: 0,
-            clock_gap: 0,
+            clock_pauses: Vec::new(),
             appointed: 0,
         }
     }
@@ -72,12 +71,17 @@ impl DurabilityChecker {
             oracle.report(Rule::OnePrimary, now, detail);
         }
         self.writes.insert(write, written);
-        self.answered.insert(by, under);
+        self.answered.insert(by, (under, now));
     }
 
     /// Returns the token of the last write acknowledged through a node's endpoint.
     pub(super) fn answered_under(&self, node: NodeId) -> Option<Token> {
-        self.answered.get(&node).copied()
+        self.answered.get(&node).map(|(token, _)| *token)
+    }
+
+    /// Returns the time of the last write acknowledged through a node's endpoint.
+    pub(super) fn last_write(&self, node: NodeId) -> Option<TrueTime> {
+        self.answered.get(&node).map(|(_, at)| *at)
     }
 
     /// Checks and records a node's view of the agreed state.
@@ -102,16 +106,16 @@ impl DurabilityChecker {
         let former = self.last.replace(primary.life);
         let change = redis.moves.back().filter(|change| change.token == primary.token);
         let loss = self.reported_loss(change.and_then(|change| change.loss), former, servers, drift_ppm);
-        self.unchecked_loss = (self.unchecked_loss.0.min(loss.0), self.unchecked_loss.1 + loss.1);
+        self.unchecked_loss = self.unchecked_loss.min(loss);
         let there = address(state, primary.node).and_then(|at| {
             servers.with(at, |server| server.is_running(primary.life).then(|| server.lacks(&self.writes)))
         });
         // If the server has exited or restarted, it is not this primary and will not be used. The missing
         // writes are then checked for the next primary.
         let Some(Some(missing)) = there else { return };
-        let (since, bytes) = std::mem::replace(&mut self.unchecked_loss, (TrueTime::MAX, 0));
+        let since = std::mem::replace(&mut self.unchecked_loss, TrueTime::MAX);
         let unsaid = missing.values().filter(|written| **written < since).count();
-        if unsaid as u64 * WRITE_BYTES > bytes {
+        if unsaid > 0 {
             let detail = format!(
                 "{} under {} lacks {} writes, {unsaid} of them unreported: {change:?}",
                 primary.node,
@@ -126,21 +130,26 @@ impl DurabilityChecker {
         }
     }
 
-    /// Converts a reported loss into the time since which writes may be lost, and the number of bytes before that time.
+    /// Converts a reported loss into the time since which writes may be lost. Reported bytes excuse no older write.
     fn reported_loss(
         &self,
         loss: Option<RedisLoss>,
         former: Option<RedisIncarnation>,
         servers: &Servers,
         drift_ppm: u32,
-    ) -> (TrueTime, u64) {
-        let Some(RedisLoss { last, bytes }) = loss else { return (TrueTime::MAX, 0) };
-        let Some(last) = last else { return (0, 0) };
+    ) -> TrueTime {
+        let Some(RedisLoss { last, .. }) = loss else { return TrueTime::MAX };
+        let Some(last) = last else { return 0 };
         // Measured by a clock that may be slow.
         let last = nanos(last) / u64::from(1_000_000 - drift_ppm) * 1_000_000;
         // No write reached the former primary after its exit or its revocation.
         let ended = former.and_then(|life| servers.ended(life)).unwrap_or(TrueTime::MAX);
-        (ended.min(self.over_since).saturating_sub(last + self.clock_gap), bytes)
+        let since = ended.min(self.over_since).saturating_sub(last);
+        let pauses = self.clock_pauses.iter().rev();
+        pauses.fold(
+            since,
+            |since, (end, length)| if *end >= since { since.saturating_sub(*length) } else { since },
+        )
     }
 }
 

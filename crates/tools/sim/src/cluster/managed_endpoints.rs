@@ -146,7 +146,9 @@ impl Endpoint {
     async fn write_once(self, way: HeldPermit) {
         let write = Executor::number();
         let done = self.servers.ask(self.peers.node, way.server, move |server| server.write(write)).await;
-        let Some(Some((written, life))) = done else { return };
+        let Some(done) = done else { return };
+        self.servers.record_response(self.peers.node);
+        let Some((written, life)) = done else { return };
         let permits = |may: HeldPermit| may.token == way.token && SimRuntime::boot_now() < may.until;
         let counts = self.looks_too_early || self.permit().is_some_and(permits);
         let mut story = self.events();

@@ -16,10 +16,7 @@ impl SimulationRun {
         let Some(managed) = &mut self.managed else { return };
         match which {
             ManagedRedisFault::ServerKilled => {
-                let server = managed.hosts[place].as_ref().and_then(|host| host.server);
-                if let Some(at) = server {
-                    managed.servers.kill(at, false);
-                }
+                managed.kill_server(place);
                 self.undo_later(place, FaultRepair::StartRedis, RESTART_MAX);
             }
             ManagedRedisFault::EndpointKilled => {
@@ -30,15 +27,19 @@ impl SimulationRun {
                 managed.freeze(place, which, true);
                 self.undo_later(place, FaultRepair::ThawRedis, 3_000 * MS);
             }
-            ManagedRedisFault::Switched => {
-                let Some((_, controller_task, process)) = self.some_leader() else { return };
-                let (to, heard) = (self.nodes[place].id, Arc::clone(&self.heard));
-                drop(spawn(process, async move {
-                    let action = OperatorAction::SwitchRedis { to, why: "wanted".to_owned() };
-                    let answer = operate(&controller_task, action).await;
-                    heard.lock().unwrap_or_else(PoisonError::into_inner).push(answer);
-                }));
-            }
+            ManagedRedisFault::Switched => self.switch_redis(place),
+            ManagedRedisFault::Impaired(which) => self.impair_redis(which),
         }
+    }
+
+    /// Requests, as an operator, that the server at `place` becomes primary.
+    pub(super) fn switch_redis(&self, place: usize) {
+        let Some((_, controller_task, process)) = self.some_leader() else { return };
+        let (to, heard) = (self.nodes[place].id, Arc::clone(&self.heard));
+        drop(spawn(process, async move {
+            let action = OperatorAction::SwitchRedis { to, why: "wanted".to_owned() };
+            let answer = operate(&controller_task, action).await;
+            heard.lock().unwrap_or_else(PoisonError::into_inner).push(answer);
+        }));
     }
 }

@@ -9,14 +9,17 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use twinsite_agents::{PermitIssuer, RedisControl, RedisObservation, RedisRoleChange};
+use twinsite_agents::{
+    PermitIssuer, RedisControl, RedisEndpointStatus, RedisObservation, RedisPosition, RedisRoleChange,
+};
 use twinsite_consensus::AsyncRuntime;
+use twinsite_controller::report::{RedisAccessFailure, RedisCondition};
 use twinsite_controller::{RedisRole, RedisServerView};
 use twinsite_model::{NodeId, RedisIncarnation};
 
 const MS: TrueTime = 1_000_000;
 /// Number of bytes that one write adds to the replication offset.
-pub(super) const WRITE_BYTES: u64 = 100;
+const WRITE_BYTES: u64 = 100;
 /// A replica that is silent for longer does not count (`min-replicas-max-lag`).
 const LAG_COUNTS: TrueTime = 3_000 * MS;
 /// Maximum age of the writes that a power loss destroys (`appendfsync everysec`).
@@ -28,6 +31,23 @@ const HAND_OVER_TIMEOUT: TrueTime = 2_000 * MS;
 /// Retransmission interval, and maximum number of attempts.
 const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 const SENT_AGAIN_MAX: u32 = 15;
+/// An endpoint waits when no server has responded for this long.
+const RESPONSE_TIMEOUT: TrueTime = 1_000 * MS;
+/// A lagging replica receives the writes of one second in this many seconds.
+const LAG_FACTOR: TrueTime = 8;
+
+/// The faults of a running server. They outlast its restarts.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct ServerFaults {
+    pub(super) disk_full: bool,
+    /// Whether the disk fails only while the server is a primary.
+    pub(super) fails_as_primary: bool,
+    pub(super) memory_full: bool,
+    /// The node of another host, whose packets to this server are dropped.
+    pub(super) unreached_from: Option<NodeId>,
+    /// Time since which the replication stream to this server has been slower than the writes.
+    pub(super) lags_since: Option<TrueTime>,
+}
 
 /// A write's number, and the time at which the first server applied it.
 pub(super) type TimedWrite = (u64, TrueTime);
@@ -51,10 +71,15 @@ pub(super) struct Server {
     /// All of the server's writes, in order.
     has: Vec<TimedWrite>,
     offset: u64,
+    /// The replication ID. Every promotion begins a new history.
+    history: u64,
+    pub(super) faults: ServerFaults,
+    /// Number of writes on the disk, once a write to it has failed.
+    saved: Option<usize>,
     /// Time of the last contact with its primary.
     heard: Option<TrueTime>,
-    /// Time of each replica's last acknowledgement.
-    replicas: BTreeMap<SocketAddr, TrueTime>,
+    /// Time and offset of each replica's last acknowledgement.
+    replicas: BTreeMap<SocketAddr, (TrueTime, u64)>,
 }
 
 impl Server {
@@ -72,6 +97,9 @@ impl Server {
             hands_over: None,
             has: Vec::new(),
             offset: 0,
+            history: 0,
+            faults: ServerFaults::default(),
+            saved: None,
             heard: None,
             replicas: BTreeMap::new(),
         }
@@ -82,17 +110,45 @@ impl Server {
         self.life == life && self.process.is_some()
     }
 
-    fn good_replicas(&self) -> usize {
+    /// Ends all faults. The server then saves the writes that it has in memory.
+    pub(super) fn repair(&mut self) {
+        (self.faults, self.saved) = (ServerFaults::default(), None);
+    }
+
+    /// Returns the offsets of the replicas that count. As in Redis, only the time of the acknowledgement matters.
+    fn good_replicas(&self) -> impl Iterator<Item = u64> {
         let now = Executor::now();
-        self.replicas.values().filter(|heard| now - **heard < LAG_COUNTS).count()
+        self.replicas.values().filter(move |(heard, _)| now - heard < LAG_COUNTS).map(|(_, offset)| *offset)
+    }
+
+    fn disk_fails(&self) -> bool {
+        self.saved.is_some() || self.faults.fails_as_primary && self.leads
+    }
+
+    /// Replaces the writes from index `begin` on. A full disk is noticed only now, and keeps none of the new ones.
+    fn append(&mut self, begin: usize, writes: &[TimedWrite]) {
+        if self.faults.disk_full && (begin < self.has.len() || !writes.is_empty()) {
+            self.saved = Some(self.saved.map_or(begin, |saved| saved.min(begin)));
+        }
+        self.has.truncate(begin);
+        self.has.extend(writes);
+    }
+
+    fn promote(&mut self) {
+        if !std::mem::replace(&mut self.leads, true) {
+            self.history = Executor::number();
+        }
+        self.follows = None;
     }
 
     /// Applies a write, and returns the time and the incarnation.
     pub(super) fn write(&mut self, write: u64) -> Option<(TrueTime, RedisIncarnation)> {
-        let refuses = !self.leads || self.hands_over.is_some() || self.paired && self.good_replicas() == 0;
+        let lacks_replica = self.paired && self.good_replicas().next().is_none();
+        let is_full = self.disk_fails() || self.faults.memory_full;
+        let refuses = !self.leads || self.hands_over.is_some() || lacks_replica || is_full;
         (!refuses).then(|| {
             let now = Executor::now();
-            self.has.push((write, now));
+            self.append(self.has.len(), &[(write, now)]);
             self.offset += WRITE_BYTES;
             (now, self.life)
         })
@@ -109,7 +165,7 @@ impl Server {
 
     fn status(&mut self) -> Option<RedisObservation> {
         let part = if self.leads {
-            RedisRole::Primary { replicas: u32::try_from(self.good_replicas()).unwrap_or(u32::MAX) }
+            RedisRole::Primary { replicas: u32::try_from(self.good_replicas().count()).unwrap_or(u32::MAX) }
         } else {
             RedisRole::Replica { linked: self.linked }
         };
@@ -122,12 +178,23 @@ impl Server {
             keys: self.has.len() as u64,
             age: Duration::ZERO,
             silence: self.heard.filter(|_| !self.leads).map(silence),
+            condition: RedisCondition::default(),
         };
-        (!self.partial).then_some(RedisObservation { server, follows: self.follows, paired: self.paired })
+        (!self.partial).then_some(RedisObservation {
+            server,
+            follows: self.follows,
+            paired: self.paired,
+            history: self.history,
+            acknowledged: self.good_replicas().max().unwrap_or(0),
+            persistent: true,
+            disk_fails: self.disk_fails(),
+            memory_percent: if self.faults.memory_full { 100 } else { 0 },
+            out_of_memory: self.faults.memory_full && self.leads,
+        })
     }
 
     /// Returns the writes after `last` if the replica's history matches, and all writes otherwise.
-    fn history(&self, last: Option<TimedWrite>, known: usize) -> (usize, Vec<TimedWrite>) {
+    fn writes_after(&self, last: Option<TimedWrite>, known: usize) -> (usize, Vec<TimedWrite>) {
         let is_ours = known.checked_sub(1).and_then(|place| self.has.get(place).copied()) == last;
         let from = if is_ours { known } else { 0 };
         (from, self.has.get(from..).unwrap_or_default().to_vec())
@@ -140,6 +207,8 @@ pub(super) struct Servers {
     known: Arc<Mutex<BTreeMap<SocketAddr, Server>>>,
     /// The exit time of each past incarnation.
     ended: Arc<Mutex<BTreeMap<RedisIncarnation, TrueTime>>>,
+    /// Time of the last response of any server to the endpoint of each node.
+    responses: Arc<Mutex<BTreeMap<NodeId, TrueTime>>>,
     net: Net,
     /// Maximum replication lag.
     lag_max: TrueTime,
@@ -147,11 +216,22 @@ pub(super) struct Servers {
 
 impl Servers {
     pub(super) fn new(net: Net, lag_max: Duration) -> Self {
-        Self { known: Arc::default(), ended: Arc::default(), net, lag_max: nanos(lag_max) }
+        Self {
+            known: Arc::default(),
+            ended: Arc::default(),
+            responses: Arc::default(),
+            net,
+            lag_max: nanos(lag_max),
+        }
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Server>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that a server responded to the endpoint of a node.
+    pub(super) fn record_response(&self, node: NodeId) {
+        self.responses.lock().unwrap_or_else(PoisonError::into_inner).insert(node, Executor::now());
     }
 
     /// Accesses a server directly, bypassing the simulated network.
@@ -175,8 +255,14 @@ impl Servers {
             let life = RedisIncarnation(Executor::number());
             let has = std::mem::take(&mut server.has);
             let process = Executor::add_process(server.machine);
-            *server =
-                Server { life, has, process: Some(process), ..Server::new(server.node, server.machine) };
+            let faults = server.faults;
+            *server = Server {
+                life,
+                has,
+                faults,
+                process: Some(process),
+                ..Server::new(server.node, server.machine)
+            };
             Some(process)
         });
         if let Some(process) = process.flatten() {
@@ -187,6 +273,9 @@ impl Servers {
     /// Kills a server. A power loss also destroys the most recent writes.
     pub(super) fn kill(&self, at: SocketAddr, loses_power: bool) {
         let process = self.with(at, |server| {
+            if let Some(saved) = server.saved.take() {
+                server.has.truncate(saved);
+            }
             if loses_power {
                 let synced = Executor::now().saturating_sub(UNSYNCED_MAX);
                 server.has.retain(|(_, written)| *written < synced);
@@ -223,24 +312,28 @@ impl Servers {
         drop(spawn(ProcessId::WORLD, async move {
             let (to, life, process) =
                 servers.with(at, |server| (server.node, server.life, server.process))?;
-            servers.travel(from, to).await?;
+            servers.travel(from, to, at).await?;
             let serving = servers.clone();
             let answer = spawn(process?, async move {
                 serving.with(at, |server| (server.life == life).then(|| what(server))).flatten()
             });
             let answer = answer.await.ok().flatten()?;
-            servers.travel(to, from).await?;
+            servers.travel(to, from, at).await?;
             sender.send(answer).ok()
         }));
         receiver.await.ok()
     }
 
-    async fn travel(&self, from: NodeId, to: NodeId) -> Option<()> {
+    /// Carries a message to or from the server at `at`.
+    async fn travel(&self, from: NodeId, to: NodeId, at: SocketAddr) -> Option<()> {
         for _ in 0..SENT_AGAIN_MAX {
             if from == to {
                 return Some(()); // over the loopback interface
             }
-            if let Some(way) = self.net.draw_delay(from, to) {
+            let unreached =
+                self.with(at, |server| server.faults.unreached_from.filter(|host| *host != server.node));
+            let is_dropped = unreached.flatten().is_some_and(|host| host == from || host == to);
+            if !is_dropped && let Some(way) = self.net.draw_delay(from, to) {
                 SimRuntime::sleep(way).await;
                 return Some(());
             }
@@ -255,17 +348,24 @@ impl Servers {
             SimRuntime::sleep(Duration::from_nanos(random.u64(MS..=self.lag_max))).await;
             let following = self.with(at, |server| {
                 let from = server.follows.filter(|_| !server.leads && server.hands_over.is_none())?;
-                Some((from, server.node, server.has.last().copied(), server.has.len()))
+                Some((
+                    from,
+                    server.node,
+                    server.has.last().copied(),
+                    server.has.len(),
+                    (server.history, server.offset),
+                ))
             });
-            let Some((from, me, last, known)) = following.flatten() else { continue };
+            let Some((from, me, last, known, (followed, applied))) = following.flatten() else { continue };
             let copy = self.ask(me, from, move |other| {
                 // A replica that has lost its own primary serves no data.
                 (other.leads || other.linked).then(|| {
-                    other.replicas.insert(at, Executor::now());
-                    (other.history(last, known), other.offset)
+                    let acknowledged = if followed == other.history { applied } else { 0 };
+                    other.replicas.insert(at, (Executor::now(), acknowledged));
+                    (other.writes_after(last, known), other.history, other.offset)
                 })
             });
-            let Some(Some(((begin, copied), offset))) = copy.await else {
+            let Some(Some(((begin, mut copied), history, mut offset))) = copy.await else {
                 self.with(at, |server| server.linked = false);
                 continue;
             };
@@ -277,8 +377,16 @@ impl Servers {
             self.with(at, |server| {
                 server.partial = false;
                 if follows_on(server) {
-                    server.has.truncate(begin);
-                    server.has.extend(copied);
+                    if let Some(since) =
+                        server.faults.lags_since.filter(|_| (followed, known) == (history, begin))
+                    {
+                        // The link looks healthy, but the newer writes are still in the stream.
+                        let arrived = since + (Executor::now() - since) / LAG_FACTOR;
+                        copied.truncate(copied.partition_point(|(_, written)| *written <= arrived));
+                        offset = applied + WRITE_BYTES * copied.len() as u64;
+                    }
+                    server.append(begin, &copied);
+                    server.history = history;
                     (server.offset, server.linked, server.heard) = (offset, true, Some(Executor::now()));
                 }
             });
@@ -326,7 +434,7 @@ impl Servers {
             let leads = self.ask(me, to, move |other| {
                 let is_meant = other.follows == Some(at);
                 if is_meant {
-                    (other.leads, other.follows) = (true, None);
+                    other.promote();
                 }
                 is_meant || other.leads
             });
@@ -359,6 +467,25 @@ impl RedisControl for LocalRedisControl {
         self.servers.ask(self.node, at, Server::status).await?
     }
 
+    async fn probe(&self, at: SocketAddr) -> Result<RedisPosition, RedisAccessFailure> {
+        let position = |server: &mut Server| RedisPosition {
+            life: server.life,
+            leads: server.leads,
+            history: server.history,
+            offset: server.offset,
+        };
+        self.servers.ask(self.node, at, position).await.ok_or(RedisAccessFailure::Connection)
+    }
+
+    fn endpoint(&self) -> RedisEndpointStatus {
+        let responses = self.servers.responses.lock().unwrap_or_else(PoisonError::into_inner);
+        if responses.get(&self.node).is_some_and(|at| Executor::now() - at < RESPONSE_TIMEOUT) {
+            RedisEndpointStatus::Connected
+        } else {
+            RedisEndpointStatus::Waiting
+        }
+    }
+
     async fn change_role(&self, at: SocketAddr, order: RedisRoleChange) {
         if let RedisRoleChange::HandOver(to) = order {
             let process = self.servers.with(at, |server| server.process).flatten();
@@ -371,6 +498,9 @@ impl RedisControl for LocalRedisControl {
             // A role change first aborts any hand-over in progress.
             server.hands_over = None;
             (server.linked, server.heard) = (false, None);
+            if matches!(order, RedisRoleChange::Lead { .. }) {
+                server.promote();
+            }
             (server.leads, server.follows, server.paired) = match order {
                 RedisRoleChange::Follow(other) => (false, Some(other), false),
                 RedisRoleChange::Lead { paired } => (true, None, paired),

@@ -23,6 +23,7 @@ mod managed;
 mod managed_check;
 mod managed_endpoints;
 mod managed_faults;
+mod managed_impairments;
 mod managed_servers;
 mod net;
 mod node;
@@ -96,17 +97,18 @@ pub enum SeededBug {
 impl SeededBug {
     /// Whether the bug can only appear with a managed Redis.
     const fn is_about_managed_redis(self) -> bool {
-        matches!(
-            self,
-            Self::AnswerAfterPermit
-                | Self::Rule(
-                    DisabledRule::RedisNotWaitedFor
-                        | DisabledRule::RedisLifeIgnored
-                        | DisabledRule::PermitFromReceipt
-                        | DisabledRule::PermitAfterStop
-                        | DisabledRule::EndpointNotWaitedFor
-                )
-        )
+        managed_impairments::RedisImpairment::exposing(self).is_some()
+            || matches!(
+                self,
+                Self::AnswerAfterPermit
+                    | Self::Rule(
+                        DisabledRule::RedisNotWaitedFor
+                            | DisabledRule::RedisLifeIgnored
+                            | DisabledRule::PermitFromReceipt
+                            | DisabledRule::PermitAfterStop
+                            | DisabledRule::EndpointNotWaitedFor
+                    )
+            )
     }
 
     /// Whether the bug can only appear with provider calls.

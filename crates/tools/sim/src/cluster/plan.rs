@@ -4,6 +4,7 @@ use super::SeededBug;
 use super::disk::DiskBehaviour;
 use super::driver::KernelLatency;
 use super::managed::{ManagedPlan, ManagedRedisFault, specify};
+use super::managed_impairments::RedisImpairment;
 use super::net::NetworkConditions;
 use super::obstacles::Obstacle;
 use super::partial_failures::PartialFailure;
@@ -289,6 +290,7 @@ impl Plan {
             managed,
         };
         PartialFailure::add_to(&mut plan, &mut apart);
+        RedisImpairment::add_to(&mut plan, &mut trouble);
         if plan.lasting.is_some() { plan.without_random_failures() } else { plan }
     }
 
@@ -326,6 +328,10 @@ impl Plan {
                 break plan;
             }
         };
+        if let Some(impairment) = RedisImpairment::exposing(mistake) {
+            impairment.make_lasting(&mut plan);
+            return plan.without_random_failures();
+        }
         if mistake.is_about_provider_calls() {
             // Cause frequent provider calls by nodes that are paused or lag behind the log.
             plan.misfortunes = vec![

@@ -272,8 +272,7 @@ impl ProbeSource for SimProbes {
             faults: BTreeMap::new(),
             redis: RedisView {
                 endpoint: self.redis.0.as_ref().map_or(EndpointView::None, PermitIssuer::view),
-                server: self.redis.1.latest::<SimRuntime>(),
-                ..RedisView::default()
+                ..self.redis.1.view::<SimRuntime>()
             },
             certificate: None,
             rooms_in_use: if with_rooms { self.rooms.live().into_keys().collect() } else { Vec::new() },

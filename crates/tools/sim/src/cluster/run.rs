@@ -10,7 +10,7 @@ use tokio::task::unconstrained;
 use twinsite_model::DisabledRules;
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 104] = [
+pub(super) const COUNTED: [&str; 107] = [
     "hosts that strangers did not reach",
     "service ports that a firewall dropped",
     "certificates that ended",
@@ -29,6 +29,9 @@ pub(super) const COUNTED: [&str; 104] = [
     "dark addresses that were judged",
     "managed Redis servers that were killed",
     "managed Redis servers that hung",
+    "managed Redis servers that rejected writes",
+    "managed Redis servers that a host did not reach",
+    "Redis replicas that received old bytes",
     "Redis endpoints that were killed",
     "Redis endpoints that hung",
     "changes of the primary Redis that a person wanted",

@@ -4,7 +4,7 @@ use super::addresses::OwnershipChecker;
 use super::disk::SimDisk;
 use super::instances::{Files, WriteRecord};
 use super::liveness::LivenessChecker;
-use super::managed::SimManagedRedis;
+use super::managed::{ManagedRedisFault, SimManagedRedis};
 use super::net::Net;
 use super::node::Node;
 use super::oracle::{Fence, Oracle};
@@ -235,6 +235,11 @@ impl SimulationRun {
         self.count("misfortunes that nothing healed", 1);
         if let ClusterFault::Partial(which) = injected_fault {
             self.event(|run, number| run.check_lasting_partial_failure(number, which));
+            self.plan.lasting = None;
+            return;
+        }
+        if let ClusterFault::Managed(ManagedRedisFault::Impaired(which)) = injected_fault {
+            self.event(|run, number| run.check_lasting_impairment(number, which));
             self.plan.lasting = None;
             return;
         }

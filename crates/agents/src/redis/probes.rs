@@ -1,0 +1,69 @@
+//! Probes every server of the managed Redis from this host. An endpoint connects only to the primary, so only these
+//! probes show whether it could use a replica. They also sample the primary's offset for the local replica.
+
+use super::server::RedisControl;
+use super::status::{LocalRedisStatus, RedisEndpointStatus};
+use crate::machine::NodeRuntime;
+use crate::timing::timing;
+use futures_util::future::join_all;
+use std::net::SocketAddr;
+use std::time::Duration;
+use twinsite_consensus::Consensus;
+use twinsite_controller::report::RedisAccessFailure;
+use twinsite_model::{NodeId, RedisIncarnation, State};
+
+/// Timeout of a probe, including the connection and the login.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Bounds of the pause between two probes.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// A server's response to a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RedisPosition {
+    /// The server's incarnation.
+    pub life: RedisIncarnation,
+    /// Whether the server is a primary.
+    pub leads: bool,
+    /// The replication ID, which names the history that the offset belongs to.
+    pub history: u64,
+    /// Replication offset, in bytes.
+    pub offset: u64,
+}
+
+/// Probes the servers until the future is dropped. A host without a server and an endpoint probes none.
+pub(super) async fn run<M: NodeRuntime>(
+    me: NodeId,
+    raft: &Consensus<M>,
+    control: &impl RedisControl,
+    status: &LocalRedisStatus,
+) {
+    loop {
+        let state = raft.state();
+        let mut servers = servers(&state);
+        if control.endpoint() == RedisEndpointStatus::Absent && servers.iter().all(|(node, _)| *node != me) {
+            servers.clear();
+        }
+        status.retain_access(|probed| servers.iter().any(|(node, _)| *node == probed));
+        let primary = state.redis.primary.as_ref().filter(|primary| primary.node != me);
+        let probes = servers.into_iter().map(|(node, at)| async move {
+            let sent = M::boot_now();
+            let probed = M::timeout(PROBE_TIMEOUT, control.probe(at)).await;
+            let probed = probed.unwrap_or(Err(RedisAccessFailure::Connection));
+            status.record_access(node, M::boot_now(), probed.err());
+            if let (Ok(seen), Some(primary)) = (probed, primary)
+                && (node, seen.life, seen.leads) == (primary.node, primary.life, true)
+            {
+                status.record_primary(primary.token, seen.history, sent, seen.offset);
+            }
+        });
+        join_all(probes).await;
+        M::sleep((timing(raft).lease / 3).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
+    }
+}
+
+fn servers(state: &State) -> Vec<(NodeId, SocketAddr)> {
+    let Some(spec) = &state.spec else { return Vec::new() };
+    let servers = spec.redis.servers.iter();
+    servers.filter_map(|server| Some((spec.node_named(&server.node)?.id, server.address))).collect()
+}

@@ -1,0 +1,103 @@
+//! A node's observations of the managed Redis, shared between its tasks and its reports.
+
+use super::condition::ConditionTracker;
+use super::server::RedisObservation;
+use crate::machine::NodeRuntime;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use twinsite_controller::report::{RedisAccess, RedisAccessFailure};
+use twinsite_controller::{RedisServerView, RedisView};
+use twinsite_model::{BootTime, NodeId, Token};
+
+/// State of the Redis endpoint on a node's host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum RedisEndpointStatus {
+    /// The host is not configured to run an endpoint.
+    #[default]
+    Absent,
+    /// The endpoint does not report to its node.
+    Silent,
+    /// The endpoint has no server that responds.
+    Waiting,
+    /// The endpoint is connected to a server.
+    Connected,
+}
+
+/// Latest observations of the local Redis server, the local endpoint and the paths to all servers. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct LocalRedisStatus(Arc<Mutex<RedisObservations>>);
+
+#[derive(Debug, Default)]
+struct RedisObservations {
+    server: Option<(BootTime, RedisServerView)>,
+    tracker: ConditionTracker,
+    endpoint: RedisEndpointStatus,
+    /// The result of the last probe of each server, and the time at which it first occurred.
+    access: BTreeMap<NodeId, (BootTime, RedisAccess)>,
+}
+
+impl LocalRedisStatus {
+    fn known(&self) -> MutexGuard<'_, RedisObservations> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the status from the last inspection.
+    pub fn latest<M: NodeRuntime>(&self) -> Option<RedisServerView> {
+        let (looked, server) = self.known().server?;
+        Some(RedisServerView { age: M::boot_now().since(looked), ..server })
+    }
+
+    /// Returns these observations as part of a report. Paths matter only on a host with an endpoint.
+    pub fn view<M: NodeRuntime>(&self) -> RedisView {
+        let server = self.latest::<M>();
+        let known = self.known();
+        let access = known.access.iter().filter(|_| known.endpoint != RedisEndpointStatus::Absent);
+        RedisView {
+            server,
+            endpoint_waits: known.endpoint == RedisEndpointStatus::Waiting,
+            endpoint_silent: known.endpoint == RedisEndpointStatus::Silent,
+            access: access.map(|(node, (_, access))| (*node, *access)).collect(),
+            ..RedisView::default()
+        }
+    }
+
+    /// Stores the result of an inspection that started at `looked`. Returns whether it must be reported immediately.
+    /// `token` is set if the inspected incarnation is the primary.
+    pub(super) fn record(
+        &self,
+        looked: BootTime,
+        seen: Option<&RedisObservation>,
+        token: Option<Token>,
+    ) -> bool {
+        let known = &mut *self.known();
+        let seen = seen.map(|seen| known.tracker.observe(looked, seen, token));
+        let kind = |server: RedisServerView| {
+            (server.life, server.part, server.condition.disk_failing.is_some(), server.condition.memory)
+        };
+        let before = std::mem::replace(&mut known.server, seen.map(|seen| (looked, seen)));
+        before.map(|(_, before)| kind(before)) != seen.map(kind)
+    }
+
+    pub(super) fn record_endpoint(&self, endpoint: RedisEndpointStatus) {
+        self.known().endpoint = endpoint;
+    }
+
+    /// Records the offset of the primary on another host. `at` is a time before the request.
+    pub(super) fn record_primary(&self, token: Token, history: u64, at: BootTime, offset: u64) {
+        self.known().tracker.record_primary(token, history, at, offset);
+    }
+
+    /// Stores the result of a probe that ended at `now`.
+    pub(super) fn record_access(&self, node: NodeId, now: BootTime, failure: Option<RedisAccessFailure>) {
+        let access = &mut self.known().access;
+        let failing = access.get(&node).filter(|(_, last)| *last != RedisAccess::Reached);
+        let since = failing.map_or(now, |(since, _)| *since);
+        let failed = |cause| RedisAccess::Failed { cause, lasted: now.since(since) };
+        access.insert(node, (since, failure.map_or(RedisAccess::Reached, failed)));
+    }
+
+    /// Discards the results for servers that are no longer probed.
+    pub(super) fn retain_access(&self, is_probed: impl Fn(NodeId) -> bool) {
+        self.known().access.retain(|node, _| is_probed(*node));
+    }
+}

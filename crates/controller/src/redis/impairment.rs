@@ -1,0 +1,121 @@
+//! Servers that respond to their node, but cannot serve clients: takeovers and alarms.
+//!
+//! A primary is healthy when it accepts a write and the endpoint on the owner's host reaches it. Only a
+//! difference changes the primary: a replica without the fault must exist.
+
+use super::{follows_closely, server, servers};
+use crate::notice::Alarm;
+use crate::report::{NodeReport, RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments};
+use crate::view::View;
+use std::time::Duration;
+use twinsite_model::{DisabledRule, DisabledRules, NodeId, RedisPrimary, RedisSwitch};
+
+/// Start of the reason of every takeover. Later leaders recognise takeovers in the state by it.
+const TAKEOVER_PREFIX: &str = "the primary is impaired: ";
+/// Pause after a takeover. Each further recent takeover multiplies it by four, up to the maximum.
+const BACKOFF_MIN: Duration = Duration::from_secs(15);
+const BACKOFF_MAX: Duration = Duration::from_mins(10);
+/// Time for which a takeover counts as recent.
+const BACKOFF_WINDOW: Duration = Duration::from_mins(30);
+
+fn is_disabled(rule: DisabledRule) -> bool {
+    DisabledRules::for_thread().has(rule)
+}
+
+/// Returns the time for which a fault must last before it changes the primary.
+fn takeover_delay(view: &View<'_>) -> Duration {
+    view.timing.lease.max(Duration::from_secs(1))
+}
+
+/// Returns the report of the first floating IP's owner, where the meetings are.
+fn owner_report<'v>(view: &View<'v>) -> Option<&'v NodeReport> {
+    view.fresh_report(view.owner(&view.spec.floating_ips.first()?.name)?.node)
+}
+
+/// Returns the result of the probes from the owner's host to a server; `None` if it is unknown.
+fn owner_access(view: &View<'_>, node: NodeId) -> Option<RedisAccess> {
+    owner_report(view)?.redis.access.get(&node).copied()
+}
+
+fn is_unreached(view: &View<'_>, node: NodeId) -> bool {
+    matches!(owner_access(view, node), Some(RedisAccess::Failed { lasted, .. }) if lasted >= takeover_delay(view))
+}
+
+/// Whether a server has no known fault that would make it an impaired primary. Memory does not count,
+/// because all servers hold the same data.
+pub(super) fn is_fit(view: &View<'_>, node: NodeId, server: RedisServerView) -> bool {
+    let is_reached = !matches!(owner_access(view, node), Some(RedisAccess::Failed { .. }));
+    (is_reached && server.condition.disk_failing.is_none())
+        || is_disabled(DisabledRule::RedisSuccessorUnchecked)
+}
+
+/// Returns the replica that should replace an impaired primary, with the reason.
+pub(super) fn takeover(
+    view: &View<'_>,
+    primary: &RedisPrimary,
+    seen: RedisServerView,
+) -> Option<(NodeId, String)> {
+    let replicas = servers(view).filter(|(node, server)| {
+        matches!(server.part, RedisRole::Replica { .. })
+            && is_fit(view, *node, *server)
+            && view.fresh_report(*node).is_some_and(|report| !report.draining)
+    });
+    let (to, why) = if let Some(owner) = waiting_owner(view, primary) {
+        // The owner's clients have no Redis at all, so even a stale replica is better.
+        let reached = replicas.filter(|(node, _)| owner_access(view, *node) == Some(RedisAccess::Reached));
+        let (to, _) = reached.max_by_key(|(_, server)| (follows_closely(*server), server.keys))?;
+        (to, format!("the endpoint on {} does not reach it", view.name(owner)))
+    } else if rejects_writes(view, seen) {
+        // Reads still work, so only a hand-over without loss is better.
+        let close = replicas.filter(|(_, server)| follows_closely(*server));
+        let (to, _) = close.max_by_key(|(_, server)| server.offset)?;
+        (to, "it cannot write to its disk".to_owned())
+    } else {
+        return None;
+    };
+    (!backs_off(view)).then(|| (to, format!("{TAKEOVER_PREFIX}{why}")))
+}
+
+/// Returns the owner if neither its endpoint nor its probes reach the primary. The endpoint also waits for
+/// other reasons, and its open connection may work while the probes fail.
+fn waiting_owner(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
+    let owner = owner_report(view).filter(|report| report.redis.endpoint_waits)?;
+    let is_moving = view.operation(&view.spec.floating_ips.first()?.name).is_some();
+    (is_unreached(view, primary.node) && !is_moving && !is_disabled(DisabledRule::RedisUnreachedStays))
+        .then_some(owner.node)
+}
+
+fn rejects_writes(view: &View<'_>, seen: RedisServerView) -> bool {
+    let is_failing = seen.condition.disk_failing.is_some_and(|lasted| lasted >= takeover_delay(view));
+    (is_failing && !is_disabled(DisabledRule::RedisDiskIgnored))
+        || (seen.condition.memory == RedisMemory::Exhausted && is_disabled(DisabledRule::RedisMovesForMemory))
+}
+
+/// Whether the last takeover is too recent for another one. Failed attempts count too, because each one
+/// pauses all commands.
+fn backs_off(view: &View<'_>) -> bool {
+    let takeovers = view.state.redis.moves.iter().filter(|change| change.why.starts_with(TAKEOVER_PREFIX));
+    let mut ages = takeovers.rev().map(|change| view.wall().since(change.ended));
+    let Some(newest) = ages.next() else { return false };
+    let earlier = ages.filter(|age| *age < BACKOFF_WINDOW);
+    let backoff = earlier.fold(BACKOFF_MIN, |backoff, _| (4 * backoff).min(BACKOFF_MAX));
+    newest < backoff && !is_disabled(DisabledRule::RedisTakeoversUnlimited)
+}
+
+/// Whether the target of a takeover becomes primary even without a hand-over, because the owner's host
+/// still reaches only the target.
+pub(super) fn is_forced(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch, to: NodeId) -> bool {
+    switch.why.starts_with(TAKEOVER_PREFIX)
+        && is_unreached(view, last.node)
+        && server(view, to).is_some_and(|target| is_fit(view, to, target))
+}
+
+/// Returns an alarm for each impaired server, with its worst fault.
+pub(super) fn alarms(view: &View<'_>) -> impl Iterator<Item = Alarm> {
+    let reports: Vec<_> = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id)).collect();
+    let worst = |(node, _)| {
+        let why = redis_impairments(view.state, &reports, node).into_iter().next()?;
+        Some(Alarm::RedisImpaired { node, why })
+    };
+    servers(view).filter_map(worst).collect::<Vec<_>>().into_iter()
+}

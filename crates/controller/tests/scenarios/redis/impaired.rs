@@ -1,0 +1,156 @@
+//! Servers that respond to their node but cannot serve clients, and the loss that a change reports.
+
+use super::{managed, mode, primary};
+use crate::cluster::{Cluster, GRA_1, SBG_1, SBG_2, move_request};
+use std::time::Duration;
+use twinsite_controller::report::RedisMemory;
+use twinsite_controller::{Alarm, Notice, OperatorAction};
+use twinsite_model::{MoveKind, MoveTarget, NodeId, RedisMode};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn changes(cluster: &Cluster) -> usize {
+    cluster.core.state.redis.moves.len()
+}
+
+fn is_primary(cluster: &Cluster, node: NodeId) -> bool {
+    primary(cluster).is_some_and(|(primary, _)| primary == node)
+}
+
+fn wait_for_alarm(cluster: &mut Cluster, server: NodeId, text: &str) {
+    let names_it = |notice: &Notice| matches!(notice, Notice::AlarmRaised(Alarm::RedisImpaired { node, why }) if *node == server && why.contains(text));
+    cluster.run_until_within(text, MINUTE / 2, |cluster| cluster.notices.iter().any(names_it));
+}
+
+/// Returns a cluster whose primary is not at the owner's site.
+fn apart() -> Cluster {
+    let mut cluster = managed();
+    cluster.request(OperatorAction::SwitchRedis { to: SBG_1, why: "asked by anna".to_owned() }).unwrap();
+    cluster.run_until("a pair", |cluster| {
+        is_primary(cluster, SBG_1) && mode(cluster) == Some(RedisMode::Paired)
+    });
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(cluster.owner_node(), Some(GRA_1));
+    cluster
+}
+
+#[test]
+fn a_primary_with_a_full_disk_hands_over_without_loss() {
+    let mut cluster = managed();
+    cluster.redis.full_disks.insert(GRA_1);
+    cluster.run_until("the replica", |cluster| is_primary(cluster, SBG_1));
+    assert_eq!(cluster.core.state.redis.moves.back().unwrap().loss, None);
+    wait_for_alarm(&mut cluster, GRA_1, "cannot write to its disk");
+    cluster.run(MINUTE / 3);
+    assert_eq!(changes(&cluster), 1);
+}
+
+#[test]
+fn a_replica_with_a_full_disk_is_shown_and_never_takes_over() {
+    let mut cluster = managed();
+    cluster.redis.full_disks.insert(SBG_1);
+    wait_for_alarm(&mut cluster, SBG_1, "cannot write to its disk");
+    let switchover = move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[]);
+    cluster.request(OperatorAction::Move(switchover)).unwrap();
+    cluster.run_until("the move", |cluster| cluster.is_settled() && cluster.owner_node() == Some(SBG_1));
+    cluster.redis.full_disks.insert(GRA_1);
+    wait_for_alarm(&mut cluster, GRA_1, "cannot write to its disk");
+    assert_eq!(changes(&cluster), 0);
+}
+
+#[test]
+fn a_primary_that_still_serves_reads_is_not_replaced_with_loss() {
+    let mut cluster = managed();
+    cluster.redis.unlinked = true;
+    cluster.redis.full_disks.insert(GRA_1);
+    wait_for_alarm(&mut cluster, GRA_1, "cannot write to its disk");
+    assert_eq!(changes(&cluster), 0);
+}
+
+#[test]
+fn full_memory_raises_an_alarm_and_changes_no_primary() {
+    let mut cluster = managed();
+    for (memory, text) in
+        [(RedisMemory::Low, "close to `maxmemory`"), (RedisMemory::Exhausted, "rejects writes; raise")]
+    {
+        cluster.redis.known.get_mut(&GRA_1).unwrap().condition.memory = memory;
+        wait_for_alarm(&mut cluster, GRA_1, text);
+    }
+    assert_eq!(changes(&cluster), 0);
+}
+
+#[test]
+fn a_primary_that_the_owner_does_not_reach_is_replaced() {
+    let mut cluster = apart();
+    cluster.redis.unreached.extend([(GRA_1, SBG_1), (SBG_1, GRA_1)]);
+    cluster.redis.unlinked = true;
+    let began = cluster.now;
+    cluster.run_until("the replica", |cluster| is_primary(cluster, GRA_1));
+    let change = cluster.core.state.redis.moves.back().unwrap();
+    assert_eq!(change.why, "the primary is impaired: the endpoint on gra-1 does not reach it");
+    assert!(change.loss.unwrap().last.unwrap() >= cluster.since(began), "{change:?}");
+    cluster.run(MINUTE / 3);
+    assert_eq!(changes(&cluster), 2, "only the owner's view counts");
+}
+
+#[test]
+fn failed_probes_alone_raise_an_alarm_and_change_no_primary() {
+    let cases: [(&[(NodeId, NodeId)], bool, &str); 3] = [
+        (&[(GRA_1, SBG_1), (GRA_1, GRA_1)], true, "gra-1 does not reach it"),
+        (&[(SBG_2, SBG_1)], true, "sbg-2 does not reach it"),
+        (&[(GRA_1, SBG_1)], false, "gra-1 does not reach it"),
+    ];
+    for (paths, endpoints_notice, text) in cases {
+        let mut cluster = apart();
+        cluster.redis.unreached.extend(paths);
+        cluster.redis.idle_endpoints = !endpoints_notice;
+        wait_for_alarm(&mut cluster, SBG_1, text);
+        assert_eq!(changes(&cluster), 1, "{paths:?}");
+    }
+}
+
+#[test]
+fn a_pause_blocks_takeovers() {
+    let mut cluster = managed();
+    cluster.request(OperatorAction::Pause { duration: Some(MINUTE), reason: "new disk".to_owned() }).unwrap();
+    cluster.redis.full_disks.insert(GRA_1);
+    wait_for_alarm(&mut cluster, GRA_1, "cannot write to its disk");
+    assert_eq!(changes(&cluster), 0);
+}
+
+#[test]
+fn takeovers_back_off_when_the_fault_follows_the_primary() {
+    let mut cluster = managed();
+    let mut gaps = Vec::new();
+    for (from, to) in [(GRA_1, SBG_1), (SBG_1, GRA_1), (GRA_1, SBG_1)] {
+        cluster.redis.full_disks = [from].into();
+        gaps.push(cluster.run_until_within("a takeover", 2 * MINUTE, |cluster| is_primary(cluster, to)));
+    }
+    assert!(gaps[0] < MINUTE / 10 && gaps[1] >= MINUTE / 4 && gaps[2] >= MINUTE, "{gaps:?}");
+}
+
+#[test]
+fn the_loss_covers_a_replica_that_is_linked_but_far_behind() {
+    for leader_changes in [false, true] {
+        let mut cluster = managed();
+        cluster.redis.behind = 2 * MINUTE;
+        cluster.run(Duration::from_secs(1));
+        cluster.redis.dead.insert(GRA_1);
+        if leader_changes {
+            cluster.elect();
+        }
+        cluster.run_until("the replica", |cluster| is_primary(cluster, SBG_1));
+        let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
+        assert!((2 * MINUTE..2 * MINUTE + MINUTE / 4).contains(&loss.last.unwrap()), "{loss:?}");
+    }
+}
+
+#[test]
+fn the_loss_is_unknown_without_evidence_of_the_replicas_progress() {
+    let mut cluster = managed();
+    cluster.redis.dead.insert(GRA_1);
+    cluster.redis.known.get_mut(&SBG_1).unwrap().condition.progress = None;
+    cluster.run_until("the replica", |cluster| is_primary(cluster, SBG_1));
+    let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
+    assert_eq!(loss.to_string(), "an unknown number of writes");
+}

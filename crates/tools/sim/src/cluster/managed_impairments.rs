@@ -1,0 +1,229 @@
+//! Faults of the managed Redis in which every process keeps running, and the checks of the cluster's response.
+
+use super::SeededBug;
+use super::managed::ManagedRedisFault;
+use super::pending::FaultRepair;
+use super::plan::{ClusterFault, Plan};
+use super::run_seed::SimulationRun;
+use crate::clock::{MS, TrueTime};
+use crate::runtime::Executor;
+use crate::violation::Rule;
+use std::sync::Arc;
+use twinsite_model::{DisabledRule, NodeId, RedisMode, State};
+
+/// Time within which the owner's clients must be able to write again.
+const RECOVERY_MAX: TrueTime = 15_000 * MS;
+/// Maximum duration of an impairment among other faults. It exceeds every limit on a replica's lag.
+const DURATION_MAX: TrueTime = 12_000 * MS;
+
+/// A fault of a server that still responds to its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RedisImpairment {
+    /// The disk of one server is full.
+    DiskFull,
+    /// The disks of all servers are full.
+    AllDisksFull,
+    /// Every server's disk fails while that server is the primary.
+    PrimaryDiskFails,
+    /// All servers are at `maxmemory`.
+    MemoryFull,
+    /// One host does not reach a server. The nodes still reach each other.
+    Unreached,
+    /// A replica stays linked, but receives old bytes.
+    ReplicaLags,
+}
+
+impl RedisImpairment {
+    const ALL: [Self; 6] = [
+        Self::DiskFull,
+        Self::AllDisksFull,
+        Self::PrimaryDiskFails,
+        Self::MemoryFull,
+        Self::Unreached,
+        Self::ReplicaLags,
+    ];
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::DiskFull | Self::AllDisksFull | Self::PrimaryDiskFails | Self::MemoryFull => {
+                "managed Redis servers that rejected writes"
+            }
+            Self::Unreached => "managed Redis servers that a host did not reach",
+            Self::ReplicaLags => "Redis replicas that received old bytes",
+        }
+    }
+
+    /// Returns the impairment that exposes a seeded bug, if the bug needs one.
+    pub(super) const fn exposing(bug: SeededBug) -> Option<Self> {
+        let SeededBug::Rule(rule) = bug else { return None };
+        Some(match rule {
+            DisabledRule::RedisDiskIgnored => Self::DiskFull,
+            DisabledRule::RedisUnreachedStays => Self::Unreached,
+            DisabledRule::RedisSuccessorUnchecked => Self::AllDisksFull,
+            DisabledRule::RedisMovesForMemory => Self::MemoryFull,
+            DisabledRule::RedisTakeoversUnlimited => Self::PrimaryDiskFails,
+            DisabledRule::RedisLagIgnored | DisabledRule::RedisLossFromContact => Self::ReplicaLags,
+            _ => return None,
+        })
+    }
+
+    const fn fault(self) -> ClusterFault {
+        ClusterFault::Managed(ManagedRedisFault::Impaired(self))
+    }
+
+    /// Adds impairments to a plan with a managed Redis. One of them may replace the plan's unrepaired fault.
+    pub(super) fn add_to(plan: &mut Plan, random: &mut fastrand::Rng) {
+        if plan.managed.is_none() {
+            return;
+        }
+        plan.misfortunes.extend(Self::ALL.into_iter().filter(|_| random.u32(..3) == 0).map(Self::fault));
+        if plan.lasting.is_some() && random.bool() {
+            Self::ALL[random.usize(..Self::ALL.len())].make_lasting(plan);
+        }
+    }
+
+    /// Makes this the plan's only fault. Drills are disabled, because the primary would follow their moves.
+    pub(super) const fn make_lasting(self, plan: &mut Plan) {
+        (plan.lasting, plan.drills) = (Some(self.fault()), 0);
+    }
+}
+
+impl SimulationRun {
+    /// Impairs a random server for a while.
+    pub(super) fn impair_redis(&mut self, which: RedisImpairment) {
+        let places = self.server_places();
+        let place = places[self.random.usize(..places.len())];
+        let host = self.random.usize(..self.nodes.len());
+        let affected = match which {
+            RedisImpairment::DiskFull | RedisImpairment::Unreached | RedisImpairment::ReplicaLags => {
+                vec![place]
+            }
+            _ => places,
+        };
+        for place in affected {
+            self.impair(place, which, self.nodes[host].id);
+            self.undo_later(place, FaultRepair::ThawRedis, DURATION_MAX);
+        }
+    }
+
+    fn server_places(&self) -> Vec<usize> {
+        let hosts = self.managed.iter().flat_map(|managed| managed.hosts.iter().enumerate());
+        hosts.filter_map(|(place, host)| host.as_ref()?.server.map(|_| place)).collect()
+    }
+
+    /// Impairs the server at `place`. `host` is the node that does not reach it.
+    fn impair(&self, place: usize, which: RedisImpairment, host: NodeId) {
+        let Some(managed) = &self.managed else { return };
+        managed.with_server(place, |server| match which {
+            RedisImpairment::DiskFull | RedisImpairment::AllDisksFull => server.faults.disk_full = true,
+            RedisImpairment::PrimaryDiskFails => server.faults.fails_as_primary = true,
+            RedisImpairment::MemoryFull => server.faults.memory_full = true,
+            RedisImpairment::Unreached => server.faults.unreached_from = Some(host),
+            RedisImpairment::ReplicaLags => server.faults.lags_since = Some(Executor::now()),
+        });
+    }
+
+    fn leader_state(&self) -> Option<Arc<State>> {
+        Some(self.some_leader()?.0.state())
+    }
+
+    /// Waits for an owner and a primary with a replica. Returns the owner, and the places of primary and replica.
+    fn wait_for_pair(&mut self) -> Option<(NodeId, usize, usize)> {
+        let deadline = Executor::now() + RECOVERY_MAX;
+        while Executor::now() < deadline && self.oracle.has_no_violation() {
+            self.run_with_requests(Executor::now() + 1_000 * MS);
+            let Some(state) = self.leader_state() else { continue };
+            let owner = state.owner(&self.plan.spec.floating_ips[0].name);
+            let paired = state.redis.usable().filter(|primary| primary.mode == RedisMode::Paired);
+            if let (Some(owner), Some(primary), [first, second]) = (owner, paired, &*self.server_places()) {
+                let leads = self.nodes[*first].id == primary.node;
+                return Some(if leads {
+                    (owner.node, *first, *second)
+                } else {
+                    (owner.node, *second, *first)
+                });
+            }
+        }
+        self.oracle.report(Rule::Recovers, Executor::now(), "no Redis pair forms without faults".to_owned());
+        None
+    }
+
+    /// Leaves an impairment of a healthy pair unrepaired, and checks the writes and the changes of the primary.
+    pub(super) fn check_lasting_impairment(&mut self, number: u64, which: RedisImpairment) {
+        let Some(mut pair) = self.wait_for_pair() else { return };
+        if which == RedisImpairment::Unreached && self.nodes[pair.1].id == pair.0 {
+            self.switch_redis(pair.2);
+            self.run_with_requests(Executor::now() + 5_000 * MS);
+            let Some(apart) = self.wait_for_pair() else { return };
+            pair = apart;
+        }
+        let (owner, primary, replica) = pair;
+        let epoch = |run: &Self| run.leader_state().map_or(0, |state| state.redis.epoch.0);
+        let before = epoch(self);
+        self.note(|| format!("#{number} {which:?}"));
+        self.count(which.name(), 1);
+        if !matches!(which, RedisImpairment::DiskFull | RedisImpairment::Unreached) {
+            self.impair(replica, which, owner);
+            self.run_with_requests(Executor::now() + 3_000 * MS);
+        }
+        if which != RedisImpairment::ReplicaLags {
+            self.impair(primary, which, owner);
+        }
+        self.run_with_requests(Executor::now() + RECOVERY_MAX);
+        let (recovers, changes_max) = match which {
+            RedisImpairment::DiskFull | RedisImpairment::Unreached => (true, 1),
+            RedisImpairment::PrimaryDiskFails => (false, 2),
+            RedisImpairment::AllDisksFull | RedisImpairment::MemoryFull => (false, 0),
+            RedisImpairment::ReplicaLags => (true, 0),
+        };
+        let (now, changes) = (Executor::now(), epoch(self).saturating_sub(before));
+        let written = self.managed.as_ref().and_then(|managed| managed.kept.last_write(owner));
+        if recovers && written.is_none_or(|at| now - at > 1_000 * MS) {
+            let detail = format!("after {which:?}, no write succeeds at the endpoint of the owner {owner}");
+            self.oracle.report(Rule::Served, now, detail);
+        }
+        if changes > changes_max {
+            self.oracle.report(
+                Rule::Recovers,
+                now,
+                format!("{which:?} changed the primary Redis {changes} times"),
+            );
+        }
+        if which == RedisImpairment::ReplicaLags {
+            self.check_lagging_replica(primary);
+        }
+    }
+
+    /// Checks that a replica that is far behind does not count. Then kills the primary, so that the loss is checked.
+    fn check_lagging_replica(&mut self, primary: usize) {
+        let mode = self.leader_state().and_then(|state| Some(state.redis.usable()?.mode));
+        if mode == Some(RedisMode::Paired) {
+            let detail = "a Redis replica counts although it is far behind".to_owned();
+            self.oracle.report(Rule::LossIsSaid, Executor::now(), detail);
+        }
+        self.managed.iter().for_each(|managed| managed.kill_server(primary));
+        self.run_with_requests(Executor::now() + 8_000 * MS);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Run;
+
+    /// Otherwise a check that always fails would detect the seeded bugs too.
+    #[test]
+    fn every_lasting_impairment_passes_its_check_without_a_seeded_bug() {
+        for (seed, which) in (1..).zip(RedisImpairment::ALL) {
+            let run = Run::of(seed);
+            let adjust = |plan: &mut Plan| {
+                let mut random = fastrand::Rng::with_seed(seed);
+                *plan = Plan::draw_for(Some(SeededBug::Rule(DisabledRule::RedisDiskIgnored)), &mut random);
+                which.make_lasting(plan);
+            };
+            let report = run.inside(|| SimulationRun::begin_with(&run, adjust).run());
+            assert_eq!(report.violation, None, "{which:?}");
+            assert_eq!(report.counts[which.name()], 1, "{which:?}");
+        }
+    }
+}
