@@ -61,11 +61,17 @@ impl Exported {
 }
 
 fn scrape(address: SocketAddr) -> String {
-    let page = http_get(address, "/metrics").unwrap().split_once("\r\n\r\n").unwrap().1.to_owned();
+    let response = http_get(address, "/metrics").unwrap();
+    let (head, page) = response.split_once("\r\n\r\n").unwrap();
+    // Prometheus 3 rejects a response without this header.
+    assert!(
+        head.lines().any(|line| line == "content-type: text/plain; version=0.0.4; charset=utf-8"),
+        "{head}"
+    );
     for name in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
         assert!(page.contains(&format!("# HELP {name} ")), "{name} is missing in docs/metrics.md");
     }
-    page
+    page.to_owned()
 }
 
 /// Returns the queries of the alerts, which may span several lines.
