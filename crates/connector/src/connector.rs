@@ -1,7 +1,7 @@
 //! Opens connections.
 
 use crate::discovery::{Http2SupportCache, speaks_http2};
-use crate::dns_cache::DnsCache;
+use crate::dns_cache::{DnsCache, Retention, refresh};
 use crate::stream::Stream;
 use crate::target::ConnectTarget;
 use crate::trust::TlsConfigCache;
@@ -61,11 +61,11 @@ pub enum ConnectError {
     Tls(String),
 }
 
-/// Opens connections. Caches resolved addresses, TLS configurations and HTTP/2 support.
+/// Opens connections. Caches TLS configurations and HTTP/2 support. All connectors share one DNS cache.
 #[derive(Debug, Default)]
 pub struct Connector {
     dial: DialMap,
-    names: DnsCache,
+    retention: Retention,
     trust: TlsConfigCache,
     discovered: Http2SupportCache,
 }
@@ -76,10 +76,10 @@ impl Connector {
         Self { dial, ..Self::default() }
     }
 
-    /// A connector for external services. It keeps their last known addresses indefinitely, because the
-    /// resolver may be at the failed site.
+    /// A connector for external services. It keeps using their last known addresses even if the resolver
+    /// reports that the name does not exist, because an outage may have broken the resolver.
     pub fn persistent() -> Self {
-        Self { names: DnsCache::persistent(), ..Self::default() }
+        Self { retention: Retention::Unlimited, ..Self::default() }
     }
 
     /// Opens a plain TCP connection. `host` is a name or an address without brackets.
@@ -98,9 +98,9 @@ impl Connector {
         target.protocol == UpstreamProtocol::H2c && self.discovered.known(&target.address) != Some(false)
     }
 
-    /// Invalidates the cached addresses and HTTP/2 support of a target.
+    /// Looks up the name of a target again in the background, and invalidates its cached HTTP/2 support.
     pub fn invalidate(&self, target: &ConnectTarget) {
-        self.names.invalidate(&target.address);
+        refresh(&target.address);
         self.discovered.forget(&target.address);
     }
 
@@ -116,10 +116,13 @@ impl Connector {
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
         let deadline = Instant::now() + timeout;
-        let connected = match timeout_at(deadline, self.dial_target(target, timeout)).await {
+        let addresses = DnsCache::shared().resolve(&target.address, self.retention, timeout).await;
+        let addresses =
+            addresses.map_err(|why| ConnectError::Unresolved { host: target.host().to_owned(), why })?;
+        let connected = match timeout_at(deadline, race_addresses(&self.dial, &addresses, timeout)).await {
             Ok(Ok(stream)) => {
-                let handshake = timeout_at(deadline, self.handshake(stream, target, purpose, timeout));
-                handshake.await.unwrap_or(Err(ConnectError::HandshakeTimeout(timeout)))
+                let handshake = self.handshake(stream, target, &addresses, purpose, timeout);
+                timeout_at(deadline, handshake).await.unwrap_or(Err(ConnectError::HandshakeTimeout(timeout)))
             }
             Ok(Err(error)) => Err(error),
             Err(_) => Err(ConnectError::Late(timeout)),
@@ -135,6 +138,7 @@ impl Connector {
         &self,
         stream: TcpStream,
         target: &ConnectTarget,
+        addresses: &[SocketAddr],
         purpose: Purpose,
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
@@ -151,7 +155,7 @@ impl Connector {
             }
             UpstreamProtocol::H2c => match self.discovered.known(&target.address) {
                 Some(speaks) => Ok((Stream::Left(stream), http_version(speaks))),
-                None => self.discover(target, stream, timeout).await,
+                None => self.discover(target, addresses, stream, timeout).await,
             },
         }
     }
@@ -160,6 +164,7 @@ impl Connector {
     async fn discover(
         &self,
         target: &ConnectTarget,
+        addresses: &[SocketAddr],
         probe_stream: TcpStream,
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
@@ -175,18 +180,8 @@ impl Connector {
             );
         }
         // If the probe timed out, use HTTP/1.1 now and probe again on the next connection.
-        Ok((Stream::Left(self.dial_target(target, timeout).await?), http_version(probe_result == Some(true))))
-    }
-
-    async fn dial_target(
-        &self,
-        target: &ConnectTarget,
-        timeout: Duration,
-    ) -> Result<TcpStream, ConnectError> {
-        let found = self.names.addresses(&target.address).await;
-        let addresses =
-            found.map_err(|why| ConnectError::Unresolved { host: target.host().to_owned(), why })?;
-        race_addresses(&self.dial, &addresses, timeout).await
+        let stream = race_addresses(&self.dial, addresses, timeout).await?;
+        Ok((Stream::Left(stream), http_version(probe_result == Some(true))))
     }
 }
 

@@ -1,106 +1,296 @@
-//! DNS cache. Every WebSocket needs its own connection, which must not wait for a slow resolver or fail
-//! because of a broken one.
+//! The DNS cache of the whole process. A slow or silent resolver never delays a name that is in use.
+//!
+//! The system's resolver blocks, cannot be cancelled, and may wait 5 s for each dead name server. So lookups run on
+//! threads of their own, one at a time for each host, and their result is stored however late it is.
 
-use std::collections::HashMap;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
-use tokio::net::lookup_host;
-use tokio::time::{Instant, timeout};
+#[cfg(test)]
+mod tests;
 
-/// Time until a result is looked up again.
+use std::collections::{HashMap, VecDeque};
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// Time after a lookup until the next use of the name starts another.
 const FRESH: Duration = Duration::from_secs(5);
-/// How long the last good result is used while lookups fail.
+/// The same time for a host that has no address, or whose addresses do not respond.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// Time without a lookup after which a name is no longer in use. Its addresses may then be months old.
+const IDLE_AFTER: Duration = Duration::from_secs(15);
+/// Maximum wait for newer addresses of such a name. The wait also takes at most a quarter of the caller's timeout.
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long the last addresses are used while the resolver reports that the name does not exist.
 const KEPT: Duration = Duration::from_hours(1);
-/// Timeout of a lookup.
-const LOOKUP: Duration = Duration::from_secs(2);
 /// Maximum number of addresses that are tried for one name.
 const ADDRESSES_MAX: usize = 8;
+/// Maximum number of threads for each queue of lookups.
+const THREADS_MAX: usize = 16;
+/// Number of hosts from which the cache drops those that have been unused for [`KEPT`].
+const HOSTS_KEPT: usize = 1_024;
 
-#[derive(Debug)]
-struct CacheEntry {
-    addresses: Arc<[SocketAddr]>,
-    /// When it was last confirmed.
-    since: Instant,
-    /// Time of the next lookup.
-    again: Instant,
+static CACHE: LazyLock<Arc<DnsCache>> = LazyLock::new(|| {
+    let resolver = |host: &str| Ok((host, 0).to_socket_addrs()?.collect());
+    DnsCache::new(Box::new(resolver), Box::new(Instant::now))
+});
+
+/// Returns the addresses of an external service at `host:port`, in the order in which to try them.
+/// Only a name without known addresses can take the whole `timeout`.
+pub async fn resolve(name: &str, timeout: Duration) -> Result<Vec<SocketAddr>, String> {
+    CACHE.resolve(name, Retention::Unlimited, timeout).await
 }
 
-#[derive(Debug, Default)]
+/// Returns all addresses that the next completed lookup of `host:port` finds, however long it takes.
+pub async fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
+    CACHE.look_up(name).await
+}
+
+/// Starts a lookup of `host:port` unless one has just ended, and does not wait for it.
+pub fn refresh(name: &str) {
+    CACHE.refresh(name);
+}
+
+/// How long addresses outlast the resolver's response that their name does not exist.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Retention {
+    /// For [`KEPT`].
+    #[default]
+    Limited,
+    /// Until a lookup finds other addresses.
+    Unlimited,
+}
+
+type LookupResult = Result<Arc<[SocketAddr]>, String>;
+type PendingLookup = watch::Receiver<Option<LookupResult>>;
+type HostResolver = Box<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
+type Clock = Box<dyn Fn() -> Instant + Send + Sync>;
+
 pub(crate) struct DnsCache {
-    answers: Mutex<HashMap<String, CacheEntry>>,
-    is_persistent: bool,
+    resolver: HostResolver,
+    clock: Clock,
+    state: Mutex<CacheState>,
+}
+
+#[derive(Default)]
+struct CacheState {
+    hosts: HashMap<String, HostEntry>,
+    /// Lookups of hosts without and with addresses. Callers wait for the first kind, so it has its own threads.
+    queues: [LookupQueue; 2],
+}
+
+#[derive(Default)]
+struct LookupQueue {
+    waiting: VecDeque<String>,
+    threads: usize,
+}
+
+#[derive(Default)]
+struct HostEntry {
+    /// The last addresses that a lookup found, without ports.
+    addresses: Option<Arc<[SocketAddr]>>,
+    /// End of the last lookup.
+    ended: Option<Instant>,
+    /// The error of the last lookup.
+    error: Option<String>,
+    /// Time since which the resolver has been reporting that the name does not exist.
+    missing_since: Option<Instant>,
+    /// Start and result of the lookup that is queued or running.
+    lookup: Option<(Instant, watch::Sender<Option<LookupResult>>)>,
+}
+
+impl HostEntry {
+    fn usable(&self, retention: Retention, now: Instant) -> Option<Arc<[SocketAddr]>> {
+        let is_expired = self.missing_since.is_some_and(|since| now >= since + KEPT);
+        self.addresses.clone().filter(|_| retention == Retention::Unlimited || !is_expired)
+    }
+
+    fn is_due(&self, interval: Duration, now: Instant) -> bool {
+        self.ended.is_none_or(|ended| now >= ended + interval)
+    }
+
+    /// Stores the result of the lookup, and passes it to the waiting callers. Returns whether success has changed.
+    fn complete(&mut self, found: io::Result<Vec<SocketAddr>>, now: Instant) -> bool {
+        let found = found.and_then(|found| {
+            if found.is_empty() { Err(io::Error::other("it has no address")) } else { Ok(found) }
+        });
+        let result: LookupResult = match found {
+            Ok(found) => {
+                self.missing_since = None;
+                Ok(Arc::clone(self.addresses.insert(interleave_families(found).into())))
+            }
+            Err(error) => {
+                self.missing_since = self.missing_since.or(Some(now)).filter(|_| !is_temporary(&error));
+                Err(error.to_string())
+            }
+        };
+        let has_changed = self.error.is_some() != result.is_err();
+        (self.ended, self.error) = (Some(now), result.clone().err());
+        if let Some((_, sender)) = self.lookup.take() {
+            sender.send_replace(Some(result));
+        }
+        has_changed
+    }
 }
 
 impl DnsCache {
-    /// A cache whose last good results never expire.
-    pub(crate) fn persistent() -> Self {
-        Self { is_persistent: true, ..Self::default() }
+    fn new(resolver: HostResolver, clock: Clock) -> Arc<Self> {
+        Arc::new(Self { resolver, clock, state: Mutex::default() })
     }
 
-    /// The addresses of `host:port`.
-    pub(crate) async fn addresses(&self, name: &str) -> Result<Arc<[SocketAddr]>, String> {
+    /// Returns the cache of this process.
+    pub(crate) fn shared() -> &'static Arc<Self> {
+        &CACHE
+    }
+
+    pub(crate) async fn resolve(
+        self: &Arc<Self>,
+        name: &str,
+        retention: Retention,
+        timeout: Duration,
+    ) -> Result<Vec<SocketAddr>, String> {
         if let Ok(address) = name.parse() {
-            return Ok(Arc::from([address]));
+            return Ok(vec![address]);
         }
-        {
-            let mut known = self.known();
-            let now = Instant::now();
-            if let Some(known) = known.get_mut(name) {
-                if now < known.again {
-                    return Ok(Arc::clone(&known.addresses));
+        let (host, port) = host_and_port(name)?;
+        let (known, pending, wait) = {
+            let (mut state, now) = (self.state(), (self.clock)());
+            let known = state.hosts.get(host).and_then(|entry| entry.usable(retention, now));
+            let interval = if known.is_some() { FRESH } else { RETRY_AFTER };
+            let entry = self.start_if_due(&mut state, host, interval, now);
+            let wait = match (&known, &entry.lookup) {
+                (Some(_), Some((began, _))) if entry.is_due(IDLE_AFTER, *began) => {
+                    IDLE_WAIT_MAX.min(timeout / 4).saturating_sub(now - *began)
                 }
-                known.again = now + LOOKUP; // one caller refreshes; the others use the cache
-            }
-        }
-        let found = match timeout(LOOKUP, lookup_host(name)).await {
-            Ok(Ok(found)) => {
-                interleave_families(found.collect()).into_iter().take(ADDRESSES_MAX).collect::<Arc<[_]>>()
-            }
-            Ok(Err(error)) => return self.last_good(name, error.to_string()),
-            Err(_) => return self.last_good(name, format!("no answer within {} s", LOOKUP.as_secs())),
+                (None, Some(_)) => timeout,
+                _ => Duration::ZERO,
+            };
+            let pending = entry.lookup.as_ref().filter(|_| !wait.is_zero());
+            let known = known.ok_or_else(|| entry.error.clone());
+            (known, pending.map(|(_, sender)| sender.subscribe()), wait)
         };
-        if found.is_empty() {
-            return self.last_good(name, "it has no address".to_owned());
-        }
-        let now = Instant::now();
-        let answer = CacheEntry { addresses: Arc::clone(&found), since: now, again: now + FRESH };
-        self.known().insert(name.to_owned(), answer);
-        Ok(found)
+        let found = match pending {
+            Some(pending) => tokio::time::timeout(wait, result_of(pending)).await.ok(),
+            None => None,
+        };
+        let addresses = match (found, known) {
+            (Some(Ok(addresses)), _) | (_, Ok(addresses)) => addresses,
+            (Some(Err(error)), _) | (None, Err(Some(error))) => return Err(error),
+            (None, Err(None)) => return Err(format!("no response from DNS within {timeout:?}")),
+        };
+        Ok(with_port(&addresses[..addresses.len().min(ADDRESSES_MAX)], port))
     }
 
-    /// Returns the last good result unless it has expired. Delays the next lookup, so that not every connection retries it.
-    fn last_good(&self, name: &str, why: String) -> Result<Arc<[SocketAddr]>, String> {
-        let mut known = self.known();
-        let now = Instant::now();
-        let answer =
-            known.get_mut(name).filter(|answer| self.keeps(answer, now)).ok_or_else(|| why.clone())?;
-        if answer.again <= now {
-            tracing::warn!(name, why, "DNS lookup ended without an answer; using the last good addresses");
-            answer.again = now + FRESH;
+    async fn look_up(self: &Arc<Self>, name: &str) -> Result<Vec<SocketAddr>, String> {
+        if let Ok(address) = name.parse() {
+            return Ok(vec![address]);
         }
-        Ok(Arc::clone(&answer.addresses))
+        let (host, port) = host_and_port(name)?;
+        let pending = {
+            let mut state = self.state();
+            let entry = self.start_if_due(&mut state, host, Duration::ZERO, (self.clock)());
+            let pending = entry.lookup.as_ref().map(|(_, sender)| sender.subscribe());
+            pending.ok_or_else(|| entry.error.clone().unwrap_or_default())?
+        };
+        Ok(with_port(&result_of(pending).await?, port))
     }
 
-    /// Forces a new lookup, because no address of the name responds and the host may have moved.
-    pub(crate) fn invalidate(&self, name: &str) {
-        if let Some(answer) = self.known().get_mut(name) {
-            answer.again = Instant::now();
+    fn refresh(self: &Arc<Self>, name: &str) {
+        if name.parse::<SocketAddr>().is_err()
+            && let Ok((host, _)) = host_and_port(name)
+        {
+            self.start_if_due(&mut self.state(), host, RETRY_AFTER, (self.clock)());
         }
     }
 
-    fn keeps(&self, answer: &CacheEntry, now: Instant) -> bool {
-        self.is_persistent || now < answer.since + KEPT
+    /// Queues a lookup, unless one is pending or has ended within `interval`.
+    fn start_if_due<'a>(
+        self: &Arc<Self>,
+        state: &'a mut CacheState,
+        host: &str,
+        interval: Duration,
+        now: Instant,
+    ) -> &'a mut HostEntry {
+        // Only a map that is about to grow is searched, so the cost for each host is constant.
+        let is_full = state.hosts.len() >= HOSTS_KEPT.max(state.hosts.capacity());
+        if is_full && !state.hosts.contains_key(host) {
+            state.hosts.retain(|_, entry| entry.lookup.is_some() || !entry.is_due(KEPT, now));
+        }
+        let entry = state.hosts.entry(host.to_owned()).or_default();
+        if entry.lookup.is_some() || !entry.is_due(interval, now) {
+            return entry;
+        }
+        let index = usize::from(entry.addresses.is_some());
+        let queue = &mut state.queues[index];
+        if queue.threads < THREADS_MAX {
+            let cache = Arc::clone(self);
+            match std::thread::Builder::new().name("dns".to_owned()).spawn(move || cache.run_queue(index)) {
+                Ok(_) => queue.threads += 1,
+                Err(error) if queue.threads == 0 => {
+                    entry.complete(Err(error), now);
+                    return entry;
+                }
+                Err(_) => {} // a running thread takes the lookup
+            }
+        }
+        queue.waiting.push_back(host.to_owned());
+        entry.lookup = Some((now, watch::Sender::new(None)));
+        entry
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<String, CacheEntry>> {
-        let mut known = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Instant::now();
-        if known.len() > 64 {
-            known.retain(|_, answer| self.keeps(answer, now));
+    /// Runs the lookups of a queue until it is empty.
+    fn run_queue(&self, index: usize) {
+        while let Some(host) = self.next_host(index) {
+            let found = (self.resolver)(&host);
+            let error = found.as_ref().err().map(ToString::to_string);
+            let has_changed =
+                self.state().hosts.get_mut(&host).is_some_and(|entry| entry.complete(found, (self.clock)()));
+            match error {
+                _ if !has_changed => {}
+                Some(error) => {
+                    tracing::warn!(host, error, "DNS lookup failed; any known addresses stay in use")
+                }
+                None => tracing::info!(host, "DNS lookup works again"),
+            }
         }
-        known
     }
+
+    fn next_host(&self, index: usize) -> Option<String> {
+        let queue = &mut self.state().queues[index];
+        let host = queue.waiting.pop_front();
+        queue.threads -= usize::from(host.is_none());
+        host
+    }
+
+    fn state(&self) -> MutexGuard<'_, CacheState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn result_of(mut pending: PendingLookup) -> LookupResult {
+    let result = pending.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
+    result.unwrap_or_else(|| Err("the lookup was abandoned".to_owned()))
+}
+
+/// Whether the resolver gave no information about the name. The standard library passes on `EAI_AGAIN` only as
+/// the text of glibc or musl.
+fn is_temporary(error: &io::Error) -> bool {
+    let text = error.to_string();
+    error.raw_os_error().is_some() || text.contains("Temporary failure") || text.contains("Try again")
+}
+
+fn host_and_port(name: &str) -> Result<(&str, u16), String> {
+    let parts = name.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let (host, port) = parts.ok_or_else(|| "the address has no valid port".to_owned())?;
+    Ok((host.trim_matches(['[', ']']), port))
+}
+
+fn with_port(addresses: &[SocketAddr], port: u16) -> Vec<SocketAddr> {
+    let mut addresses = addresses.to_vec();
+    for address in &mut addresses {
+        address.set_port(port);
+    }
+    addresses
 }
 
 /// Interleaves IPv4 and IPv6 addresses, because one family may be unreachable. Starts with the family that
@@ -118,65 +308,5 @@ fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
         if all.len() == before {
             return all;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_name_is_cached_until_it_is_invalidated() {
-        let names = DnsCache::default();
-        let first = names.addresses("localhost:80").await.unwrap();
-        assert!(first.iter().all(|address| address.ip().is_loopback()));
-        let second = names.addresses("localhost:80").await.unwrap();
-        assert!(Arc::ptr_eq(&first, &second), "the resolver was asked again");
-        names.invalidate("localhost:80");
-        let third = names.addresses("localhost:80").await.unwrap();
-        assert!(!Arc::ptr_eq(&first, &third));
-        assert_eq!(first, third);
-    }
-
-    #[tokio::test]
-    async fn a_failed_lookup_uses_the_last_good_result() {
-        let names = DnsCache::default();
-        let now = Instant::now();
-        let addresses: Arc<[SocketAddr]> = Arc::from(["192.0.2.1:80".parse().unwrap()]);
-        let known = |since| CacheEntry { addresses: Arc::clone(&addresses), since, again: now };
-        names.known().insert("gone.invalid:80".to_owned(), known(now));
-        assert_eq!(names.addresses("gone.invalid:80").await, Ok(addresses.clone()));
-        names.known().insert("gone.invalid:80".to_owned(), known(now.checked_sub(KEPT).unwrap_or(now)));
-        if now.checked_sub(KEPT).is_some() {
-            assert!(names.addresses("gone.invalid:80").await.is_err(), "too old");
-        }
-        assert!(names.addresses("never.invalid:80").await.is_err());
-    }
-
-    #[tokio::test]
-    async fn an_address_needs_no_resolver() {
-        let names = DnsCache::default();
-        assert_eq!(names.addresses("[::1]:80").await.unwrap()[0], "[::1]:80".parse().unwrap());
-        assert!(names.known().is_empty());
-    }
-
-    #[test]
-    fn persistent_addresses_outlast_a_long_resolver_outage() {
-        let (expiring, persistent) = (DnsCache::default(), DnsCache::persistent());
-        let answer = CacheEntry { addresses: Arc::from([]), since: Instant::now(), again: Instant::now() };
-        assert!(expiring.keeps(&answer, answer.since + KEPT / 2));
-        assert!(!expiring.keeps(&answer, answer.since + 2 * KEPT));
-        assert!(persistent.keeps(&answer, answer.since + 2 * KEPT));
-    }
-
-    #[test]
-    fn address_families_are_interleaved() {
-        let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let (six, seven) = (address("[::6]:1"), address("[::7]:1"));
-        let (four, five) = (address("0.0.0.4:1"), address("0.0.0.5:1"));
-        assert_eq!(interleave_families(vec![six, seven, four, five]), [six, four, seven, five]);
-        assert_eq!(interleave_families(vec![four, six]), [four, six]);
-        assert_eq!(interleave_families(vec![four, five]), [four, five]);
-        assert_eq!(interleave_families(Vec::new()), []);
     }
 }

@@ -5,7 +5,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `target` | the address, protocol and TLS settings of an upstream |
-//! | `dns_cache` | DNS cache that refreshes often and falls back to the last good result |
+//! | `dns_cache` | the DNS cache of the process, which looks names up in the background |
 //! | `trust` | verification of upstream certificates |
 //! | `pem` | error messages for certificate and key files that do not reveal their content |
 //! | `discovery` | detects whether an h2c upstream really supports HTTP/2 |
@@ -22,6 +22,7 @@ mod target;
 mod trust;
 
 pub use connector::{ConnectError, Connector, HttpVersion, Purpose};
+pub use dns_cache::{look_up, refresh, resolve};
 pub use pem::{key_problem, pem_problem};
 pub use request::{Io, send_request, start_tls};
 pub use stream::Stream;

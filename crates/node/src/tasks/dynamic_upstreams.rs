@@ -3,16 +3,17 @@
 
 use super::proposer;
 use super::shared::NodeShared;
-use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use twinsite_model::spec::{DYNAMIC_ADDRESSES_MAX, NodeSpec, UpstreamSpec};
-use twinsite_model::{ClusterSpec, Command, Format, NodeId, UpstreamName};
+use twinsite_model::{ClusterSpec, Command, Format, NodeId, State, UpstreamName};
 
-/// Interval between lookups, and the timeout of each.
+/// Interval between lookups. An upstream whose lookup is still running skips its turn.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of consecutive lookups that an address must be missing from. Some name servers return a subset.
 const MISSES_MAX: u32 = 3;
@@ -23,30 +24,53 @@ type Misses = BTreeMap<IpAddr, u32>;
 /// Keeps the addresses current until cancelled.
 pub(super) async fn run(shared: Arc<NodeShared>, stop: CancellationToken) {
     let mut misses: BTreeMap<UpstreamName, Misses> = BTreeMap::new();
+    let (mut lookups, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut ticks = interval(LOOKUP_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // The name and the address of each upstream that this node resolves.
+    let mut mine = BTreeMap::new();
     let resolving = async {
         loop {
-            tokio::time::sleep(LOOKUP_INTERVAL).await;
-            let (state, reachable) = (shared.raft.state(), shared.reachable_nodes());
-            let Some(spec) = state.spec_as_written().filter(|_| state.format >= Format::WEB) else {
-                continue;
-            };
-            let is_mine =
-                |it: &&UpstreamSpec| it.dynamic && resolver(spec, it, &reachable) == Some(shared.me);
-            let mine: Vec<_> = spec.upstreams.iter().filter(is_mine).collect();
-            misses.retain(|name, _| mine.iter().any(|upstream| upstream.name == *name));
-            for (upstream, found) in mine.iter().zip(join_all(mine.iter().copied().map(look_up)).await) {
-                let agreed = state.resolved.get(&upstream.name).cloned().unwrap_or_default();
-                let addresses = merge(&agreed, found, misses.entry(upstream.name.clone()).or_default());
-                if addresses != agreed {
-                    let command =
-                        Command::SetUpstreamAddresses { upstream: upstream.name.clone(), addresses };
-                    // The next lookup repeats a lost command with fresh addresses.
-                    drop(tokio::time::timeout(LOOKUP_INTERVAL, proposer::commit(&shared, command)).await);
+            tokio::select! {
+                _ = ticks.tick() => {
+                    mine = assigned(&shared.raft.state(), &shared);
+                    misses.retain(|name, _| mine.contains_key(name));
+                    let due = mine.iter().filter(|(name, _)| running.insert((*name).clone()));
+                    lookups.extend(due.map(|(name, address)| look_up(name.clone(), address.clone())));
+                }
+                Some((upstream, address, found)) = lookups.next() => {
+                    running.remove(&upstream);
+                    // The specification may have changed during the lookup.
+                    if mine.get(&upstream) == Some(&address) {
+                        let misses = misses.entry(upstream.clone()).or_default();
+                        update(&shared, upstream, found, misses).await;
+                    }
                 }
             }
         }
     };
     stop.run_until_cancelled(resolving).await;
+}
+
+/// Returns the dynamic upstreams that this node resolves, each with its `host:port`.
+fn assigned(state: &State, shared: &NodeShared) -> BTreeMap<UpstreamName, String> {
+    let Some(spec) = state.spec_as_written().filter(|_| state.format >= Format::WEB) else {
+        return BTreeMap::new();
+    };
+    let reachable = shared.reachable_nodes();
+    let is_mine = |it: &&UpstreamSpec| it.dynamic && resolver(spec, it, &reachable) == Some(shared.me);
+    spec.upstreams.iter().filter(is_mine).map(|it| (it.name.clone(), it.address.clone())).collect()
+}
+
+/// Commits the addresses of an upstream, if a lookup has changed them.
+async fn update(shared: &NodeShared, upstream: UpstreamName, found: BTreeSet<IpAddr>, misses: &mut Misses) {
+    let agreed = shared.raft.state().resolved.get(&upstream).cloned().unwrap_or_default();
+    let addresses = merge(&agreed, found, misses);
+    if addresses != agreed {
+        let command = Command::SetUpstreamAddresses { upstream, addresses };
+        // The next lookup repeats a lost command with fresh addresses.
+        drop(tokio::time::timeout(LOOKUP_INTERVAL, proposer::commit(shared, command)).await);
+    }
 }
 
 /// Returns the reachable serving node with the lowest id at the upstream's site.
@@ -61,11 +85,10 @@ fn resolver(spec: &ClusterSpec, upstream: &UpstreamSpec, reachable: &BTreeSet<No
         .min()
 }
 
-/// Returns no addresses if the lookup fails.
-async fn look_up(upstream: &UpstreamSpec) -> BTreeSet<IpAddr> {
-    let found = tokio::time::timeout(LOOKUP_INTERVAL, tokio::net::lookup_host(&upstream.address)).await;
-    let addresses = found.ok().and_then(Result::ok).into_iter().flatten().map(|address| address.ip());
-    addresses.filter(|address| !address.is_unspecified() && !address.is_multicast()).collect()
+/// Returns the arguments and the addresses found. A failed lookup finds none, and the DNS cache logs it.
+async fn look_up(upstream: UpstreamName, address: String) -> (UpstreamName, String, BTreeSet<IpAddr>) {
+    let found = twinsite_connector::look_up(&address).await.into_iter().flatten().map(|address| address.ip());
+    (upstream, address, found.filter(|ip| !ip.is_unspecified() && !ip.is_multicast()).collect())
 }
 
 /// Adds new addresses immediately, and removes old ones after repeated misses. A failed lookup changes no address.

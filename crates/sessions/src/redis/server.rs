@@ -10,16 +10,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
-use twinsite_connector::TlsSetupError;
+use twinsite_connector::{TlsSetupError, refresh, resolve};
 use twinsite_model::dial::DialMap;
-
-/// Maximum number of addresses tried for one host name.
-const ADDRESSES_MAX: usize = 8;
 
 /// A plain or TLS connection to a server.
 pub type RedisStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
@@ -100,16 +97,18 @@ impl RedisServer {
     /// Connects to the first address that accepts. Sends no Redis command.
     pub async fn connect(&self) -> Result<RedisStream, StoreDownReason> {
         let limit = self.connect_timeout;
-        let lookup = lookup_host((self.host.as_str(), self.port));
-        let Ok(Ok(addresses)) = timeout(limit, lookup).await else { return Err(StoreDownReason::Resolve) };
+        let (host, port) = (&self.host, self.port);
+        let name = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let addresses = resolve(&name, limit).await.map_err(|_| StoreDownReason::Resolve)?;
         let mut why = StoreDownReason::Resolve;
-        for address in addresses.take(ADDRESSES_MAX) {
+        for address in addresses {
             match timeout(limit, self.connect_to(self.dial.resolve(address))).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(reason)) => why = reason,
                 Err(_) => why = StoreDownReason::ConnectTimeout,
             }
         }
+        refresh(&name); // the server may have moved
         Err(why)
     }
 

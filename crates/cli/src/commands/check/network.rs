@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use twinsite_agents::{NodeRuntime, PeerRpc as _};
@@ -20,6 +20,8 @@ use twinsite_node::tasks::{TlsProbe, another_disk, refused};
 
 /// Timeout for each target.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for resolving a target's name. The system waits 5 s for a dead name server before it asks the next.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Results of the connectivity checks.
 #[derive(Debug, Default)]
@@ -207,9 +209,13 @@ fn host_and_port(url: &str) -> Option<String> {
 }
 
 async fn connect(address: &str) -> PortState {
+    let addresses = match twinsite_connector::resolve(address, LOOKUP_TIMEOUT).await {
+        Ok(addresses) => addresses,
+        Err(error) => return PortState::Closed(error),
+    };
     let connecting = async {
         let mut last = io::Error::other("unknown host name");
-        for address in lookup_host(address).await? {
+        for address in addresses {
             match TcpStream::connect(address).await {
                 Ok(_) => return Ok(()),
                 Err(error) => last = error,
