@@ -2,17 +2,19 @@
 
 use super::Raft;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
+use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
-use std::{fs, io};
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::NodeRuntime;
 use twinsite_announce::{AnnounceEndpoint, Instance, next_to_restart};
+use twinsite_connector::{ConnectTarget, Connector, Purpose};
 use twinsite_consensus::TokioRuntime;
 use twinsite_host::config::{CommandLine, InstanceConfig};
 use twinsite_model::dial::DialMap;
@@ -33,6 +35,10 @@ const AFTER_FAILURE: Duration = Duration::from_mins(1);
 
 /// Maximum size of the file with an instance's start address, in bytes.
 const STARTED_BYTES_MAX: usize = 4_096;
+/// Maximum size of the line of standard error that a failure quotes, in bytes.
+const STDERR_BYTES_MAX: u64 = 200;
+/// Timeout of one attempt to connect to a restarted instance.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A local instance with its restart command.
 struct RestartableInstance {
@@ -48,7 +54,7 @@ pub(super) struct InstanceRestarter {
     raft: Raft,
     sessions: Sessions,
     endpoint: AnnounceEndpoint,
-    dial: DialMap,
+    connector: Connector,
     instances: Vec<RestartableInstance>,
 }
 
@@ -83,7 +89,7 @@ impl InstanceRestarter {
             let (upstream, command) = (instance.upstream.clone(), instance.restart.clone()?);
             Some(RestartableInstance { upstream, command, started: started.into() })
         });
-        Self { me, raft, sessions, endpoint, dial, instances: instances.collect() }
+        Self { me, raft, sessions, endpoint, connector: Connector::new(dial), instances: instances.collect() }
     }
 
     /// Restarts instances as they become due, until cancelled.
@@ -95,7 +101,7 @@ impl InstanceRestarter {
         let mut turn: Option<(UpstreamName, Instant)> = None;
         let mut passed_over = BTreeSet::new();
         while stop.run_until_cancelled(looks.tick()).await.is_some() {
-            let wrong = self.outdated_instances();
+            let Some(wrong) = stop.run_until_cancelled(self.outdated_instances()).await else { return };
             let next = self.next(&self.raft.state(), &wrong, &passed_over);
             if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
                 turn = next.map(|upstream| (upstream, Instant::now()));
@@ -114,7 +120,11 @@ impl InstanceRestarter {
             };
             let Some(address) = wrong.get(upstream).filter(|_| since.elapsed() >= SETTLED) else { continue };
             tracing::warn!(%upstream, address, "restarting meeting instance to change its announced address");
-            let Some(done) = stop.run_until_cancelled(self.restart(instance, address)).await else { return };
+            let listening =
+                async { timeout(RESTART_TIMEOUT, self.wait_until_listening(upstream)).await.is_ok() };
+            let Some(done) = stop.run_until_cancelled(instance.restart(address, listening)).await else {
+                return;
+            };
             let outcome = if done.is_ok() { "done" } else { "failed" };
             metrics::counter!("twinsite_instance_restarts_total", "outcome" => outcome).increment(1);
             if let Err(error) = done {
@@ -129,20 +139,11 @@ impl InstanceRestarter {
 
     /// Returns the local instances that were started with an outdated address, each with the correct one.
     /// Also reports each instance's address to the endpoint, because the instance cannot.
-    fn outdated_instances(&self) -> BTreeMap<UpstreamName, String> {
+    async fn outdated_instances(&self) -> BTreeMap<UpstreamName, String> {
         let mut wrong = BTreeMap::new();
         for instance in &self.instances {
             let Some(wanted) = self.endpoint.published(&instance.upstream) else { continue };
-            let started = twinsite_text::read_text(&instance.started, STARTED_BYTES_MAX)
-                .ok()
-                .map(|text| text.trim().to_owned());
-            // Assume that an instance never restarted from here started with the current address.
-            let started = started.filter(|started| !started.is_empty()).unwrap_or_else(|| {
-                if let Err(error) = record_start_address(&instance.started, &wanted) {
-                    tracing::warn!(upstream = %instance.upstream, %error, "instance start address not recorded");
-                }
-                wanted.clone()
-            });
+            let started = instance.start_address(&wanted).await;
             self.endpoint.record_report(&instance.upstream, started.clone(), 10 * LOOK_EVERY);
             if started != wanted {
                 wrong.insert(instance.upstream.clone(), wanted);
@@ -179,52 +180,118 @@ impl InstanceRestarter {
         next_to_restart(&instances.collect::<Vec<_>>()).cloned()
     }
 
-    async fn restart(
-        &self,
-        instance: &RestartableInstance,
-        address: &str,
-    ) -> Result<(), InstanceRestartError> {
-        let CommandLine { program, arguments } = &instance.command;
-        let mut command = Command::new(program);
-        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let failed = |source| InstanceRestartError::Start { program: program.clone(), source };
-        let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
-        let ended = timeout(RESTART_TIMEOUT, child.wait()).await;
-        let status =
-            ended.map_err(|_| InstanceRestartError::Late { program: program.clone() })?.map_err(failed)?;
-        if !status.success() {
-            // A child process may keep standard error open, so read only the available data.
-            let mut stderr = vec![0; 200];
-            let read = async { child.stderr.as_mut()?.read(&mut stderr).await.ok() };
-            let length = timeout(LOOK_EVERY, read).await.ok().flatten().unwrap_or_default();
-            let stderr =
-                String::from_utf8_lossy(&stderr[..length]).lines().next().unwrap_or_default().to_owned();
-            return Err(InstanceRestartError::Failed { program: program.clone(), status, stderr });
-        }
-        timeout(RESTART_TIMEOUT, self.wait_until_listening(&instance.upstream))
-            .await
-            .map_err(|_| InstanceRestartError::Silent)?;
-        record_start_address(&instance.started, address)
-            .map_err(|source| InstanceRestartError::Note { path: instance.started.clone(), source })
-    }
-
     /// Completes when the instance accepts connections.
     async fn wait_until_listening(&self, upstream: &UpstreamName) {
         loop {
             sleep(LOOK_EVERY / 2).await;
             let state = self.raft.state();
             let Some(upstream) = state.spec.as_ref().and_then(|spec| spec.upstream(upstream)) else { return };
-            let connected = match upstream.address.parse() {
-                Ok(address) => TcpStream::connect(self.dial.resolve(address)).await,
-                Err(_) => TcpStream::connect(&upstream.address).await,
-            };
-            if connected.is_ok() {
+            let target = ConnectTarget::cleartext(&*upstream.address);
+            if self.connector.connect(&target, Purpose::Requests, CONNECT_TIMEOUT).await.is_ok() {
                 return;
             }
         }
     }
 }
 
-fn record_start_address(path: &Path, started: &str) -> io::Result<()> {
-    fs::write(path, format!("{started}\n"))
+impl RestartableInstance {
+    /// Returns the address that the instance was started with. An instance that was never restarted from here is
+    /// assumed to have started with the `current` one.
+    async fn start_address(&self, current: &str) -> String {
+        let path = self.started.clone();
+        let text = spawn_blocking(move || twinsite_text::read_text(&path, STARTED_BYTES_MAX).ok()).await;
+        let text = text.ok().flatten().unwrap_or_default();
+        if !text.trim().is_empty() {
+            return text.trim().to_owned();
+        }
+        if let Err(error) = self.record_start_address(current).await {
+            tracing::warn!(upstream = %self.upstream, %error, "instance start address not recorded");
+        }
+        current.to_owned()
+    }
+
+    async fn record_start_address(&self, address: &str) -> Result<(), InstanceRestartError> {
+        let (path, text) = (self.started.clone(), format!("{address}\n"));
+        let written = tokio::fs::write(&path, text).await;
+        written.map_err(|source| InstanceRestartError::Note { path, source })
+    }
+
+    /// Runs the restart command. `listens` then returns whether the instance accepts connections in time.
+    async fn restart(
+        &self,
+        address: &str,
+        listens: impl Future<Output = bool>,
+    ) -> Result<(), InstanceRestartError> {
+        run_command(&self.command).await?;
+        // A slow instance has the new address too. Another restart would only delay it.
+        self.record_start_address(address).await?;
+        if listens.await { Ok(()) } else { Err(InstanceRestartError::Silent) }
+    }
+}
+
+async fn run_command(CommandLine { program, arguments }: &CommandLine) -> Result<(), InstanceRestartError> {
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let failed = |source| InstanceRestartError::Start { program: program.clone(), source };
+    let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
+    let (pipe, mut first_line) = (child.stderr.take(), Vec::new());
+    let status = {
+        // The command would block on a full pipe, so all its output is read.
+        let reading = async {
+            let Some(mut pipe) = pipe.map(BufReader::new) else { return };
+            drop((&mut pipe).take(STDERR_BYTES_MAX).read_until(b'\n', &mut first_line).await);
+            drop(tokio::io::copy_buf(&mut pipe, &mut tokio::io::sink()).await);
+        };
+        let (mut reading, mut waiting) = (pin!(reading), pin!(timeout(RESTART_TIMEOUT, child.wait())));
+        tokio::select! {
+            () = &mut reading => waiting.await,
+            status = &mut waiting => {
+                // A child of the command may keep the pipe open.
+                drop(timeout(LOOK_EVERY, reading).await);
+                status
+            }
+        }
+    };
+    let status =
+        status.map_err(|_| InstanceRestartError::Late { program: program.clone() })?.map_err(failed)?;
+    if status.success() {
+        return Ok(());
+    }
+    let stderr = String::from_utf8_lossy(&first_line).trim_end().to_owned();
+    Err(InstanceRestartError::Failed { program: program.clone(), status, stderr })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn instance(folder: &tempfile::TempDir, script: &str) -> RestartableInstance {
+        let command =
+            CommandLine { program: "sh".to_owned(), arguments: vec!["-c".to_owned(), script.to_owned()] };
+        RestartableInstance {
+            upstream: "meet-1".parse().unwrap(),
+            command,
+            started: folder.path().join("started"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_command_may_write_more_than_a_pipe_holds() {
+        let folder = tempfile::tempdir().unwrap();
+        let instance = instance(&folder, "echo no such unit >&2; head -c 1000000 /dev/zero >&2; exit 5");
+        assert_eq!(instance.start_address("192.0.2.1").await, "192.0.2.1");
+        let error = instance.restart("192.0.2.2", async { true }).await.unwrap_err();
+        assert_eq!(error.to_string(), "`sh` ended with exit status: 5: no such unit");
+        assert_eq!(instance.start_address("192.0.2.2").await, "192.0.2.1");
+    }
+
+    #[tokio::test]
+    async fn an_instance_that_listens_late_counts_as_restarted() {
+        let folder = tempfile::tempdir().unwrap();
+        let instance = instance(&folder, "true");
+        assert_eq!(instance.start_address("192.0.2.1").await, "192.0.2.1");
+        let result = instance.restart("192.0.2.2", async { false }).await;
+        assert!(matches!(result, Err(InstanceRestartError::Silent)), "{result:?}");
+        assert_eq!(instance.start_address("192.0.2.2").await, "192.0.2.2");
+    }
 }
