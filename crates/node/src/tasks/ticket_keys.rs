@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
-use twinsite_model::{Command, Format, Proposal, State, TicketSecret, WallTime, ticket_keys};
+use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, WallTime, ticket_keys};
 
 /// Interval for checking whether a rotation is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -25,8 +25,10 @@ pub(super) async fn rotate(raft: Raft, stop: CancellationToken) {
             continue;
         }
         let command = Command::RotateTicketKey { secret: TicketSecret::new(secret) };
-        match raft.propose(&Proposal::by_controller(now, command)).await {
-            Ok(_) => tracing::info!("session ticket key rotated"),
+        match raft.propose(&Proposal::by_controller(now, command)).await.map(|applied| applied.result) {
+            Ok(Ok(Effect::Done)) => tracing::info!("session ticket key rotated"),
+            Ok(Ok(_)) => tracing::debug!("session ticket key needed no rotation"),
+            Ok(Err(refusal)) => tracing::warn!(%refusal, "session ticket key rotation was rejected"),
             Err(error) => {
                 tracing::debug!(%error, "session ticket key rotation failed; retrying");
             }
