@@ -1,6 +1,7 @@
 //! The API client for commands, drills and programs. It finds the leader, tolerates the loss of single nodes,
 //! and gives every call a deadline.
 
+mod attempt;
 mod calls;
 mod certificates;
 mod drills;
@@ -14,7 +15,10 @@ use crate::MESSAGE_BYTES_MAX;
 use crate::error::{ApiError, ErrorReason};
 use crate::raw::RawCall;
 use crate::v1::Consistency;
+use attempt::{AttemptChannel, SentChange};
+use std::error::Error;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -47,7 +51,7 @@ pub struct ClientOptions {
     pub domain: String,
     /// Address translations.
     pub dial: DialMap,
-    /// Timeout of a whole call, across all nodes.
+    /// Timeout of a whole call, across all nodes. A change that was sent just before it still gets `per_node`.
     pub timeout: Duration,
     /// Timeout of one attempt at one node.
     pub per_node: Duration,
@@ -136,7 +140,7 @@ impl Client {
     }
 
     /// Tries the nodes in turn, following leader hints, until one returns a final result.
-    async fn call_with_retries<T, F>(&self, call: impl Fn(Channel) -> F + Sync) -> Result<T, ApiError>
+    async fn call_with_retries<T, F>(&self, call: impl Fn(AttemptChannel) -> F + Sync) -> Result<T, ApiError>
     where
         F: Future<Output = Result<T, Status>> + Send,
     {
@@ -145,6 +149,9 @@ impl Client {
         loop {
             let mut hint = None;
             for node in self.in_order() {
+                if last.is_some() && Instant::now() >= deadline {
+                    break;
+                }
                 match self.call_node(&node, deadline, &call).await {
                     Ok(answer) => {
                         self.set_best(Some(node.address));
@@ -181,20 +188,50 @@ impl Client {
         &self,
         node: &Node,
         deadline: Instant,
-        call: &(impl Fn(Channel) -> F + Sync),
+        call: &(impl Fn(AttemptChannel) -> F + Sync),
     ) -> Result<T, ApiError>
     where
         F: Future<Output = Result<T, Status>> + Send,
     {
-        let until = deadline.min(Instant::now() + self.inner.options.per_node);
-        match timeout_at(until, call(node.channel.clone())).await {
-            Ok(answer) => answer.map_err(ApiError::from),
-            Err(_) => {
-                let message = format!("{} did not respond in time", node.address);
-                Err(ApiError::new(ErrorReason::Unavailable, message))
-            }
+        let per_node = self.inner.options.per_node;
+        let channel = AttemptChannel::new(node.channel.clone());
+        let mut response = pin!(call(channel.clone()));
+        let mut result = timeout_at(deadline.min(Instant::now() + per_node), &mut response).await;
+        if result.is_err()
+            && let Some(change) = channel.sent_change()
+        {
+            // A shorter wait would turn a certain refusal into an unknown outcome.
+            result = timeout_at(change.at + per_node, &mut response).await;
+        }
+        let (error, has_responded) = match result {
+            Ok(Ok(answer)) => return Ok(answer),
+            // Only an error of the transport has a source.
+            Ok(Err(status)) => (ApiError::from(status.clone()), status.source().is_none()),
+            Err(_) => (
+                ApiError::new(ErrorReason::Unavailable, format!("{} did not respond in time", node.address)),
+                false,
+            ),
+        };
+        if has_responded && error.reason != ErrorReason::OutcomeUnknown {
+            return Err(error);
+        }
+        match channel.sent_change() {
+            Some(change) => Err(unknown_outcome(&error, change)),
+            None => Err(error),
         }
     }
+}
+
+/// Returns the error of a change whose effect the client does not know.
+fn unknown_outcome(cause: &ApiError, change: SentChange) -> ApiError {
+    let id = change.request_id.as_ref().map(|id| format!(" with the request id {id}")).unwrap_or_default();
+    let message = format!(
+        "the change{id} may have been applied, or may still be ({cause}); see `twinsite events` before you repeat it"
+    );
+    let mut error =
+        ApiError { leader: cause.leader.clone(), ..ApiError::new(ErrorReason::OutcomeUnknown, message) };
+    error.metadata.extend(change.request_id.map(|id| ("request_id".to_owned(), id)));
+    error
 }
 
 /// Whether a retry, possibly at another node, may succeed. A change with an unknown outcome is retried,
@@ -255,12 +292,20 @@ use service;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::v1;
     use std::sync::atomic::{AtomicUsize, Ordering};
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpListener;
+    use twinsite_model::MoveKind;
 
     /// Returns a client of two unused addresses. The test supplies the responses.
     fn client(timeout: Duration) -> Client {
+        client_of(vec![SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 2))], timeout)
+    }
+
+    /// Returns a client without TLS.
+    fn client_of(endpoints: Vec<SocketAddr>, timeout: Duration) -> Client {
         let nothing = ClientTls { ca: Vec::new(), cert: Vec::new(), key: Vec::new() };
-        let endpoints = vec![SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 2))];
         let nodes = endpoints.iter().map(|address| {
             let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
             Node { address: *address, channel: endpoint.connect_lazy() }
@@ -272,6 +317,57 @@ mod tests {
 
     fn refused(reason: ErrorReason) -> Result<u32, Status> {
         Err(ApiError::new(reason, "told by the test").into())
+    }
+
+    /// Starts a server that reads a request without responding, and closes the connection after the text `last`.
+    async fn silent_server(last: &'static [u8]) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            let (mut stream, mut received) = (listener.accept().await.unwrap().0, Vec::new());
+            drop(listener);
+            while !received.windows(last.len()).any(|part| part == last) {
+                if stream.read_buf(&mut received).await.unwrap_or(0) == 0 {
+                    return;
+                }
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn a_sent_change_without_a_response_has_an_unknown_outcome() {
+        // The server closes the connection in the first case, and the client times out in the second.
+        for reason in ["close now", "maintenance"] {
+            let client = client_of(vec![silent_server(b"close now").await], Duration::from_secs(1));
+            let error = client.pause(None, reason).await.unwrap_err();
+            assert_eq!(error.reason, ErrorReason::OutcomeUnknown, "{error}");
+            let id = &error.metadata["request_id"];
+            assert!(id.len() == 32 && error.message.contains(id), "{error:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn reads_plans_and_unsent_changes_have_no_unknown_outcome() {
+        let timeout = Duration::from_millis(500);
+        let silent = async || client_of(vec![silent_server(b"close now").await], timeout);
+        let plan = v1::Move { plan_only: true, ..v1::Move::default() };
+        // A frozen node accepts the connection, and never completes the TLS handshake.
+        let address = silent_server(b"close now").await;
+        let endpoint = Endpoint::from_shared(format!("https://{address}")).unwrap();
+        let frozen =
+            Node { address, channel: endpoint.tls_config(ClientTlsConfig::new()).unwrap().connect_lazy() };
+        let frozen =
+            Client::of(client(timeout).inner.options.clone(), vec![frozen], Consistency::Linearizable);
+        let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        for error in [
+            silent().await.state().await.unwrap_err(),
+            silent().await.move_ip(MoveKind::Switchover, plan).await.unwrap_err(),
+            frozen.resume().await.unwrap_err(),
+            client_of(vec![closed], timeout).resume().await.unwrap_err(),
+        ] {
+            assert_eq!(error.reason, ErrorReason::Unavailable, "{error}");
+        }
     }
 
     #[tokio::test]
