@@ -53,6 +53,13 @@ fn proxies() -> Matcher {
     Matcher::builder().all(proxy.unwrap_or_default()).no(read("NO_PROXY").unwrap_or_default()).build()
 }
 
+/// Returns the `host:port` of the URL's server, or of the proxy that leads there.
+pub(crate) fn first_hop(url: &Url) -> Option<String> {
+    let origin: Uri = url.origin().ascii_serialization().parse().ok()?;
+    let hop = proxies().intercept(&origin).map_or(origin, |proxy| proxy.uri().clone());
+    Some(format!("{}:{}", hop.host()?, port(&hop)))
+}
+
 async fn follow_redirects(
     mut url: Url,
     mut request: Request<Full<Bytes>>,
@@ -65,8 +72,12 @@ async fn follow_redirects(
         match (response.status().as_u16(), location) {
             (200..=299, _) => return Ok(()),
             (status @ (301..=303 | 307 | 308), Some(next)) => {
-                if status <= 303 {
-                    (*request.method_mut(), *request.body_mut()) = (Method::GET, Full::default());
+                // These statuses ask for a GET, which would lose the message.
+                if status <= 303 && request.method() != Method::GET {
+                    let origin = next.origin().ascii_serialization();
+                    return Err(DeliveryError::Refused(format!(
+                        "status {status} redirects to {origin} without the message; write the final URL into the file"
+                    )));
                 }
                 if next.origin() != url.origin() {
                     request.headers_mut().remove(header::AUTHORIZATION);
@@ -168,14 +179,30 @@ mod tests {
 
     #[tokio::test]
     async fn a_redirect_to_another_origin_drops_the_token() {
-        for (status, line) in [(302, "GET /next "), (308, "POST /next ")] {
+        for (status, method) in [(302, "GET"), (308, "POST")] {
             let (second, received) = server(&["204 x"]).await;
             let (first, _) = server(&[&format!("{status} x\r\nLocation: http://{second}/next")]).await;
-            let request = Request::post("/").header("Authorization", "Bearer secret").body(Full::default());
+            let request = Request::builder()
+                .method(method)
+                .header("Authorization", "Bearer secret")
+                .body(Full::default());
             let url = parse_url(&format!("http://{first}/")).unwrap();
             follow_redirects(url, request.unwrap(), &Matcher::builder().build()).await.unwrap();
             let head = received.await.unwrap();
-            assert!(head.starts_with(line) && !head.contains("secret"), "{head}");
+            assert!(head.starts_with(&format!("{method} /next ")) && !head.contains("secret"), "{head}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_redirect_that_drops_the_message_is_an_error() {
+        for status in 301..=303 {
+            let (second, _) = server(&["204 x"]).await;
+            let (first, _) = server(&[&format!("{status} x\r\nLocation: http://{second}/secret")]).await;
+            let request = Request::post("/").body(Full::default()).unwrap();
+            let url = parse_url(&format!("http://{first}/")).unwrap();
+            let error = follow_redirects(url, request, &Matcher::builder().build()).await.unwrap_err();
+            let text = error.to_string();
+            assert!(text.contains(&format!("to http://{second} ")) && !text.contains("secret"), "{text}");
         }
     }
 

@@ -3,30 +3,31 @@
 use crate::config::HeartbeatConfig;
 use crate::error::DeliveryError;
 use crate::message::Message;
+use crate::outbox::Outbox;
 use crate::target::{NotificationTarget, secret};
 use crate::web;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Queue length per target. Further messages are dropped and counted.
-const WAITING_MAX: usize = 100;
-/// Delays before the retries. They are long because notifications matter most during long network outages.
-const AGAIN_AFTER: [Duration; 6] = [
-    Duration::from_secs(2),
-    Duration::from_secs(10),
-    Duration::from_secs(30),
-    Duration::from_mins(2),
-    Duration::from_mins(10),
-    Duration::from_mins(30),
-];
+/// Interval between lookups of a target's host name. The first message may be about the site of the resolver.
+const LOOKUP_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Queues messages for delivery. It never blocks.
 #[derive(Debug, Clone)]
 pub struct NotificationDispatcher {
-    ways: Vec<(&'static str, mpsc::Sender<Message>)>,
+    queues: Vec<Arc<TargetQueue>>,
+}
+
+#[derive(Debug)]
+struct TargetQueue {
+    target: NotificationTarget,
+    outbox: Mutex<Outbox>,
+    pushed: Notify,
 }
 
 impl NotificationDispatcher {
@@ -36,54 +37,94 @@ impl NotificationDispatcher {
         tasks: &mut JoinSet<()>,
         stop: &CancellationToken,
     ) -> Self {
-        let mut ways = Vec::new();
+        let mut queues = Vec::new();
         for target in targets {
-            let (sender, inbox) = mpsc::channel(WAITING_MAX);
-            ways.push((target.kind(), sender));
+            let queue = Arc::new(TargetQueue { target, outbox: Mutex::default(), pushed: Notify::new() });
+            queues.push(Arc::clone(&queue));
             let stop = stop.clone();
             tasks.spawn(async move {
-                stop.run_until_cancelled(deliver_queue(target, inbox)).await;
+                stop.run_until_cancelled(join(queue.deliver(), queue.keep_addresses())).await;
             });
         }
-        Self { ways }
+        Self { queues }
     }
 
     /// Whether no target is configured.
     pub fn is_idle(&self) -> bool {
-        self.ways.is_empty()
+        self.queues.is_empty()
     }
 
-    /// Queues a message for every target.
+    /// Queues the message about an event for every target.
     pub fn send(&self, message: &Message) {
-        for (kind, way) in &self.ways {
-            if way.try_send(message.clone()).is_err() {
-                count(kind, "lost");
+        self.push(None, message);
+    }
+
+    /// Queues the message about an alarm for every target. It replaces a waiting message with the same subject.
+    pub fn send_alarm(&self, subject: &str, message: &Message) {
+        self.push(Some(subject), message);
+    }
+
+    /// Whether a target still lacks the last message with this subject.
+    pub fn is_waiting(&self, subject: &str) -> bool {
+        self.queues.iter().any(|queue| queue.outbox().contains(subject))
+    }
+
+    /// Drops the waiting messages about alarms, so that none arrives after a newer one from another node.
+    pub fn withdraw_alarms(&self) {
+        for queue in &self.queues {
+            queue.outbox().withdraw_alarms();
+        }
+    }
+
+    fn push(&self, subject: Option<&str>, message: &Message) {
+        for queue in &self.queues {
+            if !queue.outbox().push(subject, message.clone(), Instant::now()) {
+                count(queue.target.kind(), "lost", 1);
+            }
+            queue.pushed.notify_one();
+        }
+    }
+}
+
+impl TargetQueue {
+    async fn deliver(&self) {
+        loop {
+            let next = self.outbox().next(Instant::now());
+            match next {
+                Ok(message) => self.attempt(&message).await,
+                Err(Some(due)) => drop(timeout_at(due, self.pushed.notified()).await),
+                Err(None) => self.pushed.notified().await,
             }
         }
     }
-}
 
-async fn deliver_queue(target: NotificationTarget, mut inbox: mpsc::Receiver<Message>) {
-    while let Some(message) = inbox.recv().await {
-        let mut pauses = AGAIN_AFTER.iter();
-        loop {
-            let Err(error) = target.deliver(&message).await else {
-                count(target.kind(), "delivered");
-                break;
-            };
-            let again = pauses.next().filter(|_| error.retryable());
-            tracing::warn!(to = %target.name(), about = message.about, %error, again = again.is_some(), "notification failed");
-            let Some(pause) = again else {
-                count(target.kind(), "lost");
-                break;
-            };
-            tokio::time::sleep(*pause).await;
+    async fn attempt(&self, message: &Arc<Message>) {
+        let error = self.target.deliver(message).await.err();
+        let lost = self.outbox().complete(message, error.as_ref(), Instant::now());
+        count(self.target.kind(), if error.is_some() { "failed" } else { "delivered" }, 1);
+        if let Some(error) = error {
+            tracing::warn!(to = %self.target.name(), about = message.about, %error, lost, "notification failed");
+            count(self.target.kind(), "lost", lost);
         }
+    }
+
+    async fn keep_addresses(&self) {
+        loop {
+            if let Some(name) = self.target.host_and_port() {
+                twinsite_connector::refresh(&name);
+            }
+            sleep(LOOKUP_INTERVAL).await;
+        }
+    }
+
+    fn outbox(&self) -> MutexGuard<'_, Outbox> {
+        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn count(to: &'static str, outcome: &'static str) {
-    metrics::counter!("twinsite_notifications_total", "to" => to, "outcome" => outcome).increment(1);
+fn count(to: &'static str, outcome: &'static str, number: usize) {
+    metrics::counter!("twinsite_notifications_total", "to" => to, "outcome" => outcome)
+        .increment(number as u64);
 }
 
 /// Sends one heartbeat to the external monitor.

@@ -7,6 +7,7 @@
 //! | `message` | the content of a notification |
 //! | `chat` | its form for each kind of webhook |
 //! | `target` | one delivery channel |
+//! | `outbox` | the messages that wait for one target, and the schedule of their attempts |
 //! | `dispatcher` | delivers every message to every target, with retries |
 //!
 //! The caller decides which events to report, and how often.
@@ -18,6 +19,7 @@ mod dispatcher;
 mod error;
 mod mail;
 mod message;
+mod outbox;
 mod target;
 mod web;
 

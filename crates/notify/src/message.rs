@@ -38,3 +38,18 @@ impl Message {
     /// The format version that this program writes.
     pub const VERSION: u32 = 1;
 }
+
+#[cfg(test)]
+impl Message {
+    pub(crate) fn example() -> Self {
+        Self {
+            version: Self::VERSION,
+            cluster: "meet".parse().unwrap(),
+            node: "wit-1".parse().unwrap(),
+            urgency: NotificationUrgency::Alarm,
+            about: "no-standby".to_owned(),
+            title: "No standby can take over public".to_owned(),
+            text: "`twinsite explain` lists why.".to_owned(),
+        }
+    }
+}

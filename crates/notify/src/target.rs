@@ -1,10 +1,11 @@
 //! Notification targets, and delivery to one of them.
 
-use crate::client::parse_url;
+use crate::client::{first_hop, parse_url};
 use crate::config::{MailConfig, NotifyConfig, NtfyConfig, WebhookConfig};
 use crate::error::DeliveryError;
+use crate::mail::{Mail, MailServer};
 use crate::message::Message;
-use crate::{mail, web};
+use crate::web;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -49,6 +50,16 @@ impl NotificationTarget {
         }
     }
 
+    /// Returns the `host:port` that a delivery connects to, if the configuration is valid.
+    pub(crate) fn host_and_port(&self) -> Option<String> {
+        match self {
+            Self::Webhook(WebhookConfig { url_file, .. }) | Self::Ntfy(NtfyConfig { url_file, .. }) => {
+                first_hop(&parse_url(&secret(url_file).ok()?).ok()?)
+            }
+            Self::Mail(mail) => MailServer::parse(&mail.server).ok().map(|server| server.host_and_port),
+        }
+    }
+
     /// Checks whether the target's configuration and files allow delivery of this message. Does not send it.
     pub fn validate(&self, message: &Message) -> Result<(), DeliveryError> {
         match self {
@@ -58,8 +69,8 @@ impl NotificationTarget {
                 parse_url(&secret(&topic.url_file)?).map(drop)
             }
             Self::Mail(mail) => {
-                let password = mail.password_file.as_deref().map(secret).transpose()?;
-                mail::prepare(mail, password, message).map(drop)
+                let password = mail.password_file.as_deref().map(password).transpose()?;
+                Mail::prepare(mail, password, message).map(drop)
             }
         }
     }
@@ -73,17 +84,25 @@ impl NotificationTarget {
                 web::publish(&secret(&topic.url_file)?, token.as_deref(), message).await
             }
             Self::Mail(mail) => {
-                let password = mail.password_file.as_deref().map(secret).transpose()?;
-                let (mail, message) = (mail.clone(), message.clone());
-                let sent = tokio::task::spawn_blocking(move || mail::send(&mail, password, &message)).await;
-                sent.unwrap_or_else(|error| Err(DeliveryError::Later(error.to_string())))
+                let password = mail.password_file.as_deref().map(password).transpose()?;
+                Mail::prepare(mail, password, message)?.send().await
             }
         }
     }
 }
 
-/// Reads a secret file. It is read on every use, so that a new secret takes effect immediately.
+/// Reads a file with a URL or a token.
 pub(crate) fn secret(path: &Path) -> Result<String, DeliveryError> {
+    read_secret(path, char::is_whitespace)
+}
+
+/// Reads a file with a password, which may contain spaces.
+fn password(path: &Path) -> Result<String, DeliveryError> {
+    read_secret(path, |character| matches!(character, '\r' | '\n'))
+}
+
+/// Reads a secret file. It is read on every use, so that a new secret takes effect immediately.
+fn read_secret(path: &Path, is_separator: fn(char) -> bool) -> Result<String, DeliveryError> {
     let to_error = |problem: String| DeliveryError::Secret { file: path.display().to_string(), problem };
     let read = || -> io::Result<String> {
         let mut text = String::new();
@@ -95,7 +114,7 @@ pub(crate) fn secret(path: &Path) -> Result<String, DeliveryError> {
     if text.len() as u64 > SECRET_BYTES_MAX {
         return Err(to_error(format!("the file is larger than the limit of {SECRET_BYTES_MAX} bytes")));
     }
-    if secret.is_empty() || secret.contains(char::is_whitespace) {
+    if secret.is_empty() || secret.contains(is_separator) {
         return Err(to_error("the file must contain exactly one URL or secret, on one line".to_owned()));
     }
     Ok(secret.to_owned())

@@ -81,7 +81,8 @@ fn smtp() -> (SocketAddr, Receiver<String>) {
             let begin = heard.len();
             stream.read_line(&mut heard).unwrap();
             let answer = match heard[begin..].split_whitespace().next().unwrap_or("QUIT") {
-                "EHLO" => "250-here\r\n250 8BITMIME\r\n",
+                "EHLO" => "250-here\r\n250-AUTH PLAIN\r\n250 8BITMIME\r\n",
+                "AUTH" => "235 ok\r\n",
                 "DATA" => {
                     stream.get_mut().write_all(b"354 go on\r\n").unwrap();
                     while !heard.ends_with("\r\n.\r\n") {
@@ -127,15 +128,22 @@ async fn a_webhook_gets_json_and_a_topic_gets_text() {
 #[tokio::test]
 async fn mail_reaches_every_recipient() {
     let (address, receiver) = smtp();
+    let password = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&password, "two words\n").unwrap();
     let text = format!(
-        "[[mail]]\nserver = \"smtp://{address}\"\nfrom = \"twinsite@example.org\"\n\
-         to = [\"ada@example.org\", \"bob@example.org\"]\n"
+        "[[mail]]\nserver = \"smtp://localhost:{}\"\nfrom = \"twinsite@example.org\"\n\
+         to = [\"ada@example.org\", \"bob@example.org\"]\nuser = \"ada\"\npassword_file = \"{}\"\n",
+        address.port(),
+        password.path().display()
     );
     let config: NotifyConfig = toml::from_str(&text).unwrap();
     NotificationTarget::all(&config)[0].deliver(&message()).await.unwrap();
     let transcript = receiver.recv_timeout(SOON).unwrap();
     let readers = ["RCPT TO:<ada@example.org>", "RCPT TO:<bob@example.org>"];
-    for line in readers.into_iter().chain(["From: twinsite@example.org", "Subject: "]) {
+    let login = ["EHLO wit-1.example.org\r\n", "AUTH PLAIN AGFkYQB0d28gd29yZHM=\r\n"];
+    let headers =
+        ["From: twinsite@example.org", "Subject: ", "Message-ID: <", ".wit-1.meet@example.org>\r\n"];
+    for line in readers.into_iter().chain(login).chain(headers) {
         assert!(transcript.contains(line), "{line}: {transcript}");
     }
 }
