@@ -678,6 +678,35 @@ pub struct EndDrillResponse {
     #[prost(message, optional, tag = "1")]
     pub refused: ::core::option::Option<DrillRefused>,
 }
+/// An alarm that a recipient of notifications may still take to be active.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenAlarm {
+    /// The key of the problem.
+    #[prost(string, tag = "1")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The alarm's title in the last message.
+    #[prost(string, tag = "3")]
+    pub title: ::prost::alloc::string::String,
+    /// Whether the message about its end is on its way.
+    #[prost(bool, tag = "4")]
+    pub is_ending: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExchangeAlarmsRequest {
+    /// The term in which the called node must lead.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// Empty after the first response in this term.
+    #[prost(message, repeated, tag = "2")]
+    pub alarms: ::prost::alloc::vec::Vec<OpenAlarm>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExchangeAlarmsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub alarms: ::prost::alloc::vec::Vec<OpenAlarm>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PingRequest {
     /// Up to 64 KiB that the response echoes, to test large messages.
@@ -1400,6 +1429,33 @@ pub mod node_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Hands the open alarms of earlier leaders to the leader, and returns its own.
+        pub async fn exchange_alarms(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExchangeAlarmsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExchangeAlarmsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.internal.v1.NodeService/ExchangeAlarms",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("twinsite.internal.v1.NodeService", "ExchangeAlarms"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Checks both nodes and the network path between them.
         pub async fn ping(
             &mut self,
@@ -1546,6 +1602,14 @@ pub mod node_service_server {
             request: tonic::Request<super::GetCertificateStatusRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetCertificateStatusResponse>,
+            tonic::Status,
+        >;
+        /// Hands the open alarms of earlier leaders to the leader, and returns its own.
+        async fn exchange_alarms(
+            &self,
+            request: tonic::Request<super::ExchangeAlarmsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExchangeAlarmsResponse>,
             tonic::Status,
         >;
         /// Checks both nodes and the network path between them.
@@ -2335,6 +2399,51 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetCertificateStatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.internal.v1.NodeService/ExchangeAlarms" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExchangeAlarmsSvc<T: NodeService>(pub Arc<T>);
+                    impl<
+                        T: NodeService,
+                    > tonic::server::UnaryService<super::ExchangeAlarmsRequest>
+                    for ExchangeAlarmsSvc<T> {
+                        type Response = super::ExchangeAlarmsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExchangeAlarmsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as NodeService>::exchange_alarms(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExchangeAlarmsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

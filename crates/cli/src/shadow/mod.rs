@@ -55,7 +55,7 @@ pub(crate) async fn run(
         let Some(seen) = address_listeners.snapshot() else { continue };
         story.print_observation(&seen)?;
         for event in shadow_cluster.step(now, TokioRuntime::wall_now(), &seen) {
-            story.print_prediction(now, &event, shadow_cluster.state())?;
+            story.print_prediction(&event, shadow_cluster.state())?;
         }
         let sees = shadow_cluster.reaches_quorum();
         if let Some(change) = blind.observe(now, sees) {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use twinsite_agents::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::Notice;
-use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, NodeId, OperationKind, State};
-use twinsite_node::tasks::notification_history::{self, NotificationHistory};
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, OperationKind, State};
+use twinsite_node::tasks::notification_text;
 
 /// Real and predicted downtime of one address.
 #[derive(Debug, Default)]
@@ -28,7 +28,6 @@ pub(super) struct ShadowReporter {
     names: BTreeMap<NodeId, String>,
     addresses: BTreeMap<FloatingIpName, String>,
     instances: usize,
-    notification_history: NotificationHistory,
     before: ProbeSnapshot,
 }
 
@@ -50,7 +49,6 @@ impl ShadowReporter {
             names: spec.nodes.iter().map(|node| (node.id, node.name.to_string())).collect(),
             addresses: addresses.collect(),
             instances: spec.upstreams.len(),
-            notification_history: NotificationHistory::default(),
             before: ProbeSnapshot {
                 hosts: spec.nodes.iter().map(|node| node.id).collect(),
                 ..ProbeSnapshot::default()
@@ -162,37 +160,30 @@ impl ShadowReporter {
     }
 
     /// Prints a notification that the cluster would send.
-    pub(super) fn print_prediction(
-        &mut self,
-        now: BootTime,
-        event: &ShadowEvent,
-        state: &State,
-    ) -> Result<(), CliError> {
+    pub(super) fn print_prediction(&self, event: &ShadowEvent, state: &State) -> Result<(), CliError> {
         let names = self.names.clone();
         let name = |node| names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"));
         let line = match event {
             ShadowEvent::Notice(notice @ Notice::Decided(decision)) => {
                 let evidence = decision.evidence.join("; ");
-                let notification = self.notification_history.notice(now, notice, &name);
+                let notification = notification_text::of_notice(notice, &name);
                 notification
                     .map(|notification| (notification.about, format!("{} ({evidence})", notification.title)))
             }
-            ShadowEvent::Notice(notice) => self
-                .notification_history
-                .notice(now, notice, &name)
+            ShadowEvent::Notice(notice) => notification_text::of_notice(notice, &name)
                 .map(|notification| (notification.about, notification.title)),
             ShadowEvent::Ended { ip, operation, outcome } => {
                 let ended = state.history.iter().rev().find(|known| known.id == *operation);
                 ended.and_then(|ended| match ended.kind {
                     OperationKind::Placement => {
-                        Some(("placed", format!("{ip} would be at {}", name(ended.target))))
+                        Some(("placed".to_owned(), format!("{ip} would be at {}", name(ended.target))))
                     }
-                    _ => notification_history::ended(ip, ended, *outcome, &name)
+                    _ => notification_text::ended(ip, ended, *outcome, &name)
                         .map(|notification| (notification.about, notification.title)),
                 })
             }
         };
-        line.map_or(Ok(()), |(about, text)| self.print_line(Column::Would, about, &text))
+        line.map_or(Ok(()), |(about, text)| self.print_line(Column::Would, &about, &text))
     }
 
     /// Prints the comparison of real and predicted downtime.

@@ -1,5 +1,6 @@
 //! Messages between nodes outside the consensus: observations, renewals, releases and room placements.
 
+mod alarms;
 mod certificates;
 mod client;
 mod drill_wire;
@@ -14,6 +15,7 @@ mod server;
 pub(crate) mod tests;
 mod wire;
 
+pub use alarms::OpenAlarm;
 pub use certificates::{CertificateDeps, CertificateStatus, on_store};
 pub use client::{PeerClient, PeerError, PingResult};
 pub use drill_wire::{DrillStartRequest, EndedDrill};

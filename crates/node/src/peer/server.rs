@@ -2,8 +2,8 @@
 
 use super::pb::{self, node_service_server::NodeService, node_service_server::NodeServiceServer};
 use super::report_wire;
-use super::{CertificateDeps, PeerClient, REMOVED, drill_wire, wire};
-use crate::tasks::{DrillCoordinator, Raft};
+use super::{CertificateDeps, PeerClient, REMOVED, alarms, drill_wire, wire};
+use crate::tasks::{DrillCoordinator, Raft, SharedAlarmTracker};
 use tonic::{Request, Response, Status};
 use twinsite_agents::{Connections, NodeRuntime, PeerRequestHandler, SyncError};
 use twinsite_consensus::grpc::PeerIdentityCache;
@@ -34,6 +34,8 @@ pub struct PeerServerDeps {
     pub certificates: CertificateDeps,
     /// Starts and ends drills while this node leads.
     pub drills: DrillCoordinator,
+    /// The last notifications about alarms.
+    pub alarm_tracker: SharedAlarmTracker,
 }
 
 /// Creates the service for the peer server.
@@ -309,6 +311,14 @@ impl NodeService for NodePeerService {
         self.check(&request, request.get_ref().runner)?;
         let ended = self.local.drills.end(drill_wire::drill_ended(request.into_inner())?).await;
         Ok(Response::new(pb::EndDrillResponse { refused: drill_wire::refused_to_pb(ended)? }))
+    }
+
+    async fn exchange_alarms(
+        &self,
+        request: Request<pb::ExchangeAlarmsRequest>,
+    ) -> Result<Response<pb::ExchangeAlarmsResponse>, Status> {
+        self.caller(&request)?;
+        alarms::exchange(&self.local.alarm_tracker, request.into_inner()).map(Response::new)
     }
 
     async fn ping(&self, request: Request<pb::PingRequest>) -> Result<Response<pb::PingResponse>, Status> {

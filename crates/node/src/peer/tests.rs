@@ -132,6 +132,8 @@ impl PeerServerFixture {
             Arc::new(StubCluster(raft.clone())),
             view.subscribe(),
         );
+        let alarm_tracker = crate::tasks::SharedAlarmTracker::default();
+        alarm_tracker.lock().set_term(Some(7), twinsite_model::BootTime::default());
         let cluster = spec.cluster.clone();
         let (connections, data) = (Connections::default(), tempfile::tempdir().unwrap());
         let server = Server::builder().tls_config(authority.node(&spec, me).server()).unwrap().add_service(
@@ -146,6 +148,7 @@ impl PeerServerFixture {
                     ..Default::default()
                 },
                 connections: connections.clone(),
+                alarm_tracker: alarm_tracker.clone(),
             }),
         );
         let incoming = TcpIncoming::from(listener);
@@ -180,6 +183,20 @@ impl PeerServerFixture {
 
 fn is_refused(result: &Result<impl Sized, PeerError>, why: &str) -> bool {
     matches!(result, Err(PeerError::Refused { why: reason, .. }) if reason.contains(why))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_passes_open_alarms_between_members() {
+    let served = PeerServerFixture::start().await;
+    let (subject, name, title) = ("subject".to_owned(), "name".to_owned(), "title".to_owned());
+    let open = vec![super::OpenAlarm { subject, name, title, is_ending: false }];
+    let exchange = async |caller, term, alarms| {
+        served.peers_of(caller).exchange_alarms(served.id(0), term, alarms, TIMEOUT).await
+    };
+    assert!(is_refused(&exchange(NodeId(99), 7, open.clone()).await, "not in the specification"));
+    assert!(is_refused(&exchange(served.id(1), 6, open.clone()).await, "in that term"));
+    exchange(served.id(1), 7, open.clone()).await.unwrap();
+    assert_eq!(exchange(served.id(2), 7, Vec::new()).await, Ok(open));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

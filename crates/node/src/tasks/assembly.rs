@@ -127,15 +127,7 @@ pub(super) async fn run_until_stopped(
     tasks.spawn(
         supervisor.permanent("the task for the restart of meeting instances", restarting.run(stop.clone())),
     );
-    notifications::start(
-        &loaded.node.notify,
-        shared.name.clone(),
-        &shared.raft,
-        &shared.quorum,
-        shared.controller_task.notices(),
-        &mut tasks,
-        &stop,
-    );
+    notifications::start(&loaded.node.notify, &shared, &mut tasks, &stop);
     let reporter = Reporter {
         me: shared.me,
         raft: shared.raft.clone(),

@@ -92,7 +92,7 @@ mod voters;
 
 pub use drill_coordinator::DrillCoordinator;
 pub use floating_ip_deps::may_hold;
-pub use notifications::{notification_history, test_message};
+pub use notifications::{SharedAlarmTracker, notification_text, test_message};
 pub use peer_diagnosis::{another_disk, refused};
 pub use preflight::taken_ports;
 pub use provider_clients::{ProviderClients, ProviderSetupError};

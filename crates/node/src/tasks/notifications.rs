@@ -1,47 +1,56 @@
 //! The leader sends notifications (`[notify]` in `node.toml`), and heartbeats to an external monitor.
 
-pub mod notification_history;
+mod alarm_tracker;
+pub mod notification_text;
+
+pub use alarm_tracker::SharedAlarmTracker;
 
 use super::Raft;
 use super::api_convert::node_name;
+use super::shared::NodeShared;
 use futures_util::FutureExt;
-use notification_history::NotificationHistory;
+use futures_util::future::join;
+use notification_text::Notification;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::{NodeRuntime, QuorumWatch, timing};
 use twinsite_consensus::TokioRuntime;
-use twinsite_controller::Notice;
+use twinsite_controller::{Alarm, Controller, Notice};
 use twinsite_model::{ClusterName, Event, NodeName, State};
 use twinsite_notify::{
     HeartbeatConfig, Message, NotificationDispatcher, NotificationTarget, NotificationUrgency, NotifyConfig,
     send_heartbeat,
 };
 
+/// Interval at which the leader compares alarms with messages, and at which followers copy the open alarms.
+const ALARM_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for copying the open alarms.
+const COPY_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Starts the notifier and the heartbeat, each only if it is configured.
 pub(super) fn start(
     config: &NotifyConfig,
-    me: NodeName,
-    raft: &Raft,
-    quorum: &QuorumWatch,
-    notices: broadcast::Receiver<Notice>,
+    shared: &Arc<NodeShared>,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
 ) {
     let dispatcher = NotificationDispatcher::start(NotificationTarget::all(config), tasks, stop);
     if !dispatcher.is_idle() {
-        let teller = Notifier {
-            me,
-            raft: raft.clone(),
-            dispatcher,
-            notification_history: NotificationHistory::default(),
+        let notices = shared.controller_task.notices();
+        let notifier = Notifier { shared: Arc::clone(shared), dispatcher };
+        let running = async move {
+            join(notifier.run(notices), notifier.copy_open_alarms()).await;
         };
-        tasks.spawn(teller.run(notices, stop.clone()).boxed());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(running).map(drop).boxed());
     }
     if let Some(heartbeat) = config.heartbeat.clone() {
-        tasks.spawn(send_heartbeats(heartbeat, raft.clone(), quorum.clone(), stop.clone()).boxed());
+        tasks.spawn(
+            send_heartbeats(heartbeat, shared.raft.clone(), shared.quorum.clone(), stop.clone()).boxed(),
+        );
     }
 }
 
@@ -59,68 +68,115 @@ pub fn test_message(cluster: ClusterName, me: NodeName) -> Message {
 }
 
 struct Notifier {
-    me: NodeName,
-    raft: Raft,
+    shared: Arc<NodeShared>,
     dispatcher: NotificationDispatcher,
-    notification_history: NotificationHistory,
 }
 
 impl Notifier {
-    async fn run(mut self, mut notices: broadcast::Receiver<Notice>, stop: CancellationToken) {
-        let (_, mut changes) = self.raft.subscribe();
+    async fn run(&self, mut notices: broadcast::Receiver<Notice>) {
+        let raft = &self.shared.raft;
+        let (_, mut changes) = raft.subscribe();
+        let mut ticks = interval(ALARM_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Alarms since the last comparison, which may already have cleared.
+        let mut raised = Vec::new();
         loop {
             tokio::select! {
                 biased;
-                () = stop.cancelled() => return,
+                _ = ticks.tick() => self.compare_alarms(std::mem::take(&mut raised)).await,
                 notice = notices.recv() => match notice {
+                    Ok(Notice::AlarmRaised(alarm)) => raised.push(alarm),
+                    Ok(Notice::AlarmCleared(_)) => {}
                     Ok(notice) => self.notice(&notice),
-                    Err(RecvError::Lagged(_)) => {}
+                    Err(RecvError::Lagged(missed)) => tracing::warn!(missed, "notifier missed notices of the controller"),
                     Err(RecvError::Closed) => return,
                 },
                 change = changes.next() => match change {
                     // Every node sees the same changes, so only the leader notifies.
-                    Ok(change) if self.raft.status().borrow().is_leader => {
+                    Ok(change) if raft.status().borrow().is_leader => {
                         change.events.iter().for_each(|event| self.event(event, &change.state));
                     }
                     Ok(_) => {}
-                    Err(_) => changes = self.raft.subscribe().1,
+                    Err(_) => changes = raft.subscribe().1,
                 },
             }
         }
     }
 
-    fn notice(&mut self, notice: &Notice) {
-        let state = self.raft.state();
-        let notification = self
-            .notification_history
-            .notice(TokioRuntime::boot_now(), notice, &|node| node_name(&state, node));
-        self.send(&state, notification);
+    /// Sends the messages that make the last message about each alarm true.
+    async fn compare_alarms(&self, raised: Vec<Alarm>) {
+        let NodeShared { raft, controller_task, quorum, alarm_tracker, .. } = &*self.shared;
+        let read = |controller: &Controller| (controller.term(), controller.alarms());
+        let Ok((term, active)) = controller_task.inspect(read).await else { return };
+        let (state, timing, now) = (raft.state(), timing(raft), TokioRuntime::boot_now());
+        let name = |node| node_name(&state, node);
+        let word = |alarm| (notification_text::subject(alarm), notification_text::raised(alarm, &name));
+        let active = raised.iter().chain(&active).map(word).collect();
+        let has_quorum = quorum.is_known::<TokioRuntime>(&timing);
+        let mut tracker = alarm_tracker.lock();
+        if tracker.set_term(term, now) {
+            self.dispatcher.withdraw_alarms();
+        }
+        for (subject, notification) in tracker.compare(&active, has_quorum, timing.lease, now) {
+            if let Some(message) = self.message(&state, notification) {
+                self.dispatcher.send_alarm(&subject, &message);
+            }
+        }
+        tracker.confirm_deliveries(|subject| self.dispatcher.is_waiting(subject));
     }
 
-    fn event(&mut self, event: &Event, state: &Arc<State>) {
+    /// Exchanges the open alarms with the leader while this node follows. Never returns.
+    async fn copy_open_alarms(&self) {
+        let NodeShared { me, raft, peers, alarm_tracker, .. } = &*self.shared;
+        let status = raft.status();
+        loop {
+            sleep(ALARM_INTERVAL).await;
+            let (leader, term) = {
+                let status = status.borrow();
+                (status.leader, status.term)
+            };
+            let Some(leader) = leader.filter(|leader| leader != me) else { continue };
+            let Some(handover) = alarm_tracker.lock().handover(term) else { continue };
+            // A leader without targets, or of an older version, refuses. The copy then waits for a later leader.
+            if let Ok(open) = peers.exchange_alarms(leader, term, handover, COPY_TIMEOUT).await {
+                alarm_tracker.lock().store_copy(term, open);
+            }
+        }
+    }
+
+    fn notice(&self, notice: &Notice) {
+        let state = self.shared.raft.state();
+        self.send(&state, notification_text::of_notice(notice, &|node| node_name(&state, node)));
+    }
+
+    fn event(&self, event: &Event, state: &Arc<State>) {
         let Event::OperationEnded { ip, operation, outcome } = event else { return };
         let Some(ended) = state.history.iter().rev().find(|known| known.id == *operation) else { return };
-        let notification = notification_history::ended(ip, ended, *outcome, &|node| node_name(state, node));
-        self.send(state, notification);
+        self.send(state, notification_text::ended(ip, ended, *outcome, &|node| node_name(state, node)));
     }
 
-    fn send(&self, state: &State, notification: Option<notification_history::Notification>) {
-        let (Some(notification), Some(spec)) = (notification, &state.spec) else { return };
-        self.dispatcher.send(&Message {
+    fn send(&self, state: &State, notification: Option<Notification>) {
+        if let Some(message) = notification.and_then(|notification| self.message(state, notification)) {
+            self.dispatcher.send(&message);
+        }
+    }
+
+    fn message(&self, state: &State, notification: Notification) -> Option<Message> {
+        Some(Message {
             version: Message::VERSION,
-            cluster: spec.cluster.clone(),
-            node: self.me.clone(),
+            cluster: state.spec.as_ref()?.cluster.clone(),
+            node: self.shared.name.clone(),
             urgency: notification.urgency,
-            about: notification.about.to_owned(),
+            about: notification.about,
             title: notification.title,
             text: notification.text,
-        });
+        })
     }
 }
 
 /// Sends heartbeats while this node leads a quorum. Without such a leader they stop, which alerts the monitor.
 async fn send_heartbeats(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatch, stop: CancellationToken) {
-    let mut beats = tokio::time::interval(config.every.0.max(Duration::from_secs(1)));
+    let mut beats = interval(config.every.0.max(Duration::from_secs(1)));
     let mut was_heard = true;
     while stop.run_until_cancelled(beats.tick()).await.is_some() {
         let leads = raft.status().borrow().is_leader;

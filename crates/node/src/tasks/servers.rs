@@ -95,6 +95,7 @@ pub(super) fn start(
         proxy: shared.proxy.clone(),
         connections: shared.connections.clone(),
         certificates: shared.certificate_deps(),
+        alarm_tracker: shared.alarm_tracker.clone(),
         drills: DrillCoordinator::new(shared.me, shared.controller_task.clone(), shared.raft.clone()),
     };
     let callers = CallerAuthoriser::new(cluster.clone(), shared.raft.clone());

@@ -3,6 +3,7 @@
 use super::Raft;
 use super::faults::Faults;
 use super::guardian_handle::GuardianHandle;
+use super::notifications::SharedAlarmTracker;
 use super::provider_clients::ProviderClients;
 use super::redis::HostRedisStatus;
 use crate::peer::CertificateDeps;
@@ -61,6 +62,8 @@ pub(super) struct NodeShared {
     pub redis: HostRedisStatus,
     /// The other nodes that answer this one.
     pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
+    /// The last notifications about alarms.
+    pub alarm_tracker: SharedAlarmTracker,
     /// Whether a quorum is known to exist.
     pub quorum: QuorumWatch,
     /// Supervises the tasks.

@@ -1,0 +1,260 @@
+//! Keeps the last message about each alarm true.
+//!
+//! The leader compares the active alarms with its last message about each. Followers keep a copy of the alarms whose
+//! end is not reported yet, and hand that copy to each new leader. A former leader hands over its own list.
+
+#[cfg(test)]
+mod tests;
+
+use super::notification_text::{Notification, cleared};
+use crate::peer::OpenAlarm;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use twinsite_model::BootTime;
+
+/// Minimum time that an alarm must be absent before its end is reported. When the details of an alarm change, the
+/// controller clears it, and raises it again two leases later.
+const ABSENCE_MIN: Duration = Duration::from_secs(15);
+/// Factor on that time for an alarm of an earlier leader. A new leader needs time to collect its evidence.
+const NEW_LEADER_FACTOR: u32 = 3;
+/// Minimum interval between messages that only update the details of an alarm.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(45);
+/// An alarm flaps if the same title is due for the third time within this window.
+const FLAPPING_WINDOW: Duration = Duration::from_hours(1);
+/// Time without a change after which an alarm no longer flaps.
+const STEADY_AFTER: Duration = Duration::from_mins(15);
+/// Number of sent titles that are kept for each alarm.
+const TITLES_MAX: usize = 16;
+
+/// The tracker of a node, shared by its notifier and its peer server.
+#[derive(Debug, Clone, Default)]
+pub struct SharedAlarmTracker(Arc<Mutex<AlarmTracker>>);
+
+impl SharedAlarmTracker {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, AlarmTracker> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The messages that recipients have got about alarms, as far as this node knows.
+#[derive(Debug, Default)]
+pub(crate) struct AlarmTracker {
+    /// The term in which this node leads, and its start.
+    leading: Option<(u64, BootTime)>,
+    /// The leader's record for each subject.
+    records: BTreeMap<String, AlarmRecord>,
+    /// A follower's copy of the open alarms.
+    copy: Vec<OpenAlarm>,
+    /// The term whose leader has sent the copy.
+    copy_term: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LastMessage {
+    /// Another leader may have sent it.
+    Unknown,
+    Raised,
+    Flapping,
+    Over {
+        is_delivered: bool,
+    },
+}
+
+#[derive(Debug)]
+struct AlarmRecord {
+    name: String,
+    /// The alarm's title in the last message.
+    title: String,
+    last: LastMessage,
+    /// Times and titles of the recent messages that raised the alarm.
+    sent: VecDeque<(BootTime, String)>,
+    /// The title at the last comparison; `None` if the alarm was absent.
+    observed: Option<String>,
+    /// Time at which `observed` last changed.
+    changed: BootTime,
+    /// Number of changes since the last message.
+    changes: u32,
+}
+
+impl AlarmTracker {
+    /// Sets the term in which this node leads. Returns whether it has changed.
+    pub(crate) fn set_term(&mut self, term: Option<u64>, now: BootTime) -> bool {
+        if self.term() == term {
+            return false;
+        }
+        if self.leading.is_some() {
+            self.copy = self.open_alarms();
+            self.records.clear();
+        }
+        (self.leading, self.copy_term) = (term.map(|term| (term, now)), None);
+        if let Some(term) = term {
+            let copy = std::mem::take(&mut self.copy);
+            self.exchange(term, copy);
+        }
+        true
+    }
+
+    fn term(&self) -> Option<u64> {
+        self.leading.map(|(term, _)| term)
+    }
+
+    /// Compares the active alarms, by subject, with the last messages. Returns the messages to send.
+    ///
+    /// Without a quorum no end is reported, because a successor may know better.
+    pub(super) fn compare(
+        &mut self,
+        active: &BTreeMap<String, Notification>,
+        has_quorum: bool,
+        lease: Duration,
+        now: BootTime,
+    ) -> Vec<(String, Notification)> {
+        let Some((_, elected)) = self.leading else { return Vec::new() };
+        for (subject, alarm) in active {
+            self.records
+                .entry(subject.clone())
+                .or_insert_with(|| AlarmRecord::new(&alarm.about, &alarm.title, now));
+        }
+        let absence = ABSENCE_MIN.max(3 * lease);
+        let mut messages = Vec::new();
+        for (subject, record) in &mut self.records {
+            let alarm = active.get(subject);
+            record.observe(alarm.map(|alarm| &alarm.title), now);
+            let is_too_early =
+                record.last == LastMessage::Unknown && now < elected + NEW_LEADER_FACTOR * absence;
+            let message = match alarm {
+                Some(alarm) => record.while_active(alarm, now),
+                None if !has_quorum || is_too_early => None,
+                None => record.while_absent(absence, now),
+            };
+            messages.extend(message.map(|message| (subject.clone(), message)));
+        }
+        self.records.retain(|_, record| record.is_open() || now < record.changed + FLAPPING_WINDOW);
+        messages
+    }
+
+    /// Closes the alarms whose end has reached every target.
+    pub(super) fn confirm_deliveries(&mut self, is_waiting: impl Fn(&str) -> bool) {
+        for (subject, record) in &mut self.records {
+            if let LastMessage::Over { is_delivered } = &mut record.last {
+                *is_delivered = !is_waiting(subject);
+            }
+        }
+    }
+
+    /// Returns the alarms to hand to the leader of this term; `None` until the end of this node's own term is set.
+    pub(super) fn handover(&self, term: u64) -> Option<Vec<OpenAlarm>> {
+        let is_known = self.copy_term == Some(term);
+        self.leading.is_none().then(|| if is_known { Vec::new() } else { self.copy.clone() })
+    }
+
+    /// Takes over a follower's alarms, and returns all open ones. `None` unless this node leads in `term`.
+    pub(crate) fn exchange(&mut self, term: u64, handover: Vec<OpenAlarm>) -> Option<Vec<OpenAlarm>> {
+        let (_, elected) = self.leading.filter(|(own, _)| *own == term)?;
+        for alarm in handover {
+            let record = self.records.entry(alarm.subject);
+            let record = record.or_insert_with(|| AlarmRecord::new(&alarm.name, &alarm.title, elected));
+            // An isolated leader's message may have arrived after this leader's.
+            if alarm.is_ending
+                || record.title != alarm.title
+                || matches!(record.last, LastMessage::Over { .. })
+            {
+                record.last = LastMessage::Unknown;
+            }
+        }
+        Some(self.open_alarms())
+    }
+
+    /// Stores the response of the leader of this term.
+    pub(super) fn store_copy(&mut self, term: u64, alarms: Vec<OpenAlarm>) {
+        if self.leading.is_none() {
+            (self.copy, self.copy_term) = (alarms, Some(term));
+        }
+    }
+
+    fn open_alarms(&self) -> Vec<OpenAlarm> {
+        let open = self.records.iter().filter(|(_, record)| record.is_open());
+        open.map(|(subject, record)| OpenAlarm {
+            subject: subject.clone(),
+            name: record.name.clone(),
+            title: record.title.clone(),
+            is_ending: matches!(record.last, LastMessage::Over { .. }),
+        })
+        .collect()
+    }
+}
+
+impl AlarmRecord {
+    fn new(name: &str, title: &str, now: BootTime) -> Self {
+        Self {
+            name: name.to_owned(),
+            title: title.to_owned(),
+            last: LastMessage::Unknown,
+            sent: VecDeque::new(),
+            observed: None,
+            changed: now,
+            changes: 0,
+        }
+    }
+
+    fn is_open(&self) -> bool {
+        self.last != LastMessage::Over { is_delivered: true }
+    }
+
+    fn observe(&mut self, title: Option<&String>, now: BootTime) {
+        if self.observed.as_ref() != title {
+            (self.observed, self.changed) = (title.cloned(), now);
+            self.changes = self.changes.saturating_add(1);
+        }
+    }
+
+    fn while_active(&mut self, alarm: &Notification, now: BootTime) -> Option<Notification> {
+        let earlier = || self.sent.iter().filter(|(_, title)| *title == alarm.title);
+        let may_update = self.sent.back().is_none_or(|(at, _)| now >= *at + UPDATE_INTERVAL);
+        let is_steady = now >= self.changed + STEADY_AFTER;
+        let flaps = earlier().filter(|(at, _)| now < *at + FLAPPING_WINDOW).count() >= 2;
+        let next = match self.last {
+            LastMessage::Unknown => LastMessage::Raised,
+            LastMessage::Flapping if is_steady => LastMessage::Raised,
+            LastMessage::Flapping if may_update && earlier().count() == 0 => LastMessage::Flapping,
+            LastMessage::Flapping => return None,
+            LastMessage::Raised if !may_update || self.title == alarm.title => return None,
+            LastMessage::Raised | LastMessage::Over { .. } if flaps => LastMessage::Flapping,
+            LastMessage::Raised | LastMessage::Over { .. } => LastMessage::Raised,
+        };
+        let mut message = alarm.clone();
+        if next == LastMessage::Flapping {
+            message.title = format!("Flapping: {}", alarm.title);
+            message.text += "\nThis alarm comes and goes. The next message follows when it has been steady for 15 minutes.";
+        } else if self.last == LastMessage::Flapping {
+            message.text += &self.flapping_summary();
+        }
+        if self.sent.len() == TITLES_MAX {
+            self.sent.pop_front();
+        }
+        self.sent.push_back((now, alarm.title.clone()));
+        (self.last, self.title, self.changes) = (next, alarm.title.clone(), 0);
+        Some(message)
+    }
+
+    fn while_absent(&mut self, absence: Duration, now: BootTime) -> Option<Notification> {
+        let wait = match self.last {
+            LastMessage::Over { .. } => return None,
+            LastMessage::Flapping => STEADY_AFTER,
+            LastMessage::Raised | LastMessage::Unknown => absence,
+        };
+        if now < self.changed + wait {
+            return None;
+        }
+        let mut message = cleared(&self.name, &self.title);
+        if self.last == LastMessage::Flapping {
+            message.text += &self.flapping_summary();
+        }
+        self.last = LastMessage::Over { is_delivered: false };
+        Some(message)
+    }
+
+    fn flapping_summary(&self) -> String {
+        format!("\nIt has been steady for 15 minutes. Changes since the last message: {}.", self.changes)
+    }
+}
