@@ -58,9 +58,9 @@ impl KeyRequest {
 }
 
 impl CertificateAuthority {
-    /// Creates a CA with a new key.
+    /// Creates a CA with a new P-384 key. That key lasts as long as the cluster, so it is stronger than the others.
     pub fn new(cluster: &ClusterName) -> Result<Self, IssuanceError> {
-        Self::self_signed(cluster, new_key()?)
+        Self::self_signed(cluster, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384)?)
     }
 
     fn self_signed(cluster: &ClusterName, key: KeyPair) -> Result<Self, IssuanceError> {
@@ -180,7 +180,7 @@ fn params_valid_for(days: u32) -> CertificateParams {
     params
 }
 
-/// Generates a P-256 key. rcgen's default, P-384, makes each handshake several times as expensive.
+/// Generates a P-256 key for a node, a person or a server. rcgen's default, P-384, makes each handshake several times as expensive.
 fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
@@ -208,10 +208,29 @@ mod tests {
     }
 
     #[test]
-    fn node_keys_are_p256() {
+    fn a_new_authority_has_a_p384_key_and_nodes_have_p256_keys() {
         let authority = CertificateAuthority::new(&"meet".parse().unwrap()).unwrap();
-        let key = KeyPair::from_pem(&authority.node(NodeId(1), &[]).unwrap().key).unwrap();
-        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        let algorithm = |pem: &str| KeyPair::from_pem(pem).unwrap().algorithm();
+        assert_eq!(algorithm(&authority.key_pem()), &rcgen::PKCS_ECDSA_P384_SHA384);
+        assert_eq!(algorithm(&authority.node(NodeId(1), &[]).unwrap().key), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
+
+    #[test]
+    fn a_stored_p256_authority_still_issues_signs_and_renews() {
+        let meet = ClusterName::new("meet").unwrap();
+        let former = CertificateAuthority::self_signed(&meet, new_key().unwrap()).unwrap();
+        let loaded = CertificateAuthority::from_pem(&meet, former.pem(), &former.key_pem()).unwrap();
+        let renewed = loaded.renewed().unwrap();
+        assert_eq!(renewed.key_pem(), former.key_pem());
+        for signing in [&loaded, &renewed] {
+            let request = KeyRequest::new().unwrap().request;
+            let joined = signing.sign(&request, &Principal::Node(NodeId(4)), &[]).unwrap();
+            for certificate in [joined, signing.node(NodeId(2), &[]).unwrap().certificate] {
+                for accepting in [&former, &renewed] {
+                    assert!(is_verified(accepting, &certificate, "meet.twinsite.internal"));
+                }
+            }
+        }
     }
 
     #[test]
