@@ -26,6 +26,11 @@ pub const CHAIN_BYTES_MAX: usize = 32 * 1024;
 /// Maximum stored length of an error, in characters.
 pub const ERROR_LENGTH_MAX: usize = 600;
 
+/// Returns an error in the form in which the state keeps it: one line of limited length.
+pub fn stored_error(error: &str) -> String {
+    twinsite_text::one_line(error).chars().take(ERROR_LENGTH_MAX).collect()
+}
+
 /// Identifier of a private key: the SHA-256 hash of its public key, in hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
@@ -68,6 +73,9 @@ pub struct AcmeState {
     pub accounts: BTreeMap<String, AcmeAccount>,
     /// The certificates. One that the specification no longer names stays until it expires.
     pub certificates: BTreeMap<HostNames, Arc<ManagedCertificate>>,
+    /// The reason for which the last check of an authority and its account failed, by directory URL.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub authority_errors: BTreeMap<String, String>,
 }
 
 impl AcmeState {
@@ -244,5 +252,14 @@ pub enum AcmeCommand {
         hosts: HostNames,
         /// The certificate.
         certificate: Arc<IssuedCertificate>,
+    },
+    /// Records the result of a check of an authority and its account.
+    SetAuthorityError {
+        /// The proposer, which must be the issuer.
+        issuer: NodeId,
+        /// Directory URL of the authority.
+        authority: String,
+        /// The error, with its remedy; `None` if the check passed.
+        error: Option<String>,
     },
 }

@@ -387,7 +387,7 @@ impl Command {
             Self::BeginDrill { .. } | Self::StopDrill { .. } | Self::EndDrill { .. } => Format::DRILLS,
             Self::RotateTicketKey { .. } => Format::EDGE,
             Self::Redis(_) => Format::REDIS,
-            Self::CorrectClock { .. } => Format::FOUNDING,
+            Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => Format::FOUNDING,
             Self::Acme(_) | Self::SetUpstreamAddresses { .. } => Format::WEB,
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
             Self::WithdrawCertificate { .. } => Format::AVAILABILITY,

@@ -1,7 +1,7 @@
 //! The schedule of orders: their time, authority, challenge type and node. It depends only on the replicated
 //! state, so delays and rate limits hold across failovers and restarts.
 
-use super::{AcmeState, ERROR_LENGTH_MAX, HostNames, IssuedCertificate, ManagedCertificate, OrderFailure};
+use super::{AcmeState, HostNames, IssuedCertificate, ManagedCertificate, OrderFailure, stored_error};
 use crate::ids::NodeId;
 use crate::spec::{AcmeSpec, AuthoritySpec, ChallengeKind};
 use crate::time::WallTime;
@@ -113,7 +113,7 @@ impl ManagedCertificate {
         let before = self.failure.as_ref().map_or(0, |failure| failure.count);
         self.failure = Some(OrderFailure {
             count: before.saturating_add(1),
-            error: twinsite_text::one_line(error).chars().take(ERROR_LENGTH_MAX).collect(),
+            error: stored_error(error),
             at: now,
             retry_at: now.plus(acme.retry_delay.0.saturating_mul(1 << before.min(DOUBLINGS_MAX))),
             node,

@@ -5,7 +5,7 @@ use super::{Effect, HandlerResult};
 use crate::acme::{AcmeCommand, HostNames, ManagedCertificate};
 use crate::event::Event;
 use crate::ids::{NodeId, Revision};
-use crate::spec::ClusterSpec;
+use crate::spec::{AcmeSpec, ClusterSpec};
 use crate::state::State;
 use std::sync::Arc;
 
@@ -32,6 +32,16 @@ impl State {
                     Some(account) => self.acme.accounts.insert(authority.clone(), account.clone()),
                     None => self.acme.accounts.remove(authority),
                 };
+            }
+            AcmeCommand::SetAuthorityError { issuer, authority, error } => {
+                self.check_issuer(*issuer)?;
+                let former = match error {
+                    Some(error) => self.acme.authority_errors.insert(authority.clone(), error.clone()),
+                    None => self.acme.authority_errors.remove(authority),
+                };
+                if former == *error {
+                    return UNCHANGED;
+                }
             }
             AcmeCommand::Update { issuer, hosts, record } => {
                 self.check_issuer(*issuer)?;
@@ -115,6 +125,8 @@ impl State {
             }
             wanted.contains(hosts) || record.is_available(now)
         });
+        let authorities = spec.acme.as_ref().map(AcmeSpec::authorities).unwrap_or_default();
+        self.acme.authority_errors.retain(|url, _| authorities.iter().any(|it| it.directory == *url));
         self.acme.issuer =
             self.acme.issuer.filter(|issuer| spec.acme.is_some() && spec.node(*issuer).is_some());
     }

@@ -106,6 +106,14 @@ pub(super) fn acme_commands() -> Vec<(&'static str, Command)> {
         ("update-certificate", AcmeCommand::Update { issuer, hosts: hosts(), record: record() }),
         ("renew-certificate", AcmeCommand::Renew { certificates: [hosts()].into() }),
         ("import-certificate", AcmeCommand::Import { hosts: hosts(), certificate }),
+        (
+            "set-authority-error",
+            AcmeCommand::SetAuthorityError {
+                issuer,
+                authority: AUTHORITY.to_owned(),
+                error: Some("timeout".to_owned()),
+            },
+        ),
     ];
     let others = [
         ("apply-spec-acme", Command::ApplySpec { spec: Arc::new(spec_with_acme()) }),
@@ -121,6 +129,7 @@ pub(crate) fn state_with_acme() -> State {
         issuer: Some(NodeId(1)),
         accounts: BTreeMap::from([(AUTHORITY.to_owned(), account())]),
         certificates: BTreeMap::from([(hosts(), record())]),
+        authority_errors: BTreeMap::new(),
     };
     let resolved = BTreeMap::from([(spec().upstreams[0].name.clone(), addresses())]);
     let mut state = State { format: Format::WEB, acme, resolved, ..state_with_redis() };

@@ -22,7 +22,7 @@ pub struct AcmeSpec {
     pub directory: String,
     /// Whether you accept the terms of service of the authority, and of its fallback. It must be true.
     pub accept_terms: bool,
-    /// Email addresses at which the authority can contact you. They are sent when the account is created.
+    /// Email addresses at which the authority can contact you. They are sent when the account is created. Let's Encrypt sends no expiry mail.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub contact: Vec<String>,
     /// Type of the private keys. A change applies from the next renewal on.
@@ -36,7 +36,7 @@ pub struct AcmeSpec {
     /// The DNS provider for `dns-01`. Its credentials or its program are in `node.toml`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dns: Option<DnsProviderKind>,
-    /// Time for a new DNS record to reach all name servers of its zone.
+    /// Minimum wait after a new DNS record. The issuer then waits up to five more minutes while a name server of the zone lacks the record.
     pub dns_delay: HumanDuration,
     /// Delay after the first failed order. It doubles with each further failure, up to 64 times this value.
     pub retry_delay: HumanDuration,

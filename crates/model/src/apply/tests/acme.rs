@@ -66,3 +66,27 @@ fn a_certificate_outlives_its_section_until_it_expires() {
     cluster.done(Command::ApplySpec { spec: Arc::new(samples::spec_with_edge()) });
     assert!(cluster.state.acme.certificates.is_empty());
 }
+
+#[test]
+fn an_authority_error_lasts_until_a_check_passes_or_the_authority_is_removed() {
+    let mut cluster = cluster();
+    let set = |issuer, error: Option<&str>| {
+        let (authority, error) = ("https://other.example/dir".to_owned(), error.map(str::to_owned));
+        Command::Acme(AcmeCommand::SetAuthorityError { issuer: NodeId(issuer), authority, error })
+    };
+    assert!(cluster.propose(set(1, Some("expired"))).result.is_err(), "earlier formats lack the command");
+    cluster.state.format = Format::FOUNDING;
+    cluster.refused(set(2, Some("expired")), &Refusal::NotIssuer(NodeId(2)));
+    cluster.done(set(1, Some("expired")));
+    cluster.unchanged(set(1, Some("expired")));
+    let stored = crate::encoding::decode_state(&crate::encoding::encode_state(&cluster.state)).unwrap();
+    assert_eq!(stored.acme.authority_errors["https://other.example/dir"], "expired");
+    cluster.done(set(1, None));
+    assert!(cluster.state.acme.authority_errors.is_empty());
+
+    cluster.done(set(1, Some("expired")));
+    let mut spec = samples::spec_with_acme();
+    spec.acme.as_mut().unwrap().fallback = None;
+    cluster.done(Command::ApplySpec { spec: Arc::new(spec) });
+    assert!(cluster.state.acme.authority_errors.is_empty());
+}

@@ -1,5 +1,7 @@
 //! The `[acme]` section.
 
+mod lets_encrypt;
+
 use super::{DAY, Findings, HOUR, MS, is_host_name};
 use crate::acme::{CERTIFICATES_MAX, HOSTS_MAX};
 use crate::spec::{AcmeSpec, ChallengeKind, ClusterSpec, is_public_host};
@@ -110,6 +112,7 @@ pub fn is_email_address(text: &str) -> bool {
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     let Some(acme) = &spec.acme else { return };
     let certificates = spec.acme_certificates();
+    lets_encrypt::warn(acme, &certificates, findings);
     if !spec.speaks_tls() {
         findings.add(
             "acme",
@@ -148,7 +151,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
 mod tests {
     use super::super::{check, warnings};
     use crate::samples;
-    use crate::spec::ClusterSpec;
+    use crate::spec::{ClusterSpec, LETS_ENCRYPT};
 
     fn spec(acme: &str, hosts: &[&str]) -> ClusterSpec {
         let mut spec = samples::spec_with_edge();
@@ -177,6 +180,42 @@ mod tests {
         );
         let listed = spec("certificate = [{ hosts = ['WWW.example.org', 'example.org'] }]", &hosts);
         assert_eq!(ordered(&listed), ["example.org,www.example.org"]);
+    }
+
+    #[test]
+    fn the_limits_of_lets_encrypt_cause_warnings_but_no_errors() {
+        let names = |count: usize, pattern: &str| -> Vec<_> {
+            (0..count).map(|number| pattern.replace('#', &number.to_string())).collect()
+        };
+        let listed = |count| format!("certificate = [{{ hosts = {:?} }}]", names(count, "n#.example.org"));
+        let overlap = "certificate = [{ hosts = ['*.example.org', 'A.example.org'] }]";
+        let fallback = format!("fallback = {{ directory = '{LETS_ENCRYPT}', profile = 'tlsserver' }}");
+        let other = "directory = 'https://ca.example/dir'";
+        let staging = "directory = 'https://acme-staging-v02.api.letsencrypt.org/directory'";
+        for (acme, hosts, expected) in [
+            (format!("profile = 'shortlived'\n{}", listed(26)), vec![], Some("at most 25")),
+            (format!("{other}\n{fallback}\n{}", listed(26)), vec![], Some("profile `tlsserver`")),
+            (format!("profile = 'shortlived'\n{}", listed(25)), vec![], None),
+            (format!("profile = 'classic'\n{}", listed(26)), vec![], None),
+            (format!("{other}\nprofile = 'shortlived'\n{}", listed(26)), vec![], None),
+            (overlap.to_owned(), vec![], Some("`a.example.org` beside `*.example.org`")),
+            (format!("{staging}\n{overlap}"), vec![], Some("beside")),
+            (overlap.replace("'A.", "'a.c.example.org', '*.b.example.org', '"), vec![], None),
+            (format!("{other}\n{overlap}"), vec![], None),
+            (String::new(), names(51, "n#.example.org"), Some("51 certificates for `example.org`")),
+            (String::new(), names(51, "n#.example.co.uk"), Some("for `example.co.uk`")),
+            (String::new(), names(50, "n#.example.org"), None),
+            (String::new(), names(51, "www.example#.co.uk"), None),
+            (staging.to_owned(), names(51, "n#.example.org"), None),
+        ] {
+            let hosts: Vec<_> = hosts.iter().map(String::as_str).collect();
+            let spec = spec(&format!("accept_terms = true\ndns = 'ovh'\n{acme}"), &hosts);
+            assert_eq!(check(&spec), [], "{acme}");
+            let mut found = warnings(&spec);
+            found.retain(|it| it.problem.contains("Let's Encrypt"));
+            assert_eq!(found.len(), usize::from(expected.is_some()), "{acme}: {found:?}");
+            assert!(expected.is_none_or(|text| found[0].problem.contains(text)), "{found:?}");
+        }
     }
 
     #[test]
