@@ -35,8 +35,8 @@ pub(super) fn start(shared: &Arc<NodeShared>, tasks: &mut JoinSet<()>, stop: &Ca
     }
 }
 
-/// Logs the events of automatic HTTPS, and updates its metrics.
-pub(super) fn report(state: &State, events: &[Event]) {
+/// Logs the events of automatic HTTPS.
+pub(super) fn report(events: &[Event]) {
     for event in events {
         match event {
             Event::CertificateIssued { hosts, serial, expires } => {
@@ -47,11 +47,6 @@ pub(super) fn report(state: &State, events: &[Event]) {
             }
             _ => {}
         }
-    }
-    for (hosts, record) in &state.acme.certificates {
-        let expires = record.current.as_ref().map_or(0, |current| current.expires.0 / 1_000);
-        metrics::gauge!("twinsite_acme_certificate_expires_seconds", "hosts" => hosts.to_string())
-            .set(expires as f64);
     }
 }
 

@@ -72,6 +72,12 @@ pub(super) fn text(shared: &NodeShared) -> String {
     for (upstream, status) in &statuses {
         page.line("twinsite_upstream_probe_healthy", &[("upstream", upstream)], status.healthy.into());
     }
+    page.begin("twinsite_acme_certificate_expires_seconds");
+    for hosts in state.spec.iter().flat_map(|spec| spec.acme_certificates()) {
+        let current = state.acme.certificates.get(&hosts).and_then(|record| record.current.as_ref());
+        let expires = current.map_or(0, |current| current.expires.0 / 1_000);
+        page.line("twinsite_acme_certificate_expires_seconds", &[("hosts", &hosts)], expires);
+    }
     redis(shared, &state, &mut page);
     page.0
 }

@@ -163,7 +163,7 @@ impl NodeHooks for NodeComponents {
             proxy.publish(state);
             self.shared.published.store(state.revision.0, Ordering::Release);
         }
-        super::acme::report(state, events);
+        super::acme::report(events);
         for event in events {
             match event {
                 Event::VerdictChanged { upstream, to: Verdict::Unhealthy, .. } => {
