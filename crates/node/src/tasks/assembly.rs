@@ -3,6 +3,7 @@
 use super::announcing::{AnnouncementHandle, ExternalProbeReceiver};
 use super::guardian_handle::GuardianTimeouts;
 use super::health_votes::VoteSource;
+use super::host_network::NetworkReconciler;
 use super::media::{MediaForwarder, RoomReconnector};
 use super::observe::ObservationSources;
 use super::paths::PathMonitor;
@@ -116,6 +117,8 @@ pub(super) async fn run_until_stopped(
     tasks.spawn(
         supervisor.permanent("the task that writes the rules for media", media.clone().run(stop.clone())),
     );
+    let network = NetworkReconciler::new(loaded.node.clone()).run(Arc::clone(&shared), stop.clone());
+    tasks.spawn(supervisor.permanent("the reconciler of this host's rules and routes", network));
     let restarting = InstanceRestarter::new(
         shared.me,
         shared.raft.clone(),

@@ -2,6 +2,7 @@
 
 use super::connections;
 use super::guardian_handle::GuardianHandle;
+use super::host_network::read_record;
 use super::shared::NodeShared;
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -93,8 +94,15 @@ fn admission(quorum: Quorum, policy: Option<OnQuorumUnknown>) -> Admission {
 
 /// Prepares this host for the addresses that it may hold, before the node votes. Leftovers of an earlier
 /// incarnation stop responding, and missing prerequisites show up now rather than during a failover.
+///
+/// The file of the specification may be outdated. So an address that the node's record lacks is left alone, because a
+/// provider or another program may use it by now.
 pub(super) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderError> {
-    for ip in loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip)) {
+    let record = read_record(&loaded.node.data);
+    let is_managed = |ip: &FloatingIpSpec| {
+        record.as_ref().is_none_or(|record| record.iter().any(|(_, address)| *address == ip.address))
+    };
+    for ip in loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip) && is_managed(ip)) {
         if let Some(interface) = loaded.node.interface(ip) {
             take_over(&ip.name, ip.address, &interface)?;
         }

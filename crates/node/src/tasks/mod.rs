@@ -10,6 +10,7 @@
 //! | `faults` | this node's lesser faults |
 //! | `traffic_faults`, `file_roots` | lesser faults: failing requests, used-up ports, unusable directories of static files |
 //! | `floating_ip_deps`, `guardian_handle` | dependencies for holding a floating IP; the connection to the guardian |
+//! | `host_network` | keeps the routes of `netlink` addresses; removes the rules of former ones |
 //! | `providers`, `provider_clients` | API clients for the providers of routed addresses, and their preflight checks |
 //! | `announcing`, `restarting` | delivers `announcedIp`; restarts instances that read it only at start-up |
 //! | `media` | forwards media to its instance; reconnects rooms when the announced address changes |
@@ -56,6 +57,7 @@ mod gauges;
 mod guardian_handle;
 mod headline;
 mod health_votes;
+mod host_network;
 mod incarnation;
 mod incoming;
 mod media;
