@@ -29,10 +29,26 @@ pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
             .warnings
             .push("data: `~` is not expanded, and becomes a folder name; write the full path".to_owned());
     }
+    let holds_on_interface = |ip| may_hold(loaded, ip) && loaded.node.interface(ip).is_some();
+    if loaded.spec.floating_ips.iter().any(holds_on_interface) {
+        found.warnings.extend(audit_warning(Path::new("/")));
+    }
     if loaded.node.cores == Some(0) {
         found.problems.push("cores: write at least 1, or omit the key to use all cores".to_owned());
     }
     found
+}
+
+/// The kernel writes an audit record for each refresh of the firewall, without any audit rule.
+fn audit_warning(root: &Path) -> Option<String> {
+    let rules = std::fs::read_to_string(root.join("etc/audit/audit.rules")).unwrap_or_default();
+    let excludes =
+        |line: &str| !line.starts_with('#') && line.contains("exclude") && line.contains("NETFILTER_CFG");
+    (root.join("run/auditd.pid").exists() && !rules.lines().any(excludes)).then(|| {
+        "auditd runs, and would log about 1 GB a day while this host holds a floating IP: unless you have done so, add \
+         `-a always,exclude -F msgtype=NETFILTER_CFG -F exe=/usr/bin/twinsite` to /etc/audit/rules.d, and run `augenrules --load`"
+            .to_owned()
+    })
 }
 
 /// Addresses at which the node itself listens, and ports of the floating IPs.
@@ -108,4 +124,28 @@ fn folders(loaded: &HostConfig, runner: &EffectiveUser) -> Vec<String> {
         Some(format!("access_log {why}"))
     });
     data.into_iter().chain(log).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn auditd_gets_a_warning_until_it_has_the_rule() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |file: &str, text: &str| {
+            let file = root.path().join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, text).unwrap();
+        };
+        assert_eq!(audit_warning(root.path()), None);
+        write("run/auditd.pid", "7");
+        let warning = audit_warning(root.path()).unwrap();
+        let rule = warning.split('`').nth(1).unwrap();
+        write("etc/audit/audit.rules", &format!("#{rule}"));
+        assert!(audit_warning(root.path()).is_some());
+        write("etc/audit/audit.rules", rule);
+        assert_eq!(audit_warning(root.path()), None);
+    }
 }

@@ -101,3 +101,14 @@ fn an_unknown_name_lists_the_known_ones() {
     let error = known.upstream("gra-1").err().unwrap().to_string();
     assert!(error.contains("no upstream `gra-1`") && error.contains("gra-meet-1"), "{error}");
 }
+
+#[test]
+fn a_firewall_names_its_include_line_and_the_redis_port() {
+    let mut known = known(false);
+    let node = known.spec.nodes[0].name.clone();
+    let address = "10.1.0.1:6380".parse().unwrap();
+    known.spec.redis.servers = vec![twinsite_model::spec::RedisServerSpec { node: node.clone(), address }];
+    let Fragment { path, text } = firewall::render(&known, &known.host(node.as_str()).unwrap()).unwrap();
+    assert!(text.contains(&format!("#   include \"{}\"\n", path.display())), "{text}");
+    assert!(text.contains("tcp dport 6380 accept"), "{text}");
+}
