@@ -5,6 +5,18 @@ use std::collections::BTreeMap;
 use twinsite_model::{Event, NodeId, State, event};
 use twinsite_text::one_line;
 
+impl v1::Severity {
+    /// Returns the name in output and metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Good => "good",
+            Self::Unspecified | Self::Unknown => "unknown",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
 /// Names and sites of the nodes, by id.
 #[derive(Debug, Clone, Default)]
 pub struct NodeNames(BTreeMap<NodeId, (String, String)>);

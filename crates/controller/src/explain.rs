@@ -8,7 +8,7 @@ use crate::placement::{self, BlockedMove, PlacementDecision, Preference};
 use crate::prediction;
 use crate::rules::{self, MoveUrgency};
 use crate::view::View;
-use crate::{alarms, journal, legs, provider_calls, site_health};
+use crate::{alarms, journal, legs, provider_calls, redis, site_health};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FailoverStats, FloatingIpName, NodeId, OperationKind, Owner, Reason};
 
@@ -133,6 +133,7 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
     }
     why.extend(provider_calls::no_caller_reason(view, ip));
     why.extend(lost_quorum(view, me, owner));
+    why.extend(owner.and_then(|owner| redis::obstacle_after_loss_of(view, owner)));
     let can_move = why.is_empty();
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
         // An unready node gets an address as a last resort, but that does not guarantee service.

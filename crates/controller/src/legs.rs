@@ -160,8 +160,7 @@ fn broken_path(
     seen: &FloatingIpView,
 ) -> Option<BrokenLeg> {
     let PathView::Broken { fault, why } = &seen.path else { return None };
-    // A closed network has no route, and a probe target can die. Neither proves anything without a difference.
-    if matches!(fault, PathFault::NoRoute | PathFault::TargetSilent) {
+    if !fault.is_certain() {
         let differs = others(view, ip, node).any(|other| has_good_path(view, ip, other));
         if !differs || reachability::is_reached_through_router(view, ip, node) {
             return None;

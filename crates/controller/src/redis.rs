@@ -7,7 +7,6 @@
 mod forecast;
 mod impairment;
 
-#[allow(unused_imports, reason = "the forecast of an address does not call it yet")]
 pub(crate) use forecast::obstacle_after_loss_of;
 
 use crate::next::NextAction;

@@ -98,12 +98,12 @@ impl StatusSnapshot {
         json!({
             "cluster": self.state.cluster,
             "headline": self.health.headline.as_ref().map(|headline| json!({
-                "severity": severity_name(headline.severity()),
+                "severity": headline.severity().name(),
                 "text": headline.text,
             })),
             "alarms": self.health.alarms.iter().map(|alarm| json!({
                 "name": alarm.name,
-                "severity": severity_name(alarm.severity()),
+                "severity": alarm.severity().name(),
                 "title": alarm.title,
             })).collect::<Vec<_>>(),
             "revision": self.answer.revision,
@@ -235,7 +235,7 @@ impl StatusSnapshot {
             self.state.cluster, self.answer.revision
         ));
         if let Some(headline) = &self.health.headline {
-            let severity = severity_name(headline.severity()).to_uppercase();
+            let severity = headline.severity().name().to_uppercase();
             text.push_str(&format!("{severity}: {}\n", twinsite_text::one_line(&headline.text)));
         }
         for alarm in &self.health.alarms {
@@ -422,15 +422,6 @@ impl StatusSnapshot {
             table.add_row([&*node.name, &node.site, &node.kind, part, heard, &node.version, &up]);
         }
         table.to_string()
-    }
-}
-
-const fn severity_name(severity: v1::Severity) -> &'static str {
-    match severity {
-        v1::Severity::Good => "good",
-        v1::Severity::Unspecified | v1::Severity::Unknown => "unknown",
-        v1::Severity::Warning => "warning",
-        v1::Severity::Critical => "critical",
     }
 }
 

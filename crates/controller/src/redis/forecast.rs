@@ -8,7 +8,6 @@ use twinsite_model::{ClusterSpec, NodeId};
 
 /// Returns why the managed Redis would be unusable if this node's host were lost. A stale replica is no
 /// obstacle, because it would take over.
-#[allow(dead_code, reason = "the forecast of an address does not call it yet")]
 pub(crate) fn obstacle_after_loss_of(view: &View<'_>, node: NodeId) -> Option<String> {
     let seen = |node| Some(&view.fresh_report(node)?.redis);
     super::is_managed(view).then(|| obstacle(view.spec, node, seen))?

@@ -40,6 +40,11 @@ impl PathFault {
     pub const ALL: [Self; 5] =
         [Self::NoCarrier, Self::LostRoute, Self::NoRoute, Self::GatewaySilent, Self::TargetSilent];
 
+    /// Whether it is a fault in any network. A closed network has no route, and a probe target can die.
+    pub const fn is_certain(self) -> bool {
+        !matches!(self, Self::NoRoute | Self::TargetSilent)
+    }
+
     /// Returns the name in messages between nodes.
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -152,7 +152,7 @@ pub(super) async fn run_until_stopped(
             sessions: shared.sessions.clone(),
             proxy: shared.proxy.clone(),
             obstacles: obstacles.clone(),
-            paths,
+            paths: paths.clone(),
             faults: shared.faults.clone(),
             peers_heard: Arc::clone(&peers_heard),
             draining: Arc::clone(&draining),
@@ -220,7 +220,7 @@ pub(super) async fn run_until_stopped(
     let about = format!("node {} of cluster {}", loaded.me.name, loaded.spec.cluster);
     service_manager::ready(&about);
     let (of_node, ready) = (Arc::clone(&shared), readiness.clone());
-    let watcher = ReadinessMonitor { shared: of_node, readiness: ready, loaded, obstacles, about };
+    let watcher = ReadinessMonitor { shared: of_node, readiness: ready, loaded, obstacles, paths, about };
     tasks.spawn(watcher.run(stop.clone()).boxed());
     tracing::info!("ready");
 

@@ -3,6 +3,7 @@
 use super::shared::NodeShared;
 use std::fmt::{Display, Write};
 use twinsite_agents::timing;
+use twinsite_api::v1;
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::RedisRole;
 use twinsite_model::spec::NodeKind;
@@ -10,7 +11,7 @@ use twinsite_model::{State, Verdict};
 use twinsite_sessions::StoreStatus;
 
 /// Renders the gauges in the Prometheus text format.
-pub(super) fn text(shared: &NodeShared) -> String {
+pub(super) fn text(shared: &NodeShared, headline: Option<&v1::Headline>) -> String {
     let state = shared.raft.state();
     let leads = shared.raft.status().borrow().is_leader;
     let mut page = MetricsPage::default();
@@ -37,6 +38,15 @@ pub(super) fn text(shared: &NodeShared) -> String {
     page.gauge("twinsite_quorum_known", u64::from(quorum));
     let store = matches!(*shared.sessions.store_status().borrow(), StoreStatus::Up { .. });
     page.gauge("twinsite_sessions_store_up", u64::from(store));
+    if let Some(headline) = headline {
+        page.begin("twinsite_headline");
+        for severity in
+            [v1::Severity::Good, v1::Severity::Unknown, v1::Severity::Warning, v1::Severity::Critical]
+        {
+            let labels: [(_, &dyn Display); 1] = [("severity", &severity.name())];
+            page.line("twinsite_headline", &labels, u64::from(severity == headline.severity()));
+        }
+    }
     page.gauge("twinsite_paused", u64::from(state.pause.is_some()));
     page.gauge("twinsite_revision", state.revision.0);
 

@@ -2,8 +2,9 @@
 
 use super::alarm_text::describe_alarm;
 use super::api_convert::node_name;
+use super::shared::NodeShared;
 use std::sync::Arc;
-use twinsite_agents::{ControllerHandle, NodeRuntime};
+use twinsite_agents::{ControllerHandle, NodeRuntime, timing};
 use twinsite_api::v1;
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Controller, Headline, Severity, Summary};
@@ -15,6 +16,17 @@ pub(super) async fn summary(controller_task: &ControllerHandle, state: Arc<State
         controller.summary(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
     };
     controller_task.inspect(look).await.ok()?
+}
+
+/// Returns the headline if this node leads.
+pub(super) async fn of_leader(shared: &NodeShared) -> Option<v1::Headline> {
+    if !shared.raft.status().borrow().is_leader {
+        return None;
+    }
+    let state = shared.raft.state();
+    let summary = summary(&shared.controller_task, Arc::clone(&state)).await?;
+    let has_quorum = shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft));
+    Some(headline(&state, has_quorum, Some(&summary)))
 }
 
 /// Words the headline.

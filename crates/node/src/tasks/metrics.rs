@@ -1,9 +1,9 @@
 //! A node's HTTP endpoints: `/metrics` for Prometheus, and `/live` and `/ready` for process monitors.
 
-use super::gauges;
 use super::metric_help::with_help;
 use super::readiness::Readiness;
 use super::shared::NodeShared;
+use super::{gauges, headline};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -84,8 +84,9 @@ async fn serve_connection(
     readiness: Readiness,
 ) {
     let service = service_fn(move |request: Request<Incoming>| {
-        let response = respond(request.uri().path(), &handle, &shared, &readiness);
-        async move { Ok::<_, Infallible>(response) }
+        let (handle, shared, readiness) = (handle.clone(), Arc::clone(&shared), readiness.clone());
+        let path = request.uri().path().to_owned();
+        async move { Ok::<_, Infallible>(respond(&path, &handle, &shared, &readiness).await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -108,7 +109,7 @@ fn descriptors() -> String {
     text
 }
 
-fn respond(
+async fn respond(
     path: &str,
     handle: &PrometheusHandle,
     shared: &NodeShared,
@@ -116,10 +117,16 @@ fn respond(
 ) -> Response<Full<Bytes>> {
     let (status, body) = match path {
         "/metrics" => {
+            let headline = headline::of_leader(shared).await;
             let of_proxy = shared.proxy.as_ref().map(Proxy::metrics).unwrap_or_default();
             (
                 StatusCode::OK,
-                with_help(&(handle.render() + &of_proxy + &gauges::text(shared) + &descriptors())),
+                with_help(
+                    &(handle.render()
+                        + &of_proxy
+                        + &gauges::text(shared, headline.as_ref())
+                        + &descriptors()),
+                ),
             )
         }
         "/live" => (StatusCode::OK, "live\n".to_owned()),

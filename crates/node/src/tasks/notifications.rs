@@ -7,6 +7,7 @@ pub use alarm_tracker::SharedAlarmTracker;
 
 use super::Raft;
 use super::api_convert::node_name;
+use super::headline;
 use super::shared::NodeShared;
 use futures_util::FutureExt;
 use futures_util::future::join;
@@ -18,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::{NodeRuntime, QuorumWatch, timing};
+use twinsite_api::v1::Headline;
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Alarm, Controller, Notice};
 use twinsite_model::{ClusterName, Event, NodeName, State};
@@ -82,24 +84,26 @@ impl Notifier {
         let mut raised = Vec::new();
         loop {
             tokio::select! {
-                biased;
-                _ = ticks.tick() => self.compare_alarms(std::mem::take(&mut raised)).await,
-                notice = notices.recv() => match notice {
-                    Ok(Notice::AlarmRaised(alarm)) => raised.push(alarm),
-                    Ok(Notice::AlarmCleared(_)) => {}
-                    Ok(notice) => self.notice(&notice),
-                    Err(RecvError::Lagged(missed)) => tracing::warn!(missed, "notifier missed notices of the controller"),
-                    Err(RecvError::Closed) => return,
-                },
-                change = changes.next() => match change {
-                    // Every node sees the same changes, so only the leader notifies.
-                    Ok(change) if raft.status().borrow().is_leader => {
-                        change.events.iter().for_each(|event| self.event(event, &change.state));
-                    }
-                    Ok(_) => {}
-                    Err(_) => changes = raft.subscribe().1,
-                },
+                            biased;
+                            _ = ticks.tick() => self.compare_alarms(std::mem::take(&mut raised)).await,
+                            notice = notices.recv() => match notice {
+                                Ok(Notice::AlarmRaised(alarm)) => raised.push(alarm),
+                                Ok(Notice::AlarmCleared(_)) => {}
+                                Ok(notice) => self.notice(&notice).await,
+                                Err(RecvError::Lagged(missed)) => tracing::warn!(missed, "notifier missed notices of the controller"),
+                                Err(RecvError::Closed) => return,
+                            },
+                            change = changes.next() => match change {
+                                // Every node sees the same changes, so only the leader notifies.
+                                Ok(change) if raft.status().borrow().is_leader => {
+                                    for event in change.events.iter() {
+             self.event(event, &change.state).await;
             }
+                                }
+                                Ok(_) => {}
+                                Err(_) => changes = raft.subscribe().1,
+                            },
+                        }
         }
     }
 
@@ -108,6 +112,7 @@ impl Notifier {
         let NodeShared { raft, controller_task, quorum, alarm_tracker, .. } = &*self.shared;
         let read = |controller: &Controller| (controller.term(), controller.alarms());
         let Ok((term, active)) = controller_task.inspect(read).await else { return };
+        let headline = headline::of_leader(&self.shared).await;
         let (state, timing, now) = (raft.state(), timing(raft), TokioRuntime::boot_now());
         let name = |node| node_name(&state, node);
         let word = |alarm| (notification_text::subject(alarm), notification_text::raised(alarm, &name));
@@ -118,7 +123,7 @@ impl Notifier {
             self.dispatcher.withdraw_alarms();
         }
         for (subject, notification) in tracker.compare(&active, has_quorum, timing.lease, now) {
-            if let Some(message) = self.message(&state, notification) {
+            if let Some(message) = self.message(&state, notification, headline.as_ref()) {
                 self.dispatcher.send_alarm(&subject, &message);
             }
         }
@@ -144,24 +149,34 @@ impl Notifier {
         }
     }
 
-    fn notice(&self, notice: &Notice) {
+    async fn notice(&self, notice: &Notice) {
         let state = self.shared.raft.state();
-        self.send(&state, notification_text::of_notice(notice, &|node| node_name(&state, node)));
+        let notification = notification_text::of_notice(notice, &|node| node_name(&state, node));
+        self.send(&state, notification).await;
     }
 
-    fn event(&self, event: &Event, state: &Arc<State>) {
+    async fn event(&self, event: &Event, state: &Arc<State>) {
         let Event::OperationEnded { ip, operation, outcome } = event else { return };
         let Some(ended) = state.history.iter().rev().find(|known| known.id == *operation) else { return };
-        self.send(state, notification_text::ended(ip, ended, *outcome, &|node| node_name(state, node)));
+        let notification = notification_text::ended(ip, ended, *outcome, &|node| node_name(state, node));
+        self.send(state, notification).await;
     }
 
-    fn send(&self, state: &State, notification: Option<Notification>) {
-        if let Some(message) = notification.and_then(|notification| self.message(state, notification)) {
+    async fn send(&self, state: &State, notification: Option<Notification>) {
+        let Some(notification) = notification else { return };
+        let headline = headline::of_leader(&self.shared).await;
+        if let Some(message) = self.message(state, notification, headline.as_ref()) {
             self.dispatcher.send(&message);
         }
     }
 
-    fn message(&self, state: &State, notification: Notification) -> Option<Message> {
+    fn message(
+        &self,
+        state: &State,
+        notification: Notification,
+        headline: Option<&Headline>,
+    ) -> Option<Message> {
+        let overall = headline.map(|headline| format!("\nOverall: {}.", headline.text));
         Some(Message {
             version: Message::VERSION,
             cluster: state.spec.as_ref()?.cluster.clone(),
@@ -169,7 +184,7 @@ impl Notifier {
             urgency: notification.urgency,
             about: notification.about,
             title: notification.title,
-            text: notification.text,
+            text: notification.text + &overall.unwrap_or_default(),
         })
     }
 }

@@ -37,6 +37,16 @@ pub(super) struct PathFindings {
     pub is_busy: bool,
 }
 
+impl PathFindings {
+    /// Returns the faults that need no comparison with another candidate.
+    pub(super) fn certain_faults(&self) -> impl Iterator<Item = (FloatingIpName, String)> {
+        self.own.iter().filter_map(|(ip, path)| match path {
+            PathView::Broken { fault, why } if fault.is_certain() => Some((ip.clone(), why.clone())),
+            _ => None,
+        })
+    }
+}
+
 /// Keeps the findings up to date.
 pub(super) struct PathMonitor {
     shared: Arc<NodeShared>,

@@ -3,6 +3,7 @@
 
 mod self_check;
 
+use super::paths::PathFindings;
 use super::peer_diagnosis;
 use super::preflight::{PreflightFailures, eligible_ips};
 use super::removed::{REMOVED, is_removed};
@@ -77,6 +78,8 @@ pub(super) struct ReadinessMonitor {
     pub loaded: HostConfig,
     /// Obstacles that keep this node from serving its addresses.
     pub obstacles: watch::Receiver<Arc<PreflightFailures>>,
+    /// Findings about this node's paths to clients.
+    pub paths: watch::Receiver<Arc<PathFindings>>,
     /// Short description of the node, for systemd.
     pub about: String,
 }
@@ -99,7 +102,11 @@ impl ReadinessMonitor {
                 doubt.record_result(isolated.is_none(), Instant::now());
             }
             let state = self.shared.raft.state();
-            let unable = || unable_to_serve(&state, self.shared.me, &self.obstacles.borrow());
+            let unable = || {
+                let mut obstacles = PreflightFailures::clone(&self.obstacles.borrow());
+                obstacles.extend(self.paths.borrow().certain_faults());
+                unable_to_serve(&state, self.shared.me, &obstacles)
+            };
             let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
             let recorded = state.nodes.get(&self.shared.me).map(|life| life.incarnation);
             let restored = (recorded > Some(self.shared.incarnation)).then(|| RESTORED.to_owned());

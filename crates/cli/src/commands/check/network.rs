@@ -2,6 +2,7 @@
 
 mod link_quality;
 
+use crate::commands::status::SEGMENT_ONLY;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use twinsite_agents::{NodeRuntime, PeerRpc as _};
-use twinsite_api::{Client, ClientOptions, ClientTls};
+use twinsite_api::{Client, ClientOptions, ClientTls, v1};
 use twinsite_consensus::{RedbDisk, TokioRuntime};
 use twinsite_host::config::HostConfig;
 use twinsite_host::identity::{TlsCredentials, server_name};
@@ -78,7 +79,13 @@ pub(super) async fn probe_all(loaded: &HostConfig, credentials: &TlsCredentials)
             (place, way, refusal, findings)
         });
     }
-    found.problems.extend(known_with_another_disk(loaded, credentials).await);
+    let states = local_states(loaded, credentials).await;
+    found.problems.extend(known_with_another_disk(loaded, &states));
+    let truths = states.iter().filter_map(|answer| answer.health.as_ref()).flat_map(|health| &health.truths);
+    let unprobed = truths.filter(|truth| truth.segment_only);
+    found
+        .warnings
+        .extend(unprobed.map(|truth| format!("floating IP `{}`: {SEGMENT_ONLY}", truth.floating_ip)));
     for (place, way, refusal, findings) in tried.join_all().await {
         let PortTarget { what, address, .. } = place;
         found.problems.extend(findings.problems.iter().map(|finding| format!("{what}: {finding}")));
@@ -122,27 +129,32 @@ async fn refusal(
     })
 }
 
-/// Checks whether the cluster already knows this node although its data directory is empty. The cluster
-/// rejects such a node.
-async fn known_with_another_disk(loaded: &HostConfig, credentials: &TlsCredentials) -> Option<String> {
-    if loaded.node.data.join(RedbDisk::FILE).exists() {
-        return None;
-    }
+/// Returns the local state of every node that responds.
+async fn local_states(loaded: &HostConfig, credentials: &TlsCredentials) -> Vec<v1::GetStateResponse> {
     let tls = ClientTls {
         ca: credentials.ca().to_vec(),
         cert: credentials.cert().to_vec(),
         key: credentials.key().to_vec(),
     };
-    let others = loaded.spec.nodes.iter().filter(|node| node.id != loaded.me.id).map(|node| node.api);
-    let mut options = ClientOptions::new(others.collect(), tls, server_name(&loaded.spec.cluster));
+    let endpoints = loaded.spec.nodes.iter().map(|node| node.api).collect();
+    let mut options = ClientOptions::new(endpoints, tls, server_name(&loaded.spec.cluster));
     options.dial = loaded.node.dial.clone();
-    let answers = Client::new(options).ok()?.local_states().await;
-    let mut known = answers.into_iter().filter_map(|(_, answer)| answer.ok()).filter(|answer| {
+    let Ok(client) = Client::new(options) else { return Vec::new() };
+    client.local_states().await.into_iter().filter_map(|(_, answer)| answer.ok()).collect()
+}
+
+/// Checks whether the cluster already knows this node although its data directory is empty. The cluster
+/// rejects such a node.
+fn known_with_another_disk(loaded: &HostConfig, states: &[v1::GetStateResponse]) -> Option<String> {
+    if loaded.node.data.join(RedbDisk::FILE).exists() {
+        return None;
+    }
+    let known = states.iter().find(|answer| {
         let mut nodes = answer.state.iter().flat_map(|state| &state.nodes);
         nodes.any(|node| node.id == loaded.me.id.0 && !node.incarnation.is_empty())
     });
-    let by = known.next()?.health.unwrap_or_default().node_name;
-    Some(another_disk(loaded.me.name.as_str(), &by))
+    let by = known?.health.as_ref().map_or("", |health| &health.node_name);
+    Some(another_disk(loaded.me.name.as_str(), by))
 }
 
 fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
