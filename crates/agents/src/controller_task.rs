@@ -94,7 +94,7 @@ impl ControllerHandle {
 
     /// Submits a node's report.
     pub fn report(&self, report: NodeReport) -> Result<(), ControllerBusy> {
-        self.messages.try_send(Message::Input(Input::Report(report))).map_err(|_| ControllerBusy)
+        self.messages.try_send(Message::Input(Input::Report(Box::new(report)))).map_err(|_| ControllerBusy)
     }
 
     /// Submits the final release of a token by an owner or its guardian.

@@ -248,7 +248,7 @@ impl DnsCache {
             match error {
                 _ if !has_changed => {}
                 Some(error) => {
-                    tracing::warn!(host, error, "DNS lookup failed; any known addresses stay in use")
+                    tracing::warn!(host, error, "DNS lookup failed; any known addresses stay in use");
                 }
                 None => tracing::info!(host, "DNS lookup works again"),
             }

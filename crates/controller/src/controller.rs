@@ -328,7 +328,7 @@ impl Controller {
                 self.give_up_round(now, effects);
                 EvaluationScope::Everything
             }
-            Input::Report(report) => self.take_report(now, wall, state, report, effects),
+            Input::Report(report) => self.take_report(now, wall, state, *report, effects),
             Input::Renew { call, renewal } => {
                 self.renew(now, state, call, renewal, effects);
                 EvaluationScope::Nothing

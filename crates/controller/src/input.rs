@@ -47,7 +47,7 @@ pub enum Input {
     /// The state has changed. Sent on every node, including followers.
     Applied,
     /// A report from any node, including this one.
-    Report(NodeReport),
+    Report(Box<NodeReport>),
     /// An owner renews its lease.
     Renew {
         /// ID for the response.

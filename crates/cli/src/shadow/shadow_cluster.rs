@@ -96,7 +96,7 @@ impl ShadowCluster {
         if let Leadership::Of(_) = self.leadership {
             for node in seen.hosts.clone() {
                 let report = self.report(now, node, seen);
-                self.process(now, wall, Input::Report(report));
+                self.process(now, wall, Input::Report(Box::new(report)));
             }
             self.renew(now, wall);
             self.process(now, wall, Input::Tick);

@@ -87,7 +87,7 @@ fn a_clock_that_the_majority_contradicts_is_not_followed() {
     let mut report = cluster.core.basic_report(WITNESS);
     report.faults.insert(FaultKind::Clock, "the clock is ahead".to_owned());
     cluster.silent.insert(WITNESS);
-    cluster.send(Input::Report(report));
+    cluster.send(Input::Report(Box::new(report)));
     cluster.wall_ahead = YEAR;
     cluster.run(12 * SECOND);
     assert_eq!(cluster.core.state.clock_corrections, 0);

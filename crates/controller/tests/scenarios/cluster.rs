@@ -313,7 +313,7 @@ impl Cluster {
         for node in [GRA_1, GRA_2, SBG_1, SBG_2, WITNESS] {
             if !self.silent.contains(&node) {
                 let report = self.report(node);
-                self.send(Input::Report(report));
+                self.send(Input::Report(Box::new(report)));
             }
         }
         let mut owners = self.core.owners();

@@ -94,7 +94,7 @@ fn a_node_with_an_older_format_is_explained_as_unfit() {
     cluster.core.state.format = Format(2);
     let life = cluster.core.state.nodes[&GRA_2].incarnation;
     let report = NodeReport { format_max: Format(1), ..NodeReport::empty(GRA_2, life, 1_000_000) };
-    cluster.send(twinsite_controller::Input::Report(report));
+    cluster.send(twinsite_controller::Input::Report(Box::new(report)));
     let explanation = cluster.explain();
     let unfit =
         explanation.candidates.iter().find(|candidate| candidate.node == GRA_2).unwrap().unfit.clone();

@@ -363,7 +363,7 @@ fn the_loss_covers_the_time_that_reports_waited_for_a_frozen_leader() {
     cluster.redis.unlinked = true;
     cluster.now += frozen;
     for report in queued {
-        cluster.send(twinsite_controller::Input::Report(report));
+        cluster.send(twinsite_controller::Input::Report(Box::new(report)));
     }
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
     let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();

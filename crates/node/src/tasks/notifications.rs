@@ -96,7 +96,7 @@ impl Notifier {
                             change = changes.next() => match change {
                                 // Every node sees the same changes, so only the leader notifies.
                                 Ok(change) if raft.status().borrow().is_leader => {
-                                    for event in change.events.iter() {
+                                    for event in &change.events {
              self.event(event, &change.state).await;
             }
                                 }

@@ -44,7 +44,7 @@ impl Scenario {
         while cluster.now < end {
             for (node, faults) in &self.faults {
                 let report = NodeReport { faults: faults.clone(), ..cluster.report(*node) };
-                cluster.send(Input::Report(report));
+                cluster.send(Input::Report(Box::new(report)));
                 if let Some(owner) = cluster.owner().filter(|owner| owner.node == *node) {
                     let renewal = cluster.core.renewal(&ip(), &owner);
                     cluster.send(renewal);

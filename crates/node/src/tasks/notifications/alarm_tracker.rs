@@ -214,13 +214,12 @@ impl AlarmRecord {
         let is_steady = now >= self.changed + STEADY_AFTER;
         let flaps = earlier().filter(|(at, _)| now < *at + FLAPPING_WINDOW).count() >= 2;
         let next = match self.last {
-            LastMessage::Unknown => LastMessage::Raised,
             LastMessage::Flapping if is_steady => LastMessage::Raised,
             LastMessage::Flapping if may_update && earlier().count() == 0 => LastMessage::Flapping,
             LastMessage::Flapping => return None,
             LastMessage::Raised if !may_update || self.title == alarm.title => return None,
             LastMessage::Raised | LastMessage::Over { .. } if flaps => LastMessage::Flapping,
-            LastMessage::Raised | LastMessage::Over { .. } => LastMessage::Raised,
+            LastMessage::Unknown | LastMessage::Raised | LastMessage::Over { .. } => LastMessage::Raised,
         };
         let mut message = alarm.clone();
         if next == LastMessage::Flapping {

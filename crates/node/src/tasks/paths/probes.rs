@@ -72,7 +72,7 @@ impl PathProbes {
             tokio::time::sleep(interval().saturating_sub(PATH_PROBE_INTERVAL).mul_f64(fastrand::f64())).await;
             let send = |size| send(&connector, target, size);
             probe_path::<TokioRuntime, _>(interval, send, |quality| {
-                publish.send_modify(|known| *known = quality)
+                publish.send_modify(|known| *known = quality);
             })
             .await;
         };

@@ -7,7 +7,7 @@ use super::pending::FaultRepair;
 use super::plan::{ClusterFault, Plan};
 use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime, nanos};
-use crate::runtime::{Executor, SimRuntime, spawn};
+use crate::runtime::{Executor, Raft, SimRuntime, spawn};
 use crate::violation::Rule;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -222,7 +222,7 @@ impl SimulationRun {
             let is_fault = matches!(which, PartialFailure::One(obstacle) if obstacle != Obstacle::Full);
             is_fault && hit().any(|hit| hit.name == *ip)
         };
-        let state = self.nodes.iter().find_map(|node| node.peek(|raft| raft.state()));
+        let state = self.nodes.iter().find_map(|node| node.peek(Raft::state));
         let moves =
             state.iter().flat_map(|state| &state.history).filter(|made| made.reason == Reason::Unreachable);
         if let Some(made) = moves.into_iter().find(|made| !may_move(&made.ip)) {

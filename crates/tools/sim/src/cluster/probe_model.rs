@@ -202,7 +202,7 @@ impl ProbeSource for SimProbes {
     fn take_changed_votes(&mut self, state: &State) -> Vec<UpstreamName> {
         let mut votes = if self.serves(state) { self.opinions.borrow().clone() } else { Health::new() };
         if self.paths.borrow().reaches_no_upstream {
-            votes.values_mut().for_each(|healthy| *healthy = false);
+            votes = votes.into_keys().map(|upstream| (upstream, false)).collect();
         }
         let before = std::mem::replace(&mut self.votes, votes);
         let names: BTreeSet<_> = before.keys().chain(self.votes.keys()).collect();
