@@ -39,6 +39,14 @@ impl RedisClient {
             text.push_str(&format!("${}\r\n{word}\r\n", word.len()));
         }
         self.0.get_mut().write_all(text.as_bytes())?;
+        self.receive()
+    }
+
+    /// Reads the next response, or the next element of an array.
+    ///
+    /// # Errors
+    /// If the connection closes or times out.
+    pub fn receive(&mut self) -> std::io::Result<String> {
         let mut line = String::new();
         if self.0.read_line(&mut line)? == 0 {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
@@ -55,12 +63,17 @@ impl RedisClient {
 impl TestCluster {
     /// Starts a cluster with a Redis at each site. Without `redis-server`, records the test as skipped and returns `None`.
     pub async fn start_with_managed_redis(what: &str) -> Option<Self> {
+        Self::start_with_managed_redis_and(Profile::Lan, what).await
+    }
+
+    /// Like [`Self::start_with_managed_redis`], with these timings.
+    pub async fn start_with_managed_redis_and(profile: Profile, what: &str) -> Option<Self> {
         if !Launcher::new("").has_redis() {
             left_out(what, "redis-server is not installed");
             return None;
         }
         let shape = ClusterShape { managed_redis: true, instances_per_site: 1, ..ClusterShape::default() };
-        Some(Self::start_shaped(StoreChoice::Embedded, Profile::Lan, shape).await)
+        Some(Self::start_shaped(StoreChoice::Embedded, profile, shape).await)
     }
 
     /// Returns the Redis endpoint for the meeting servers on this node's host.

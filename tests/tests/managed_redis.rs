@@ -2,15 +2,18 @@
 //! No command hangs, every lost write is reported, and two servers are never used concurrently.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use twinsite_model::SiteName;
 use twinsite_model::spec::HumanDuration;
+use twinsite_model::{NodeName, Profile, SiteName};
 use twinsite_testbed::process::ProcessName;
 use twinsite_testbed::wan;
-use twinsite_tests::{REDIS_COMMAND_TIMEOUT, RedisClient, TestCluster, admitted, count, run, wait_until};
+use twinsite_tests::{
+    REDIS_COMMAND_TIMEOUT, RedisClient, TestCluster, admitted, count, retry, run, wait_until,
+};
 
 const SOON: Duration = Duration::from_secs(20);
 /// Tolerance on top of the endpoints' timeout.
@@ -342,4 +345,106 @@ async fn a_missing_redis_password_is_named_and_its_file_needs_no_setting() {
     lab.start_missing();
     lab.redis_pair();
     assert!(!check().out.contains("Redis"), "{:?}", check());
+}
+
+/// Connects directly to the server on a node's host.
+fn server(lab: &TestCluster, node: &NodeName) -> RedisClient {
+    let (_, address) = lab.cluster.layout().managed_servers().find(|(host, _)| host.name == *node).unwrap();
+    RedisClient::connect(address).unwrap()
+}
+
+/// Makes a server append to `/dev/full`, which rejects every write as a full disk does.
+fn fill_disk(server: &mut RedisClient) {
+    assert_eq!(ask(server, &["CONFIG", "GET", "dir"]), "*2");
+    assert_eq!(server.receive().unwrap(), "dir");
+    let folder = Path::new(&server.receive().unwrap()).join("appendonlydir");
+    ask_until(server, &["INFO"], "aof_rewrite_in_progress:0");
+    // A rewrite opens the file with the next number. Files with smaller numbers are never opened again.
+    for number in 1..10 {
+        let file = folder.join(format!("appendonly.aof.{number}.incr.aof"));
+        if !file.exists() {
+            std::os::unix::fs::symlink("/dev/full", file).unwrap();
+        }
+    }
+    assert!(ask(server, &["BGREWRITEAOF"]).starts_with('+'));
+}
+
+fn wait_for_warning(lab: &TestCluster, node: &NodeName, text: &str) {
+    let line = format!("the Redis beside {node}: {text}");
+    wait_until(&line, SOON, || lab.ask(&["redis", "show"]).out.contains(&line));
+    let has_alarm = |host: &NodeName| {
+        let log = std::fs::read_to_string(lab.cluster.log(&TestCluster::node(host))).unwrap();
+        log.lines().any(|line| line.contains("redis-impaired") && line.contains(text))
+    };
+    wait_until("an alarm", SOON, || lab.cluster.layout().nodes.iter().any(|host| has_alarm(&host.name)));
+}
+
+/// Repeats a command until its response contains `wanted`, and returns the time that this took.
+fn ask_until(client: &mut RedisClient, words: &[&str], wanted: &str) -> Duration {
+    let began = Instant::now();
+    retry(wanted, SOON, || {
+        let answer = ask(client, words);
+        if answer.contains(wanted) { Ok(began.elapsed()) } else { Err(answer) }
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_memory_raises_an_alarm_and_a_full_disk_changes_the_primary() {
+    let Some(lab) = TestCluster::start_with_managed_redis_and(Profile::Wan, "the managed Redis").await else {
+        return;
+    };
+    let primary = lab.redis_pair();
+    let (mut direct, mut client) =
+        (server(&lab, &primary), RedisClient::connect(lab.endpoint("gra-2")).unwrap());
+    let changes = || lab.ask(&["redis", "show", "--json"]).json()["moves"].as_array().unwrap().clone();
+    let before = changes().len();
+    assert_eq!(ask(&mut client, &["SET", "sess:anna", "anna"]), "+OK");
+
+    assert_eq!(ask(&mut direct, &["CONFIG", "SET", "maxmemory", "1"]), "+OK");
+    assert!(ask(&mut client, &["SET", "a", "b"]).starts_with("-OOM"));
+    wait_for_warning(&lab, &primary, "it has reached `maxmemory`");
+    assert_eq!(changes().len(), before);
+    assert_eq!(ask(&mut direct, &["CONFIG", "SET", "maxmemory", "256mb"]), "+OK");
+
+    fill_disk(&mut direct);
+    ask_until(&mut client, &["SET", "a", "b"], "-MISCONF");
+    println!(
+        "full disk: writes succeed after {:?}",
+        ask_until(&mut client, &["SET", "sess:bert", "bert"], "+OK")
+    );
+    wait_for_warning(&lab, &primary, "it cannot write to its disk");
+    assert_eq!(ask(&mut client, &["GET", "sess:anna"]), "anna");
+    assert_eq!(ask(&mut client, &["EXISTS", "twinsite:probe"]), ":0");
+    assert_eq!(ask(&mut direct, &["GET", "sess:bert"]), "bert", "the old primary still replicates");
+    let changes = changes();
+    assert!(changes.len() == before + 1 && changes[before]["may_lack"].is_null(), "{changes:?}");
+}
+
+/// The witness leads, so it hears the nodes of both sites.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_primary_moves_to_the_owner_when_the_sites_are_cut() {
+    let Some(lab) = TestCluster::start_with_managed_redis_and(Profile::Wan, "the managed Redis").await else {
+        return;
+    };
+    let layout = lab.cluster.layout();
+    let owner = twinsite_tests::owner(&lab.status().unwrap()).unwrap();
+    let near = &layout.node(&owner.parse().unwrap()).unwrap().site;
+    let (far, _) = layout.managed_servers().find(|(node, _)| node.site != *near).unwrap();
+    let witness = layout.nodes.iter().find(|node| !node.kind.serves()).unwrap();
+    lab.redis_pair();
+    lab.ask(&["redis", "switch", far.name.as_str()]).assert_success();
+    wait_until("the primary is at the other site", SOON, || lab.redis_pair() == far.name);
+    lab.ask(&["members", "lead", witness.name.as_str()]).assert_success();
+    let mut client = RedisClient::connect(lab.endpoint(&owner)).unwrap();
+    assert_eq!(ask(&mut client, &["SET", "sess:anna", "anna"]), "+OK");
+
+    for (from, to) in [(near, &far.site), (&far.site, near)] {
+        lab.cluster.set_link(from, to, wan::LinkShape { cut: true, ..wan::LinkShape::default() }).unwrap();
+    }
+    println!("sites cut: writes succeed after {:?}", ask_until(&mut client, &["SET", "a", "b"], "+OK"));
+    assert_eq!(ask(&mut client, &["GET", "sess:anna"]), "anna");
+    wait_for_warning(&lab, &far.name, &format!("{near}-1 does not reach it"));
+    let shown = lab.ask(&["redis", "show", "--json"]).json();
+    let why = shown["moves"].as_array().unwrap().last().unwrap()["why"].as_str().unwrap();
+    assert_eq!(why, format!("the primary is impaired: the endpoint on {owner} does not reach it"));
 }
