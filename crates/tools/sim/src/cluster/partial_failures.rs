@@ -144,7 +144,12 @@ impl SimulationRun {
     pub(super) fn check_headline(&mut self) {
         let (now, spec) = (Executor::now(), Arc::clone(&self.plan.spec));
         for ip in &spec.floating_ips {
-            if self.is_served(&ip.name) || !self.headlines.served.contains_key(&ip.name) {
+            // The checker of ownership does not see a machine that was paused with its clock.
+            let is_hidden = self
+                .nodes
+                .iter()
+                .any(|node| node.kernel.is_excused() && node.kernel.answers(&ip.name).is_some());
+            if is_hidden || self.is_served(&ip.name) || !self.headlines.served.contains_key(&ip.name) {
                 self.headlines.served.insert(ip.name.clone(), now);
             }
         }
