@@ -3,13 +3,14 @@
 use crate::cluster::ClusterLink;
 use crate::error::OrderError;
 use crate::key::PrivateKey;
+use crate::remedy::{describe_with_remedy, is_type};
 use crate::transport::Transport;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::{StatusCode, header};
 use instant_acme::{
     Account, CertificateIdentifier, Error, ExternalAccountKey, Identifier, NewAccount, NewOrder, Order,
-    OrderStatus, Problem,
+    OrderStatus,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -63,8 +64,13 @@ impl<'a> Authority<'a> {
             terms_of_service_agreed: acme.accept_terms,
             only_return_existing: false,
         };
-        let (account, credentials) =
-            builder.create(&new, spec.directory.clone(), binding.as_ref()).await.map_err(failed)?;
+        let created = builder.create(&new, spec.directory.clone(), binding.as_ref()).await;
+        let (account, credentials) = created.map_err(|error| match failed(error) {
+            OrderError::Rejected(text) if binding.is_some() => OrderError::Rejected(format!(
+                "{text}; if the key of `external_account` is used or has expired, get a new one"
+            )),
+            error => error,
+        })?;
         let pair = rcgen::KeyPair::try_from(credentials.private_key()).map_err(|error| error.to_string());
         let key =
             pair.and_then(|pair| PrivateKey::from_pem(pair.serialize_pem())).map_err(OrderError::Local)?;
@@ -118,12 +124,34 @@ impl<'a> Authority<'a> {
                 Err(error) => return Err(self.error(&error)),
             }
         }
-        self.account.new_order(&request()).await.map_err(|error| match (self.error(&error), &error) {
-            (OrderError::Rejected(text), Error::Api(problem)) if is_type(problem, "unauthorized") => {
-                OrderError::AccountRejected(text)
+        let error = match self.account.new_order(&request()).await {
+            Ok(order) => return Ok(order),
+            Err(error) => error,
+        };
+        match self.error(&error) {
+            // `unauthorized` also means a profile or a name that this account may not use.
+            OrderError::Rejected(text)
+                if has_type(&error, "unauthorized") && self.is_account_closed().await =>
+            {
+                Err(OrderError::AccountRejected(text))
             }
-            (error, _) => error,
-        })
+            error => Err(error),
+        }
+    }
+
+    /// Whether the authority confirms that the account is no longer valid. A doubtful account stays, because a new
+    /// one lacks its raised limits and may need another external account key.
+    async fn is_account_closed(&self) -> bool {
+        let result = self.account.order(self.account.id().to_owned()).await;
+        match self.transport.last_response().filter(|response| response.status.is_success()) {
+            Some(response) => {
+                let account: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+                account["status"].as_str().is_some_and(|status| status != "valid")
+            }
+            None => result.is_err_and(|error| {
+                has_type(&error, "unauthorized") || has_type(&error, "accountDoesNotExist")
+            }),
+        }
     }
 
     fn created_url(&self) -> Option<String> {
@@ -199,15 +227,8 @@ fn external_account(spec: &ExternalAccountSpec) -> Result<ExternalAccountKey, St
     Ok(ExternalAccountKey::new(spec.key_id.clone(), &key))
 }
 
-fn is_type(problem: &Problem, name: &str) -> bool {
-    problem.r#type.as_deref().and_then(|urn| urn.strip_prefix("urn:ietf:params:acme:error:")) == Some(name)
-}
-
-/// Returns the authority's own words.
-pub(crate) fn describe(problem: &Problem) -> String {
-    let details = problem.subproblems.iter().filter_map(|subproblem| subproblem.detail.as_deref());
-    let details: Vec<_> = problem.detail.as_deref().into_iter().chain(details).collect();
-    if details.is_empty() { problem.r#type.clone().unwrap_or_default() } else { details.join("; ") }
+fn has_type(error: &Error, name: &str) -> bool {
+    matches!(error, Error::Api(problem) if is_type(problem, name))
 }
 
 fn classify(error: &Error, authority: &AuthoritySpec, transport: &Transport, now: WallTime) -> OrderError {
@@ -218,8 +239,9 @@ fn classify(error: &Error, authority: &AuthoritySpec, transport: &Transport, now
         ));
     };
     let problem = if let Error::Api(problem) = error { Some(problem) } else { None };
-    let is = |name| problem.is_some_and(|problem| is_type(problem, name));
-    let detail = problem.map_or_else(|| format!("status {}, {error}", response.status.as_u16()), describe);
+    let is = |name| has_type(error, name);
+    let detail =
+        problem.map_or_else(|| format!("status {}, {error}", response.status.as_u16()), describe_with_remedy);
     let is_limited = is("rateLimited") || response.status == StatusCode::TOO_MANY_REQUESTS;
     let pause = response.retry_after(now).filter(|_| is_limited || response.status.is_server_error());
     if let Some(pause) = pause.or(is_limited.then_some(RATE_LIMIT_PAUSE)) {

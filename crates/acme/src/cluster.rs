@@ -13,14 +13,21 @@ use twinsite_model::{NodeId, Revision, State, WallTime};
 #[error("{0}")]
 pub struct CommitRefusal(pub String);
 
-/// A change to one TXT record. Applying it twice equals applying it once.
+/// One value of a TXT record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TxtChange {
+pub struct TxtRecord {
     /// The record's full name.
     pub name: String,
-    /// The record's value. Other values of the same name must stay.
+    /// The value.
     pub value: String,
-    /// Whether to add the record, instead of removing it.
+}
+
+/// A change to the TXT records of one order. Applying it twice equals applying it once.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TxtChange {
+    /// The records. Other values of the same names must stay.
+    pub records: Vec<TxtRecord>,
+    /// Whether to add the records, instead of removing them.
     pub adds: bool,
 }
 
@@ -42,6 +49,6 @@ pub trait ClusterLink: Send + Sync {
     fn find_key<'a>(&'a self, id: &'a KeyId, timeout: Duration) -> BoxFuture<'a, Option<PrivateKey>>;
     /// Waits until the owners of the floating IPs respond to the challenges of a revision.
     fn await_owners(&self, revision: Revision) -> BoxFuture<'_, Result<(), String>>;
-    /// Changes a TXT record at the DNS provider.
+    /// Changes TXT records at the DNS provider. Its rate limit may stretch this over minutes.
     fn change_txt(&self, provider: DnsProviderKind, change: TxtChange) -> BoxFuture<'_, Result<(), String>>;
 }

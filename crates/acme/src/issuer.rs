@@ -48,7 +48,8 @@ impl CertificateIssuer {
         .boxed()
     }
 
-    async fn step(&mut self) -> Result<(), CommitRefusal> {
+    /// Does the most urgent piece of work.
+    pub(crate) async fn step(&mut self) -> Result<(), CommitRefusal> {
         let (state, empty) = (self.cluster.state(), Arc::default());
         let record = |hosts| state.acme.certificates.get(hosts).unwrap_or(&empty);
         let plans = self.certificates.iter().map(|hosts| (hosts, record(hosts).plan(&self.acme, hosts)));

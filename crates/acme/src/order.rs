@@ -1,10 +1,12 @@
 //! One attempt to get a certificate. It begins a new order, or continues the committed one.
 
-use crate::authority::{Authority, describe};
+use crate::authority::Authority;
 use crate::chain::read_chain;
-use crate::cluster::{ClusterLink, CommitRefusal, TxtChange};
+use crate::cluster::{ClusterLink, CommitRefusal, TxtChange, TxtRecord};
 use crate::error::OrderError;
 use crate::key::PrivateKey;
+use crate::name_servers::NameServers;
+use crate::remedy::{describe_with_remedy, failed_validation};
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -19,8 +21,10 @@ use twinsite_model::spec::{AcmeSpec, ChallengeKind};
 
 /// First and longest interval between two polls of an order.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(5)];
-/// Time for the authority to validate or to issue. The order continues in the next attempt.
-const POLL_TIMEOUT: Duration = Duration::from_mins(3);
+/// Time for the authority to validate or to issue. The order continues in the next attempt. Tests wait for it in real time.
+const POLL_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 180 });
+/// Time after `dns_delay` in which the name servers must get the records. OVH's may need several minutes.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_mins(5);
 /// Longest wait for a certificate whose validity begins in the future, as it may by this host's clock.
 const CLOCK_SKEW_MAX: Duration = Duration::from_mins(2);
 
@@ -43,7 +47,12 @@ impl Attempt<'_> {
     /// Drives an order until its certificate is committed.
     pub(crate) async fn run(&mut self, plan: &OrderPlan) -> Result<(), OrderError> {
         let authority = Authority::connect(self.cluster, self.acme, &plan.authority).await?;
-        let (mut order, key) = self.open(&authority).await?;
+        let (mut order, mut key) = self.open(&authority).await?;
+        if self.is_overruled(&authority, &mut order).await? {
+            deactivate_pending(&mut order).await;
+            self.end_order().await;
+            (order, key) = self.open(&authority).await?;
+        }
         if order.state().status == OrderStatus::Pending {
             self.validate(&authority, &mut order, &plan.challenges).await?;
         }
@@ -51,9 +60,9 @@ impl Attempt<'_> {
             let request = key.signing_request(self.hosts).map_err(OrderError::Local)?;
             order.finalize_csr(&request).await.map_err(|error| authority.error(&error))?;
         }
-        poll_while(OrderStatus::Processing, &authority, &mut order).await?;
+        self.poll_while(OrderStatus::Processing, &authority, &mut order).await?;
         if order.state().status != OrderStatus::Valid {
-            return Err(self.rejection(&mut order).await);
+            return Err(self.failure(&authority, &mut order).await);
         }
         let chain = order.certificate().await.map_err(|error| authority.error(&error))?.unwrap_or_default();
         let unusable =
@@ -114,6 +123,23 @@ impl Attempt<'_> {
         Ok((order, key))
     }
 
+    /// Whether an operator has requested a renewal while the authority still validates an earlier attempt. The
+    /// authority may not try again for a day, so only a new order tests the operator's repair.
+    async fn is_overruled(&self, authority: &Authority<'_>, order: &mut Order) -> Result<bool, OrderError> {
+        let is_new_request = self.record.is_requested && self.record.failure.is_none();
+        if !is_new_request || self.challenges().is_empty() || order.state().status != OrderStatus::Pending {
+            return Ok(false);
+        }
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await {
+            let authorization = authorization.map_err(|error| authority.error(&error))?;
+            if authorization.challenges.iter().any(|it| it.status == ChallengeStatus::Processing) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     async fn save(&mut self, order: &AcmeOrder) -> Result<(), CommitRefusal> {
         if self.record.order.replace(order.clone()).as_ref() == Some(order) {
             Ok(())
@@ -145,12 +171,12 @@ impl Attempt<'_> {
             record.challenges = responses(authority, order, kinds).await?;
             self.save(&record).await?;
         }
-        let changes = self.txt_changes(true);
-        if let Some(provider) = self.acme.dns.filter(|_| !changes.is_empty()) {
-            for change in changes {
-                self.cluster.change_txt(provider, change).await.map_err(OrderError::Local)?;
-            }
+        let records = self.txt_records();
+        if let Some(provider) = self.acme.dns.filter(|_| !records.is_empty()) {
+            let change = TxtChange { records: records.clone(), adds: true };
+            self.cluster.change_txt(provider, change).await.map_err(OrderError::Local)?;
             sleep(self.acme.dns_delay.0).await;
+            NameServers::of_this_host().await.wait_for(&records, PROPAGATION_TIMEOUT).await;
         }
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
@@ -177,70 +203,87 @@ impl Attempt<'_> {
                 Err(error) => return Err(error),
             }
         }
-        poll_while(OrderStatus::Pending, authority, order).await
+        self.poll_while(OrderStatus::Pending, authority, order).await
     }
 
-    /// Explains an invalid order with the authority's words and a remedy.
-    async fn rejection(&self, order: &mut Order) -> OrderError {
-        let general = order.state().error.as_ref().map(describe);
-        let mut authorizations = order.authorizations();
-        while let Some(Ok(mut authorization)) = authorizations.next().await {
-            let Ok(state) = authorization.refresh().await else { break };
-            let Some((kind, problem)) =
-                state.challenges.iter().find_map(|it| Some((&it.r#type, it.error.as_ref()?)))
-            else {
-                continue;
-            };
-            let (host, addresses) = (state.identifier().to_string(), self.addresses());
-            let remedy = match kind {
-                ChallengeType::Dns01 => {
-                    "check that the DNS provider serves this zone, or raise `acme.dns_delay`".to_owned()
-                }
-                ChallengeType::TlsAlpn01 => {
-                    format!("point its DNS records to {addresses}, and open port 443")
-                }
-                _ => format!("point its DNS records to {addresses}, and open port 80"),
-            };
-            return OrderError::Rejected(format!(
-                "`{host}` failed validation: {}; {remedy}",
-                describe(problem)
-            ));
+    /// Polls an order until it leaves a status, or for [`POLL_TIMEOUT`].
+    async fn poll_while(
+        &self,
+        status: OrderStatus,
+        authority: &Authority<'_>,
+        order: &mut Order,
+    ) -> Result<(), OrderError> {
+        let (deadline, [mut interval, longest]) = (Instant::now() + POLL_TIMEOUT, POLL_INTERVALS);
+        let mut hint = Duration::ZERO;
+        while order.state().status == status && Instant::now() < deadline {
+            sleep(interval.max(hint)).await;
+            interval = longest.min(2 * interval);
+            let current = self.cluster.state().acme.certificates.get(self.hosts).map(|it| it.revision);
+            if current != Some(self.record.revision) {
+                return Err(CommitRefusal("the record changed during the order".to_owned()).into());
+            }
+            order.refresh().await.map_err(|error| authority.error(&error))?;
+            // In a successful response, `Retry-After` is an estimate and no rate limit. ZeroSSL names a whole day.
+            hint = authority.retry_after().unwrap_or_default().min(POLL_TIMEOUT / 3);
         }
-        OrderError::Rejected(format!(
-            "the order is invalid: {}",
-            general.as_deref().unwrap_or("it has expired")
-        ))
+        Ok(())
     }
 
-    fn addresses(&self) -> String {
-        let state = self.cluster.state();
-        let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
-        let addresses: Vec<_> = ips.map(|ip| ip.address.to_string()).collect();
-        if addresses.is_empty() { "the nodes".to_owned() } else { addresses.join(" and ") }
+    /// Explains an order that has not become valid, with the authority's words and a remedy.
+    async fn failure(&self, authority: &Authority<'_>, order: &mut Order) -> OrderError {
+        let (status, general) =
+            (order.state().status, order.state().error.as_ref().map(describe_with_remedy));
+        if let Some(error) = self.challenge_error(order).await {
+            // Some authorities keep a failed challenge open and retry it. The next attempt needs a new one.
+            if status == OrderStatus::Pending {
+                deactivate_pending(order).await;
+            }
+            OrderError::Rejected(error)
+        } else if status == OrderStatus::Invalid {
+            OrderError::Rejected(format!(
+                "the order is invalid: {}",
+                general.as_deref().unwrap_or("it has expired")
+            ))
+        } else {
+            OrderError::Temporary(format!("{} is still working on the order", authority.spec.directory))
+        }
     }
 
-    fn txt_changes(&self, adds: bool) -> Vec<TxtChange> {
-        let change = |challenge: &ChallengeResponse| TxtChange {
+    /// Explains the first challenge that has an error and has not succeeded since.
+    async fn challenge_error(&self, order: &mut Order) -> Option<String> {
+        let mut authorizations = order.authorizations();
+        loop {
+            let mut authorization = authorizations.next().await?.ok()?;
+            let state = authorization.refresh().await.ok()?;
+            let failed = state.challenges.iter().find_map(|it| Some((&it.r#type, it.error.as_ref()?)));
+            if let Some((kind, problem)) = failed.filter(|_| state.status != AuthorizationStatus::Valid) {
+                let cluster = self.cluster.state();
+                let ips = cluster.spec.iter().flat_map(|spec| &spec.floating_ips);
+                let addresses: Vec<_> = ips.map(|ip| ip.address).collect();
+                return Some(failed_validation(&state.identifier().to_string(), kind, problem, &addresses));
+            }
+        }
+    }
+
+    fn txt_records(&self) -> Vec<TxtRecord> {
+        let record = |challenge: &ChallengeResponse| TxtRecord {
             name: format!("_acme-challenge.{}", challenge.host),
             value: BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, challenge.key_authorization.as_bytes())),
-            adds,
         };
         self.challenges()
             .iter()
             .filter(|challenge| challenge.kind == ChallengeKind::Dns)
-            .map(change)
+            .map(record)
             .collect()
     }
 
     /// Removes the order's TXT records, and drops the order from the uncommitted record.
     pub(crate) async fn end_order(&mut self) {
-        for change in self.txt_changes(false) {
-            let name = change.name.clone();
-            if let Some(provider) = self.acme.dns
-                && let Err(error) = self.cluster.change_txt(provider, change).await
-            {
-                tracing::warn!(name, error, "challenge record could not be removed");
-            }
+        let records = self.txt_records();
+        if let Some(provider) = self.acme.dns.filter(|_| !records.is_empty())
+            && let Err(error) = self.cluster.change_txt(provider, TxtChange { records, adds: false }).await
+        {
+            tracing::warn!(hosts = %self.hosts, error, "challenge record could not be removed");
         }
         self.record.order = None;
     }
@@ -286,22 +329,14 @@ async fn responses(
     Ok(responses)
 }
 
-/// Polls an order until it leaves a status.
-async fn poll_while(
-    status: OrderStatus,
-    authority: &Authority<'_>,
-    order: &mut Order,
-) -> Result<(), OrderError> {
-    let (deadline, [mut interval, longest]) = (Instant::now() + POLL_TIMEOUT, POLL_INTERVALS);
-    while order.state().status == status {
-        let delay = authority.retry_after().map_or(interval, |delay| delay.max(interval));
-        if Instant::now() + delay > deadline {
-            let why = format!("{} is still working on the order", authority.spec.directory);
-            return Err(OrderError::RateLimited(why, delay));
+/// Gives up the pending authorisations of an order, so that the authority does not reuse them for the next one.
+async fn deactivate_pending(order: &mut Order) {
+    let mut authorizations = order.authorizations();
+    while let Some(Ok(mut authorization)) = authorizations.next().await {
+        if authorization.status == AuthorizationStatus::Pending
+            && let Err(error) = authorization.deactivate().await
+        {
+            tracing::debug!(%error, "acme authorisation could not be deactivated");
         }
-        sleep(delay).await;
-        interval = longest.min(2 * interval);
-        order.refresh().await.map_err(|error| authority.error(&error))?;
     }
-    Ok(())
 }

@@ -4,6 +4,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use twinsite_model::{RequestLog, WallTime};
 
+/// Share of a limit that background requests may use. It is well below that of routine requests, which they would displace.
+const BACKGROUND_PERCENT: u32 = 25;
+
 /// This process's copy of the cluster's [`RequestLog`]. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct RequestBudgets(Arc<Mutex<RequestLog>>);
@@ -25,6 +28,12 @@ impl RequestBudgets {
         self.lock().merge(other);
     }
 
+    /// Drops all counts and pauses, as if their time had passed.
+    #[cfg(test)]
+    pub(super) fn expire(&self) {
+        *self.lock() = RequestLog::default();
+    }
+
     /// Returns the budget of one rate limit. `name` is equal on all nodes that share the limit, and is no secret.
     pub(super) fn budget(&self, name: String, requests: u32, window: Duration) -> Budget {
         Budget { budgets: self.clone(), sender: fastrand::u64(..), name, requests, window }
@@ -36,6 +45,8 @@ impl RequestBudgets {
 pub(super) enum Priority {
     /// A periodic read or check.
     Routine,
+    /// A request that can wait for minutes. All of them together use at most [`BACKGROUND_PERCENT`] of the limit.
+    Background,
     /// A read that a move or a running check waits for.
     Awaited,
     /// The call that moves an address.
@@ -47,6 +58,8 @@ impl Priority {
     const fn percent(self) -> u32 {
         match self {
             Self::Routine => 45,
+            // Routine requests may fill their share permanently, and must still leave room for these.
+            Self::Background => 60,
             Self::Awaited => 85,
             Self::Move => 97,
         }
@@ -72,7 +85,10 @@ impl Budget {
             return Err(format!("the provider's rate limit allows no request for {} s", pause.as_secs() + 1));
         }
         let used = log.used(&self.name, self.window, now);
-        if used >= self.requests * priority.percent() / 100 {
+        let is_share_used = priority == Priority::Background
+            && log.used(&self.background_name(), self.window, now)
+                >= self.requests * BACKGROUND_PERCENT / 100;
+        if is_share_used || used >= self.requests * priority.percent() / 100 {
             let (limit, window) = (self.requests, humantime::format_duration(self.window));
             return Err(format!(
                 "the nodes have sent {used} of the {limit} requests that are allowed in {window}"
@@ -82,9 +98,18 @@ impl Budget {
     }
 
     /// Counts a request that is being sent.
-    pub(super) fn spend(&self) {
-        self.budgets.lock().record(&self.name, self.sender, self.window, wall_now());
+    pub(super) fn spend(&self, priority: Priority) {
+        let (mut log, now) = (self.budgets.lock(), wall_now());
+        log.record(&self.name, self.sender, self.window, now);
+        if priority == Priority::Background {
+            log.record(&self.background_name(), self.sender, self.window, now);
+        }
         metrics::counter!("twinsite_provider_requests_total").increment(1);
+    }
+
+    /// Returns the name under which background requests are counted a second time.
+    fn background_name(&self) -> String {
+        format!("{} (background)", self.name)
     }
 
     /// Stops the requests of all nodes for a time, because the provider has rejected one.
@@ -116,7 +141,7 @@ mod tests {
         let send_all = |priority| {
             let admitted = budgets.iter().cycle().take_while(|budget| budget.admit(priority).is_ok());
             let send = |budget: &&Budget| {
-                budget.spend();
+                budget.spend(priority);
                 let log = budget.budgets.log(wall_now());
                 for node in &nodes {
                     node.merge(&log);
@@ -126,6 +151,20 @@ mod tests {
         };
         assert_eq!([Priority::Routine, Priority::Awaited, Priority::Move].map(send_all), [27, 24, 7]);
         assert!(nodes[0].budget("b".to_owned(), 60, Duration::from_mins(1)).admit(Priority::Routine).is_ok());
+    }
+
+    #[test]
+    fn background_and_routine_requests_never_block_each_other() {
+        let send_all = |priorities: [Priority; 3]| {
+            let budget = RequestBudgets::default().budget("a".to_owned(), 60, Duration::from_mins(1));
+            priorities.map(|priority| {
+                std::iter::from_fn(|| budget.admit(priority).ok())
+                    .inspect(|()| budget.spend(priority))
+                    .count()
+            })
+        };
+        assert_eq!(send_all([Priority::Background, Priority::Routine, Priority::Awaited]), [15, 12, 24]);
+        assert_eq!(send_all([Priority::Routine, Priority::Background, Priority::Awaited]), [27, 9, 15]);
     }
 
     #[test]

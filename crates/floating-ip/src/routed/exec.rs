@@ -48,8 +48,20 @@ impl ExecClient {
         Arc::new(Route { config: Arc::clone(&self.0), to, accepted: PendingCall::default() })
     }
 
+    /// Adds or removes values of TXT records, given as name and value. A removal continues after an error.
+    pub async fn set_txt(&self, records: &[(&str, &str)], is_present: bool) -> Result<(), String> {
+        let mut result = Ok(());
+        for (name, value) in records {
+            result = result.and(self.set_txt_value(name, value, is_present).await);
+            if is_present && result.is_err() {
+                break;
+            }
+        }
+        result
+    }
+
     /// Asks the program to add or remove one value of a TXT record. Exit code 0 means success.
-    pub async fn set_txt(&self, name: &str, value: &str, is_present: bool) -> Result<(), String> {
+    async fn set_txt_value(&self, name: &str, value: &str, is_present: bool) -> Result<(), String> {
         let action = if is_present { "add" } else { "remove" };
         let request =
             serde_json::json!({ "version": VERSION, "action": action, "name": name, "value": value });

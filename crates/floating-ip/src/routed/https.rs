@@ -151,8 +151,8 @@ impl HttpsClient {
         let connected =
             tokio::time::timeout(until.map_or(*timeout, |until| until.since(boot_now())), connect).await;
         let stream = connected.map_err(|_| "cannot connect: the deadline has passed".to_owned())??;
-        if let Some((budget, _)) = budget {
-            budget.spend();
+        if let Some((budget, priority)) = budget {
+            budget.spend(*priority);
         }
         let line = Box::new(DeadlineStream::new(stream, *until, Arc::clone(is_sent)));
         send_request(line, request, |response| async {

@@ -103,7 +103,7 @@ pub trait RoutedApi: Send + Sync + 'static {
     }
 
     /// Returns the problems that would keep this host from moving the address now, one line each with the
-    /// remedy. It changes nothing. Returns `None` if the rate limit allows no check now.
+    /// remedy. It makes no change. Returns `None` if the rate limit allows no check now.
     fn preflight_check(&self) -> ProviderFuture<'_, Option<Vec<String>>> {
         Box::pin(std::future::ready(Some(Vec::new())))
     }

@@ -105,6 +105,7 @@ impl AcmeCluster {
             host,
             &format!(
                 "grep -q {PRIMARY} /etc/hosts || echo '{DESK} {PRIMARY} {FALLBACK}' >> /etc/hosts\n\
+                 rm -f /etc/resolv.conf && echo 'nameserver 127.0.0.1' > /etc/resolv.conf\n\
                  RUST_LOG=twinsite=info SSL_CERT_FILE=$PWD/authority.pem systemctl enable --now {units}"
             ),
         );
@@ -190,15 +191,17 @@ impl AcmeCluster {
         first.expect("the next owner has a valid certificate")
     }
 
+    /// Returns the metrics of all running nodes.
+    pub(super) fn metrics(&self) -> String {
+        let urls = NODES.map(|(_, host)| format!("http://{host}:7102/metrics")).join(" ");
+        String::from_utf8(self.hosts.shell(DESK, &format!("curl -sm 2 --noproxy '*' {urls}")).stdout).unwrap()
+    }
+
     /// Whether a node raises the alarm about orders.
     pub(super) fn has_alarm(&self) -> bool {
-        let urls = NODES.map(|(_, host)| format!("http://{host}:7102/metrics")).join(" ");
-        let metrics =
-            String::from_utf8(self.hosts.shell(DESK, &format!("curl -sm 2 --noproxy '*' {urls}")).stdout)
-                .unwrap();
-        metrics
-            .lines()
-            .any(|line| line.contains("alarm=\"certificate-not-renewed\"") && !line.ends_with(" 0"))
+        let is_raised =
+            |line: &str| line.contains("alarm=\"certificate-not-renewed\"") && !line.ends_with(" 0");
+        self.metrics().lines().any(is_raised)
     }
 }
 

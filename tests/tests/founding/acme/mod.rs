@@ -180,11 +180,11 @@ fn an_outage_of_the_authority_raises_the_alarm_and_heals_by_itself() {
     wait_until("the end of the alarm", SOON, || !lab.has_alarm());
 
     let key_file = lab.hosts.folder.path().join("hmac.key");
-    fs::write(&key_file, format!("{}\r\n", EXTERNAL_ACCOUNT.1)).unwrap();
     let account = format!("{{ key_id = '{}', key_file = '{}' }}", EXTERNAL_ACCOUNT.0, key_file.display());
     lab.set(&format!(
         "fallback = {{ directory = 'https://{FALLBACK}/directory', external_account = {account} }}"
     ));
+    fs::write(&key_file, format!("{}\r\n", EXTERNAL_ACCOUNT.1)).unwrap();
     lab.authority.front().away = vec![PRIMARY];
     lab.run("apply meet/cluster.toml");
     lab.run("certificate renew --no-wait");
@@ -305,9 +305,12 @@ fn changes_between_files_import_and_acme_fail_no_request() {
     lab.run("certificate renew");
     lab.wait_for_new(&first);
 
+    let series = format!("twinsite_acme_certificate_expires_seconds{{hosts=\"{NAME}\"}} ");
+    assert!(lab.metrics().contains(&series) && !lab.metrics().contains(&format!("{series}0")));
     lab.edit(|_| files + "\n[policy]\nfailovers_max = 3\n");
     lab.run("apply meet/cluster.toml");
     wait_for(&own);
+    wait_until("the end of the expiry metric", SOON, || !lab.metrics().contains(&series));
     stop.store(true, Ordering::Relaxed);
     let errors = client.join().unwrap();
     assert!(errors.is_empty(), "{errors:?}");

@@ -33,6 +33,10 @@ const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const RATE_LIMITED_FOR: Duration = Duration::from_secs(20);
 /// Upper limit for `Retry-After`.
 const RATE_LIMITED_MAX: Duration = Duration::from_mins(15);
+/// Longest wait of a background request for the budget. It outlasts the longest pause.
+const BUDGET_TIMEOUT: Duration = Duration::from_mins(17);
+/// Interval between two checks of the budget during that wait.
+const BUDGET_INTERVAL: Duration = Duration::from_millis(250);
 /// A token is discarded this long before it expires.
 const TOKEN_SPARE: Duration = Duration::from_mins(1);
 
@@ -97,7 +101,7 @@ impl CallError {
         matches!(self, Self::NoAnswer(HttpsError::Deferred(_)))
     }
 
-    fn code(&self) -> &str {
+    pub(super) fn code(&self) -> &str {
         if let Self::Said { error_body, .. } = self { error_body.code() } else { "" }
     }
 
@@ -264,12 +268,40 @@ impl Client {
         called
     }
 
-    /// Sends a request once, and ignores the body of its response.
-    pub(super) async fn send(&self, method: &Method, path: &str, body: String) -> Result<(), CallError> {
-        let called = self.call(method, path, body, Priority::Awaited, READ_TIMEOUT, None).await;
-        called.map(drop).inspect_err(|error| {
-            self.renew_after(error);
-        })
+    /// Sends a request when the budget has room for it, and parses the response. Only a read is retried after a
+    /// failure that may have taken effect.
+    pub(super) async fn background<T: DeserializeOwned>(
+        &self,
+        method: &Method,
+        path: &str,
+        body: &str,
+    ) -> Result<T, CallError> {
+        let (deadline, priority) = (Instant::now() + BUDGET_TIMEOUT, Priority::Background);
+        loop {
+            while self.budget.admit(priority).is_err() && Instant::now() < deadline {
+                sleep(BUDGET_INTERVAL).await;
+            }
+            let called = if method == Method::GET {
+                self.get(path, priority, READ_TIMEOUT).await
+            } else {
+                let called = self.call(method, path, body.to_owned(), priority, READ_TIMEOUT, None).await;
+                called.inspect_err(|error| {
+                    self.renew_after(error);
+                })
+            };
+            match called {
+                Ok((mut response, query)) => {
+                    if response.body.is_empty() {
+                        response.body = "null".into();
+                    }
+                    return parse_body(&response, query).map(|(value, _)| value);
+                }
+                Err(error) if (error.is_deferred() || error.is_rate_limit()) && Instant::now() < deadline => {
+                    sleep(BUDGET_INTERVAL).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Returns findings about the consumer key's permissions and expiry; `None` if the budget allows no check.

@@ -1,145 +1,167 @@
-//! TXT records in OVH's DNS zones (`/domain/zone`), for the ACME challenge `dns-01`.
+//! TXT records in OVH's DNS zones (`/domain/zone`), for the ACME challenge `dns-01`. The requests share their
+//! budget with the moves of addresses, so they wait in the background.
 
 use super::OvhClient;
 use super::client::CallError;
-use crate::routed::budget::Priority;
 use crate::routed::https::segment;
+use crate::routed::locked;
 use http::{Method, StatusCode};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::json;
+use std::collections::BTreeSet;
 
 /// Time to live of a record, in seconds. It is OVH's minimum.
 const TTL: u32 = 60;
+/// Error codes of credentials that are valid for no request at all.
+const INVALID_CREDENTIALS: [&str; 4] =
+    ["INVALID_CREDENTIAL", "NOT_CREDENTIAL", "INVALID_KEY", "INVALID_SIGNATURE"];
+/// The remedy for a missing permission.
+const GRANT: &str = "grant the credentials GET, POST and DELETE on /domain/zone/ZONE/*";
 
 #[derive(Deserialize)]
 struct Record {
+    id: u64,
     target: String,
 }
 
+/// The place of a record, which saves the search for it.
+pub(super) struct CreatedRecord {
+    zone: String,
+    id: u64,
+}
+
+/// The knowledge about zones during one change.
+#[derive(Default)]
+struct Zones {
+    /// Domains that are no zone of these credentials.
+    absent: BTreeSet<String>,
+    /// Zones that must be published.
+    edited: BTreeSet<String>,
+}
+
+fn zone_path(zone: &str, rest: &str) -> String {
+    format!("/domain/zone/{}/{rest}", segment(zone))
+}
+
+fn describe(error: &CallError) -> String {
+    // The general remedy for this code names the permissions for addresses.
+    if error.code() == "NOT_GRANTED_CALL" {
+        format!("OVH answers 403, NOT_GRANTED_CALL; {GRANT}")
+    } else {
+        error.to_string()
+    }
+}
+
+fn failed(name: &str, error: &CallError) -> String {
+    format!("the TXT record `{name}` cannot be changed: {}", describe(error))
+}
+
 impl OvhClient {
-    /// Adds or removes one value of a TXT record, and publishes the zone. Other values stay.
-    pub async fn set_txt(&self, name: &str, value: &str, is_present: bool) -> Result<(), String> {
-        let failed = |error: CallError| format!("the TXT record `{name}` cannot be changed: {error}");
-        // A key may have rights for one zone only, so each parent domain is tried instead of listing the zones.
-        for (dot, _) in name.match_indices('.') {
-            let (subdomain, zone) = (&name[..dot], format!("/domain/zone/{}", segment(&name[dot + 1..])));
-            match self
-                .0
-                .read(
-                    &format!("{zone}/record?fieldType=TXT&subDomain={}", segment(subdomain)),
-                    Priority::Awaited,
-                )
-                .await
-            {
-                Ok(ids) => {
-                    return self.set_in_zone(&zone, subdomain, ids, value, is_present).await.map_err(failed);
-                }
-                Err(CallError::Said { status: StatusCode::NOT_FOUND | StatusCode::FORBIDDEN, .. }) => {}
-                Err(error) => return Err(failed(error)),
+    /// Adds or removes values of TXT records, given as name and value, and publishes each zone once. Other
+    /// values stay. A removal continues after an error. Many records take minutes.
+    pub async fn set_txt(&self, records: &[(&str, &str)], is_present: bool) -> Result<(), String> {
+        let (mut zones, mut result) = (Zones::default(), Ok(()));
+        for (name, value) in records {
+            if is_present {
+                self.add(name, value, &mut zones).await?;
+            } else {
+                result = result.and(self.remove(name, value, &mut zones).await);
             }
         }
-        Err(format!(
-            "OVH shows no DNS zone for `{name}`: grant the credentials GET, POST and DELETE on /domain/zone/ZONE/*"
-        ))
+        for zone in &zones.edited {
+            let published = self.send(&Method::POST, &zone_path(zone, "refresh")).await;
+            let failed = |error| format!("the DNS zone `{zone}` cannot be published: {}", describe(&error));
+            result = result.and(published.map_err(failed));
+        }
+        result
     }
 
-    async fn set_in_zone(
-        &self,
-        zone: &str,
-        subdomain: &str,
-        ids: Vec<u64>,
-        value: &str,
-        is_present: bool,
-    ) -> Result<(), CallError> {
-        let mut exists = false;
+    async fn add(&self, name: &str, value: &str, zones: &mut Zones) -> Result<(), String> {
+        let (subdomain, zone, ids) = self.find(name, value, zones).await?;
+        if ids.is_empty() {
+            let body = json!({ "fieldType": "TXT", "subDomain": subdomain, "target": value, "ttl": TTL });
+            let (path, body) = (zone_path(zone, "record"), body.to_string());
+            let record = self.client.background::<Record>(&Method::POST, &path, &body).await;
+            let id = record.map_err(|error| failed(name, &error))?.id;
+            let created = CreatedRecord { zone: zone.to_owned(), id };
+            locked(&self.created).insert((name.to_owned(), value.to_owned()), created);
+        }
+        // An earlier attempt may have created the record without publishing it.
+        zones.edited.insert(zone.to_owned());
+        Ok(())
+    }
+
+    async fn remove(&self, name: &str, value: &str, zones: &mut Zones) -> Result<(), String> {
+        let created = locked(&self.created).remove(&(name.to_owned(), value.to_owned()));
+        let (zone, ids) = match created {
+            Some(CreatedRecord { zone, id }) => (zone, vec![id]),
+            None => self.find(name, value, zones).await.map(|(_, zone, ids)| (zone.to_owned(), ids))?,
+        };
+        zones.edited.insert(zone.clone());
         for id in ids {
-            let path = format!("{zone}/record/{id}");
-            if self.0.read::<Record>(&path, Priority::Awaited).await?.target.trim_matches('"') == value {
-                exists = true;
-                if !is_present {
-                    self.0.send(&Method::DELETE, &path, String::new()).await?;
-                }
+            match self.send(&Method::DELETE, &zone_path(&zone, &format!("record/{id}"))).await {
+                Err(error) if !error.is_not_found() => return Err(failed(name, &error)),
+                Ok(()) | Err(_) => {}
             }
         }
-        if is_present && !exists {
-            let record = json!({ "fieldType": "TXT", "subDomain": subdomain, "target": value, "ttl": TTL });
-            self.0.send(&Method::POST, &format!("{zone}/record"), record.to_string()).await?;
+        Ok(())
+    }
+
+    /// Returns a name's subdomain and zone, and its records that have the value.
+    async fn find<'a>(
+        &self,
+        name: &'a str,
+        value: &str,
+        zones: &mut Zones,
+    ) -> Result<(&'a str, &'a str, Vec<u64>), String> {
+        let mut denial = None;
+        // A key may have rights for one zone only, so each parent domain is tried instead of listing the zones.
+        // The longest one comes first, because a subdomain may be a zone of its own.
+        for (dot, _) in name.match_indices('.') {
+            let (subdomain, zone) = (&name[..dot], &name[dot + 1..]);
+            if !zone.contains('.') || zones.absent.contains(zone) {
+                continue;
+            }
+            let path = zone_path(zone, &format!("record?fieldType=TXT&subDomain={}", segment(subdomain)));
+            match self.client.background(&Method::GET, &path, "").await {
+                Ok(ids) => {
+                    let ids = self.with_value(zone, ids, value).await;
+                    return Ok((subdomain, zone, ids.map_err(|error| failed(name, &error))?));
+                }
+                Err(error) if error.is_not_found() => {}
+                Err(error @ CallError::Said { status: StatusCode::FORBIDDEN, .. })
+                    if !INVALID_CREDENTIALS.contains(&error.code()) =>
+                {
+                    denial = Some(error);
+                }
+                Err(error) => return Err(failed(name, &error)),
+            }
+            zones.absent.insert(zone.to_owned());
         }
-        self.0.send(&Method::POST, &format!("{zone}/refresh"), String::new()).await
+        let why = denial.map_or_else(
+            || format!("check that the zone belongs to this customer, and {GRANT}"),
+            |error| describe(&error),
+        );
+        Err(format!("OVH shows no DNS zone for `{name}`: {why}"))
+    }
+
+    /// Returns those of the records that have the value.
+    async fn with_value(&self, zone: &str, ids: Vec<u64>, value: &str) -> Result<Vec<u64>, CallError> {
+        let mut found = Vec::new();
+        for id in ids {
+            let path = zone_path(zone, &format!("record/{id}"));
+            let record: Record = self.client.background(&Method::GET, &path, "").await?;
+            found.extend((record.target.trim_matches('"') == value).then_some(id));
+        }
+        Ok(found)
+    }
+
+    /// Sends a request without a body, and ignores the body of its response.
+    async fn send(&self, method: &Method, path: &str) -> Result<(), CallError> {
+        self.client.background::<IgnoredAny>(method, path, "").await.map(drop)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::routed::strict_server::{RecordedRequest, StrictServer, json_response};
-    use crate::routed::{OvhClientConfig, OvhLogin};
-    use serde_json::Value;
-    use std::collections::BTreeMap;
-    use std::sync::{Arc, Mutex};
-
-    /// The values of `_acme-challenge.meet` in the zone `example.org`: edited, and published.
-    #[derive(Default)]
-    struct Zone(BTreeMap<u64, String>, Vec<String>);
-
-    impl Zone {
-        fn respond(&mut self, request: &RecordedRequest) -> (u16, Value) {
-            if request.path == "/1.0/auth/time" {
-                return (200, json!(1_800_000_000));
-            }
-            let Some(path) = request.path.strip_prefix("/1.0/domain/zone/example.org/") else {
-                return (403, json!({ "message": "This call has not been granted" }));
-            };
-            let id = path.strip_prefix("record/").map(|id| id.parse::<u64>().unwrap());
-            match (request.method.as_str(), path, id) {
-                ("GET", "record?fieldType=TXT&subDomain=_acme-challenge.meet", _) => {
-                    return (200, json!(self.0.keys().collect::<Vec<_>>()));
-                }
-                ("GET", _, Some(id)) => return (200, json!({ "target": format!("\"{}\"", self.0[&id]) })),
-                ("DELETE", _, Some(id)) => drop(self.0.remove(&id)),
-                ("POST", "record", _) => {
-                    let record: Value = serde_json::from_str(&request.body).unwrap();
-                    assert_eq!(
-                        (&record["fieldType"], &record["subDomain"]),
-                        (&json!("TXT"), &json!("_acme-challenge.meet"))
-                    );
-                    self.0.insert(self.0.len() as u64, record["target"].as_str().unwrap().to_owned());
-                }
-                ("POST", "refresh", _) => self.1 = self.0.values().cloned().collect(),
-                _ => return (400, json!({ "message": "unexpected" })),
-            }
-            (200, Value::Null)
-        }
-    }
-
-    #[tokio::test]
-    async fn each_value_is_published_once_and_removed_alone() {
-        let zone = Arc::new(Mutex::new(Zone::default()));
-        let shared = Arc::clone(&zone);
-        let server = StrictServer::start(move |request| {
-            let (status, body) = shared.lock().unwrap().respond(request);
-            json_response(status, &body)
-        })
-        .await;
-        let (secret, consumer) = (server.secret("secret", "AS"), server.secret("consumer", "CK"));
-        let login = OvhLogin::Application { key: "AK".to_owned(), secret, consumer };
-        let config = OvhClientConfig {
-            endpoint: server.endpoint("/1.0"),
-            authorities: Some(server.authorities()),
-            login,
-        };
-        let client = OvhClient::new(config, &crate::routed::RequestBudgets::default()).unwrap();
-        for (value, is_present, published) in [
-            ("a", true, &["a"][..]),
-            ("a", true, &["a"]),
-            ("b", true, &["a", "b"]),
-            ("a", false, &["b"]),
-            ("a", false, &["b"]),
-        ] {
-            client.set_txt("_acme-challenge.meet.example.org", value, is_present).await.unwrap();
-            assert_eq!(zone.lock().unwrap().1, published);
-        }
-        let error = client.set_txt("_acme-challenge.example.net", "a", true).await.unwrap_err();
-        assert!(error.contains("/domain/zone/ZONE/*"), "{error}");
-    }
-}
+mod tests;

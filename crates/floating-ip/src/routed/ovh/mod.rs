@@ -30,6 +30,7 @@ use super::{RoutedApi, RoutedError, Routing, locked};
 use crate::provider::ProviderFuture;
 use api_types::{IpView, MoveDestinations, Task};
 use client::{CallError, Client};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use twinsite_connector::TlsSetupError;
@@ -52,7 +53,11 @@ const MOVES: &str = "genericMoveFloatingIp";
 
 /// OVH API client, shared by all addresses of one customer.
 #[derive(Clone)]
-pub struct OvhClient(Arc<Client>);
+pub struct OvhClient {
+    client: Arc<Client>,
+    /// The TXT records that this process has created and not yet removed, by name and value.
+    created: Arc<Mutex<BTreeMap<(String, String), dns::CreatedRecord>>>,
+}
 
 impl OvhClient {
     /// Creates the client without making a call.
@@ -61,13 +66,13 @@ impl OvhClient {
     ///
     /// See [`TlsSetupError`].
     pub fn new(config: OvhClientConfig, budgets: &RequestBudgets) -> Result<Self, TlsSetupError> {
-        Ok(Self(Arc::new(Client::new(config, budgets)?)))
+        Ok(Self { client: Arc::new(Client::new(config, budgets)?), created: Arc::default() })
     }
 
     /// Returns the API for one address.
     pub fn route(&self, to: RouteTargets) -> Arc<dyn RoutedApi> {
         let path = format!("/ip/{}", segment(&to.prefix()));
-        let client = Arc::clone(&self.0);
+        let client = Arc::clone(&self.client);
         Arc::new(Route {
             client,
             to,

@@ -72,16 +72,17 @@ impl NodeLink {
     }
 
     async fn call_dns_provider(&self, provider: DnsProviderKind, change: TxtChange) -> Result<(), String> {
-        let (clients, TxtChange { name, value, adds }) = (&self.0.provider_clients, change);
+        let (clients, TxtChange { records, adds }) = (&self.0.provider_clients, change);
+        let records: Vec<_> = records.iter().map(|it| (it.name.as_str(), it.value.as_str())).collect();
         let missing = |table| {
             format!("node {} cannot change DNS records: add [provider.{table}] to its node.toml", self.0.name)
         };
         match provider {
             DnsProviderKind::Ovh => {
-                clients.ovh.as_ref().ok_or_else(|| missing("ovh"))?.set_txt(&name, &value, adds).await
+                clients.ovh.as_ref().ok_or_else(|| missing("ovh"))?.set_txt(&records, adds).await
             }
             DnsProviderKind::Exec => {
-                clients.dns.as_ref().ok_or_else(|| missing("dns"))?.set_txt(&name, &value, adds).await
+                clients.dns.as_ref().ok_or_else(|| missing("dns"))?.set_txt(&records, adds).await
             }
         }
     }

@@ -1,0 +1,124 @@
+//! Tests of the issuer against authorities that reject or delay. The end-to-end tests cover successful orders.
+
+mod authority;
+mod cluster;
+
+use crate::{CertificateIssuer, ClusterLink};
+use authority::{MockAuthority, problem};
+use cluster::MemoryCluster;
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use twinsite_model::Format;
+use twinsite_model::acme::{AcmeCommand, HostNames, ManagedCertificate};
+
+const HOST: &str = "meet.example.org";
+const SPEC: &str = r#"
+version = 1
+cluster = "meet"
+site = [{ name = "gra" }, { name = "sbg" }]
+node = [{ id = 1, name = "gra-1", site = "gra", peer = "127.0.0.1:7100", api = "127.0.0.1:7101", http = ["127.0.0.1:8080"] }]
+route = [{ name = "all", hosts = ["meet.example.org"], respond.body = "hello" }]
+[acme]
+accept_terms = true
+retry_delay = "100ms"
+directory = "ORIGIN/first/directory"
+ca_file = "FOLDER/ca.pem"
+"#;
+
+struct IssuerTest {
+    authority: MockAuthority,
+    cluster: Arc<MemoryCluster>,
+    issuer: CertificateIssuer,
+    _folder: tempfile::TempDir,
+}
+
+impl IssuerTest {
+    async fn start(keys: &str, format: Format) -> Self {
+        let (authority, folder) = (MockAuthority::start().await, tempfile::tempdir().unwrap());
+        std::fs::write(folder.path().join("ca.pem"), &authority.pem).unwrap();
+        let text = format!("{SPEC}{keys}").replace("ORIGIN", &authority.origin);
+        let text = text.replace("FOLDER", folder.path().to_str().unwrap());
+        let spec = twinsite_model::spec::from_toml(&text).unwrap();
+        let cluster = Arc::new(MemoryCluster::new(spec.clone(), format));
+        let issuer =
+            CertificateIssuer::new(cluster.clone(), spec.acme.clone().unwrap(), spec.acme_certificates());
+        Self { authority, cluster, issuer, _folder: folder }
+    }
+
+    fn record(&self) -> ManagedCertificate {
+        self.cluster.state().managed_certificate(&HostNames::new([HOST]))
+    }
+
+    async fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
+        let run = async {
+            while !is_done(self) {
+                self.issuer.step().await.unwrap();
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let result = timeout(Duration::from_secs(40), run).await;
+        assert!(result.is_ok(), "{:?}", self.cluster.state().acme);
+    }
+
+    /// Runs until the certificate has this number of failures, and returns the last error.
+    async fn fail(&mut self, count: u32) -> String {
+        self.run_until(|test| test.record().failure.is_some_and(|failure| failure.count == count)).await;
+        self.record().failure.unwrap().error
+    }
+}
+
+#[tokio::test]
+async fn an_unauthorized_order_discards_only_a_closed_account() {
+    for (account, accounts) in [
+        ((200, json!({ "status": "valid" })), 1),
+        (problem(500, "serverInternal", "try later"), 1),
+        (problem(405, "malformed", "accounts cannot be read"), 1),
+        ((200, json!({ "status": "revoked" })), 2),
+        (problem(403, "unauthorized", "the account is deactivated"), 2),
+    ] {
+        let mut test = IssuerTest::start("", Format::NEWEST).await;
+        let rejection = problem(403, "unauthorized", "this profile is not permitted");
+        test.authority.state().overrides =
+            vec![("/first/new-order", rejection), ("/first/account", account.clone())];
+        assert!(test.fail(2).await.contains("this profile is not permitted"));
+        assert_eq!(test.authority.state().count("/first/new-account"), accounts, "{account:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_slow_validation_is_no_rate_limit_and_renew_replaces_its_order() {
+    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    assert!(test.fail(2).await.contains("is still working on the order"));
+    assert!(test.record().rate_limits.is_empty());
+    assert_eq!(test.authority.state().count("/first/new-order"), 1);
+
+    let certificates = [HostNames::new([HOST])].into();
+    test.cluster.commit(AcmeCommand::Renew { certificates }).await.unwrap();
+    test.fail(2).await;
+    let seen = test.authority.state();
+    assert_eq!(
+        (seen.deactivations, seen.count("/first/new-order"), seen.count("/first/challenge")),
+        (1, 2, 2)
+    );
+}
+
+#[tokio::test]
+async fn renew_interrupts_the_polling_of_an_earlier_attempt() {
+    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    test.fail(1).await;
+    test.run_until(|test| test.record().failure.unwrap().retry_at <= test.cluster.now()).await;
+    let certificates = [HostNames::new([HOST])].into();
+    let renew = async { test.cluster.commit(AcmeCommand::Renew { certificates }).await };
+    let (attempt, renewal) = tokio::join!(biased; test.issuer.step(), renew);
+    assert!(renewal.is_ok() && attempt.is_err_and(|refusal| refusal.0.contains("during the order")));
+}
+
+#[tokio::test]
+async fn the_error_of_a_retried_challenge_is_shown_and_ends_the_order() {
+    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    test.authority.state().challenge_error = Some(problem(400, "connection", "Timeout during connect").1);
+    assert!(test.fail(1).await.contains("Timeout during connect; point its DNS records"));
+    assert_eq!((test.record().order, test.authority.state().deactivations), (None, 1));
+}
