@@ -109,7 +109,7 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
         let lost = running.lab.owner();
         let participant = running.participant();
         running.wait_until_known(&lost);
-        running.lab.run_on(&lost, "ip link set eth0 down");
+        running.lab.done("cut", &[&lost]);
         let cut = Instant::now();
         let listening = thread::spawn(move || {
             let heard = listen(participant, Duration::from_secs(13));

@@ -32,7 +32,10 @@ impl Host {
         for interface in ["eth0", "switch"] {
             ip(&["-n", &host.namespace, "link", "set", interface, "up"]);
         }
-        host.give(host.node.layout.nodes[0].ip, "eth0");
+        let private = host.node.layout.nodes[0].ip;
+        for address in [host.node.layout.public_address(private), private] {
+            host.give(address, "eth0");
+        }
         Some(host)
     }
 

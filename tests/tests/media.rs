@@ -4,7 +4,8 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 use twinsite_model::UpstreamName;
-use twinsite_model::spec::{MediaPlan, from_toml};
+use twinsite_model::spec::{MediaPlan, from_toml, to_toml};
+use twinsite_testbed::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
 use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, wait_until};
 
 const SOON: Duration = Duration::from_secs(40);
@@ -77,8 +78,14 @@ fn media_reaches_its_instance_before_and_after_a_move() {
     }
     let cluster = Cluster(PersistentLab::up("media", &[], &[]));
     let lab = &cluster.0;
-    let before = lab.ask(&["spec", "show"]).out;
-    let spec = from_toml(&before).unwrap();
+    let mut spec = from_toml(&lab.ask(&["spec", "show"]).out).unwrap();
+    // Forwarding needs IP addresses instead of names.
+    let layout =
+        Layout::on(NetworkMode::Lab, 0, spec.profile, &ClusterShape::default(), StoreChoice::Embedded);
+    for (upstream, instance) in spec.upstreams.iter_mut().zip(&layout.instances) {
+        upstream.address = instance.address.to_string();
+    }
+    let before = to_toml(&spec).unwrap();
     let (floating, plan) = (spec.floating_ips[0].address, MediaPlan::of(&spec).unwrap());
     for (upstream, ports) in plan.iter() {
         cluster.receive_media(upstream, [ports.media().first(), ports.probe()]);
@@ -93,7 +100,9 @@ fn media_reaches_its_instance_before_and_after_a_move() {
         in_namespace(&lab.namespace(node.name.as_str()), set);
     }
 
-    cluster.apply(&format!("{before}\n[media]\nforward = true\n"));
+    let mut forwarding = spec.clone();
+    forwarding.media.forward = true;
+    cluster.apply(&to_toml(&forwarding).unwrap());
     cluster.media_arrives("before", floating, &plan);
     let holder = lab.owner();
     lab.run_on(&holder, "nft flush ruleset");

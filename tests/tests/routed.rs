@@ -130,7 +130,7 @@ fn add_address(lab: &PersistentLab) -> ClusterSpec {
     let shown = lab.ask(&["spec", "show"]);
     let mut spec = spec::from_toml(&shown.out).unwrap();
     for node in spec.nodes.iter_mut().filter(|node| node.kind.may_own()) {
-        node.provider_server = Some(ServerName::new(node.peer.ip().to_string()).unwrap());
+        node.provider_server = Some(ServerName::new(node.http[0].ip().to_string()).unwrap());
     }
     let mut ip = spec.floating_ips[0].clone();
     ip.name = "routed".parse().unwrap();
@@ -175,18 +175,6 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     lab.done("kill", &["wit-1"]);
     lab.done("start", &["wit-1"]);
     let spec = add_address(&lab);
-    // The witness probes the address from outside, through the clients' network.
-    let gateway = in_namespace(&lab.namespace("clients"), || {
-        let shown = Command::new("ip").args(["-oneline", "-4", "address", "show", "br0"]).output().unwrap();
-        fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
-        // An ICMP redirect would tie the witness to the first owner.
-        for interface in ["all", "br0"] {
-            fs::write(format!("/proc/sys/net/ipv4/conf/{interface}/send_redirects"), "0").unwrap();
-        }
-        let shown = String::from_utf8(shown.stdout).unwrap();
-        shown.split_whitespace().nth(3).unwrap().split('/').next().unwrap().to_owned()
-    });
-    lab.run_on("wit-1", &format!("ip route add {ADDRESS} via {gateway}"));
 
     let placed = wait_for_address(&lab, "the address is placed and routed", is_routed_to_its_owner);
     let (first, ask) = (owner(&placed).to_owned(), lab.namespace("clients"));

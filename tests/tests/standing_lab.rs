@@ -171,7 +171,7 @@ fn it_is_entered(lab: &Lab) {
         there("sbg-2", "ip -oneline -4 address show eth0; echo $TWINSITE_LAB $TWINSITE_LAB_HOST; exit 7");
     assert_eq!(output.code, 7, "{output:?}");
     assert!(
-        output.out.contains("10.88.2.2/16") && output.out.contains(&format!("{} sbg-2", lab.name)),
+        output.out.contains("10.88.2.2/17") && output.out.contains(&format!("{} sbg-2", lab.name)),
         "{output:?}"
     );
     let output = there("clients", "twinsite status --json");
@@ -241,7 +241,10 @@ fn its_links_are_changed(lab: &Lab) {
     assert!(lab.done("cut", &["wit-1"]).contains("wit-1: cut off"));
     lab.wait("the witness's host is cut off", |status| !is_reporting(status, "wit-1"));
     assert!(lab.done("status", &[]).contains("CUT OFF"));
+    assert!(lab.done("cut", &["wit-1", "--fault", "no-carrier"]).contains("wit-1: no-carrier"));
+    assert!(lab.done("status", &[]).contains("CUT OFF no-carrier"));
     lab.done("cut", &["wit-1", "--heal"]);
+    assert!(!lab.done("status", &[]).contains("no-carrier"));
     lab.wait("the witness is on the network again", |status| is_reporting(status, "wit-1"));
     let hosts = lab_status(lab)["hosts"].as_array().unwrap().clone();
     assert!(hosts.iter().all(|host| host["cut"] == false), "{hosts:#?}");

@@ -74,6 +74,11 @@ impl DrillApi {
             heard: heard
                 .filter_map(|member| NodeName::new(member.name.as_str()).ok())
                 .collect::<BTreeSet<_>>(),
+            is_green: health
+                .headline
+                .as_ref()
+                .is_some_and(|headline| headline.severity() == v1::Severity::Good),
+            alarms: health.alarms.iter().map(|alarm| alarm.name.clone()).collect(),
             redis: state.redis.filter(|redis| redis.changing.is_none()).and_then(|redis| {
                 let primary = redis.primary?;
                 let node = NodeName::new(primary.node_name.as_str()).ok()?;

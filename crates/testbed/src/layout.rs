@@ -5,17 +5,17 @@
 //! site's `.9`. Site `a` reaches site `b` through the WAN relay at `127.P.(10a+b).0/24`, and the floating
 //! address at `127.P.(10a).10`. Clients use `127.(P+128).0.0/16`.
 //!
-//! A lab uses the same numbering in `10.88.0.0/16`. All hosts reach each other there without a relay. Clients
-//! use `10.88.128.0/18`. An IPv6 lab uses `fd88::S:H`, and its clients use `fd88:0:0:1::/64`. That network is
-//! behind the lab's gateway, because a kernel accepts packets for a whole network but answers neighbour
-//! solicitations only for its own addresses.
+//! A lab uses the same numbering without relays, in a public and a private network (`networks.rs`).
 
+mod networks;
 mod spec;
+
+pub(crate) use networks::{DOMAIN, InterfaceAddress};
 
 use crate::provider_plan::ProviderPlan;
 use crate::wan::{FloatingRelayedAddress, RelayedAddress};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use twinsite_model::dial::DialRule;
 use twinsite_model::spec::{AnnounceMode, Cidr, NodeKind, ProbeKind};
@@ -41,16 +41,8 @@ pub const MANAGED_REDIS_PORT: u16 = 6380;
 
 /// The address blocks that a cluster can claim.
 pub const BLOCKS: std::ops::RangeInclusive<u8> = 64..=119;
-/// The first two octets of a lab's addresses.
-const LAB_NETWORK: [u8; 2] = [10, 88];
-/// The first group of an IPv6 lab's addresses.
-const LAB_NETWORK_V6: u16 = 0xfd88;
-/// The lowest third octet of the clients' addresses in a lab.
-const LAB_CLIENTS: u8 = 128;
 /// The third octet of the floating address.
 const FLOATING_NETWORK: u8 = 0;
-/// Offset of the clients' block from the cluster's.
-const CLIENT_BLOCK_OFFSET: u8 = 128;
 
 /// The family of all addresses of a lab.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Deserialize)]
@@ -138,7 +130,7 @@ pub struct NodeLayout {
     pub site: SiteName,
     /// The node's role.
     pub kind: NodeKind,
-    /// The node's own address.
+    /// The node's own address. In a lab it is the private one.
     pub ip: IpAddr,
 }
 
@@ -221,9 +213,10 @@ impl Layout {
             NetworkMode::Loopback => Family::Ipv4,
             NetworkMode::Lab => shape.family,
         };
-        let address = |network, host| address(ground, family, block, network, host);
+        let address = |network, host| networks::private_address(ground, family, block, network, host);
         let provider = shape.provider.as_ref().filter(|_| ground == NetworkMode::Lab).map(|plan| plan.api);
-        let floating = if provider.is_some() { ROUTED } else { address(FLOATING_NETWORK, 10) };
+        let on_interface = networks::public_address(ground, family, block, FLOATING_NETWORK, 10);
+        let floating = if provider.is_some() { ROUTED } else { on_interface };
         let sites: Vec<SiteName> = SITES.iter().map(|site| name(site)).collect();
         let mut nodes = Vec::new();
         let mut instances = Vec::new();
@@ -302,9 +295,9 @@ impl Layout {
         self.sites.iter().filter(|site| self.instances_at(site).next().is_some())
     }
 
-    /// Returns the HTTP listener on a node's own address.
+    /// Returns the HTTP listener on a node's own public address.
     pub fn own_http(&self, node: &NodeLayout) -> SocketAddr {
-        SocketAddr::new(node.ip, HTTP_PORT)
+        SocketAddr::new(self.public_address(node.ip), HTTP_PORT)
     }
 
     /// Returns the address of a node's API.
@@ -325,48 +318,10 @@ impl Layout {
         }
     }
 
-    /// The address of client number `n`, of 16,000.
-    pub fn client(&self, n: usize) -> IpAddr {
-        let (high, low) = ((n / 250 % 64) as u8, (n % 250) as u8 + 1);
-        match (self.ground, self.family) {
-            (NetworkMode::Loopback, _) => {
-                IpAddr::V4(Ipv4Addr::new(127, self.block + CLIENT_BLOCK_OFFSET, high, low))
-            }
-            (NetworkMode::Lab, Family::Ipv4) => self.address(LAB_CLIENTS + high, low),
-            (NetworkMode::Lab, Family::Ipv6) => {
-                IpAddr::V6(Ipv6Addr::new(LAB_NETWORK_V6, 0, 0, 1, 0, 0, high.into(), low.into()))
-            }
-        }
-    }
-
-    /// Returns the network of a lab's clients.
-    pub(crate) fn client_network(&self) -> String {
-        match self.family {
-            Family::Ipv4 => format!("{}/18", self.address(LAB_CLIENTS, 0)),
-            Family::Ipv6 => format!("{}/64", Ipv6Addr::new(LAB_NETWORK_V6, 0, 0, 1, 0, 0, 0, 0)),
-        }
-    }
-
-    /// Returns the prefix length of a lab's network.
-    pub(crate) fn network_bits(&self) -> u8 {
-        match self.family {
-            Family::Ipv4 => 16,
-            Family::Ipv6 => 64,
-        }
-    }
-
-    /// The address of a lab's bridge.
-    pub(crate) fn gateway(&self) -> IpAddr {
-        self.address(FLOATING_NETWORK, 1)
-    }
-
-    fn address(&self, network: u8, host: u8) -> IpAddr {
-        address(self.ground, self.family, self.block, network, host)
-    }
-
     /// Where the cluster's own Redis listens.
     pub fn redis(&self) -> SocketAddr {
-        SocketAddr::new(self.address(self.sites.len() as u8, 9), REDIS_PORT)
+        let ip = networks::private_address(self.ground, self.family, self.block, self.sites.len() as u8, 9);
+        SocketAddr::new(ip, REDIS_PORT)
     }
 
     /// Returns the node and listen address of each managed Redis. It runs on the first node of each site.
@@ -499,17 +454,6 @@ impl Layout {
 /// Formats an address as a host prefix for `ip`.
 pub(crate) fn host_prefix(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
-}
-
-fn address(ground: NetworkMode, family: Family, block: u8, network: u8, host: u8) -> IpAddr {
-    let [first, second] = match (ground, family) {
-        (NetworkMode::Loopback, _) => [127, block],
-        (NetworkMode::Lab, Family::Ipv4) => LAB_NETWORK,
-        (NetworkMode::Lab, Family::Ipv6) => {
-            return Ipv6Addr::new(LAB_NETWORK_V6, 0, 0, 0, 0, 0, network.into(), host.into()).into();
-        }
-    };
-    IpAddr::V4(Ipv4Addr::new(first, second, network, host))
 }
 
 #[allow(clippy::expect_used)] // built from numbers

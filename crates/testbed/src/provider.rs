@@ -70,9 +70,9 @@ impl LabProvider {
         let mut servers = Vec::new();
         let mut nodes = BTreeMap::new();
         for node in owners {
-            let name = server_name(plan.api, node);
+            let name = server_name(plan.api, layout, node);
             nodes.insert(name.clone(), node.name.clone());
-            servers.push(server(name, node));
+            servers.push(server(name, node, layout.public_address(node.ip)));
         }
         let Some(first) = servers.first().map(|server| server.name.clone()) else {
             return Err(LabProviderError::Name("no node may own the address".to_owned()));
@@ -84,7 +84,7 @@ impl LabProvider {
         }
         let config = Config {
             tasks,
-            listen: SocketAddr::new(layout.gateway(), PORT),
+            listen: SocketAddr::new(layout.outside(), PORT),
             time_scale: plan.time_scale,
             namespace: Some(lab.clients()),
             servers,
@@ -191,22 +191,22 @@ fn covered(work: &[Work], period: Period) -> Duration {
 
 /// Returns the provider's name for a node's server.
 #[allow(clippy::expect_used)] // built from a node's name or address
-pub(crate) fn server_name(api: Api, node: &NodeLayout) -> ServerName {
+pub(crate) fn server_name(api: Api, layout: &Layout, node: &NodeLayout) -> ServerName {
     let name = match api {
         Api::Ovh => format!("{}.servers.example", node.name),
-        Api::HetznerRobot => node.ip.to_string(),
+        Api::HetznerRobot => layout.public_address(node.ip).to_string(),
     };
     ServerName::new(name).expect("letters, digits, dots, dashes and colons name a server")
 }
 
-fn server(name: ServerName, node: &NodeLayout) -> SimulatedServer {
+fn server(name: ServerName, node: &NodeLayout, public: IpAddr) -> SimulatedServer {
     SimulatedServer {
         name,
         region: format!("eu-west-{}", node.site),
         number: u32::try_from(node.id.0).ok(),
-        ip: if let IpAddr::V4(ip) = node.ip { Some(ip) } else { None },
+        ip: if let IpAddr::V4(ip) = public { Some(ip) } else { None },
         ipv6_net: None,
-        via: Some(node.ip),
+        via: Some(public),
         device: None,
         command: Vec::new(),
     }

@@ -149,10 +149,12 @@ fn link(arguments: &LinkArguments) -> Result<Exit, CliError> {
 }
 
 fn cut(arguments: &CutArguments) -> Result<Exit, CliError> {
-    request_change(
-        arguments.name.as_ref(),
-        LabRequest::Host { name: arguments.host.clone(), cut: !arguments.heal },
-    )
+    let name = arguments.host.clone();
+    let request = match arguments.fault {
+        Some(kind) => LabRequest::Fault { name, kind },
+        None => LabRequest::Host { name, cut: !arguments.heal },
+    };
+    request_change(arguments.name.as_ref(), request)
 }
 
 /// Replaces this process with a shell or command on a lab host.

@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use twinsite_drill::persistent_lab::LabName;
 use twinsite_model::SiteName;
 use twinsite_model::spec::HumanDuration;
+use twinsite_testbed::lab::NetworkFault;
 use twinsite_testbed::process::ProgramCommand;
 use twinsite_testbed::wan::LossPercent;
 
@@ -25,7 +26,7 @@ The exit code is 4 if there is no lab, or if its supervisor process has exited."
     Shell(ShellArguments),
     /// Delay, throttle, drop, cut or heal the traffic from one site to another
     Link(LinkArguments),
-    /// Disconnect a host like a failed switch: all packets are dropped, but its interface stays up
+    /// Disconnect a host like a failed switch: all packets are dropped, but its interfaces stay up
     Cut(CutArguments),
     /// Kill a process (SIGKILL)
     #[command(after_help = "Examples:
@@ -208,12 +209,17 @@ impl ShapeArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite lab cut gra-1
+  twinsite lab cut gra-1 --fault no-carrier
   twinsite lab cut gra-1 --heal
   twinsite lab link --heal --all                           all hosts and links")]
 pub struct CutArguments {
     /// Host name, as shown by `lab status`
     pub host: String,
-    /// Reconnect the host
+    /// Break only one part of the host's network: no-carrier, dead-uplink, no-default-route, gateway-drops,
+    /// public-black-hole, peer-black-hole, light-loss, heavy-loss, no-upstreams or silent-resolver
+    #[arg(long, value_name = "KIND", conflicts_with = "heal")]
+    pub fault: Option<NetworkFault>,
+    /// Reconnect the host, and remove its faults
     #[arg(long)]
     pub heal: bool,
     /// Name of the lab [default: the only one]

@@ -72,13 +72,19 @@ fn text(status: &LabStatus) -> String {
     for host in &status.hosts {
         let place = &host.place;
         let site = place.site.as_ref().map_or("-", |site| site.as_str());
+        let faults = host
+            .is_cut
+            .then_some("CUT OFF")
+            .into_iter()
+            .chain(host.faults.iter().map(|fault| fault.as_str()));
+        let address = faults.fold(place.address.to_string(), |text, fault| format!("{text} {fault}"));
         let row = |process: Option<&ProcessStatus>| {
             let pid =
                 process.and_then(|process| process.pid).map_or_else(|| "-".to_owned(), |pid| pid.to_string());
             [
                 place.name.clone(),
                 site.to_owned(),
-                if host.is_cut { format!("{} CUT OFF", place.address) } else { place.address.to_string() },
+                address.clone(),
                 place.namespace.clone(),
                 process.map_or_else(|| "-".to_owned(), |process| process.name.clone()),
                 pid,

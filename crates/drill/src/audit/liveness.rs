@@ -4,9 +4,14 @@
 //! "Fixed" means the same majority and the same node for the whole time. A majority at each moment is not
 //! enough, because its members may change faster than any of them can act.
 
+mod partial;
+
+pub use partial::unserved_after_fault;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use twinsite_model::{NodeName, SiteName, Timing, UpstreamName};
+use twinsite_testbed::lab::NetworkFault;
 use twinsite_testbed::layout::{InstanceLayout, Layout, NodeLayout};
 use twinsite_testbed::measure::condition::NodeCondition;
 use twinsite_testbed::measure::hosts::Period;
@@ -48,6 +53,8 @@ pub struct Conditions {
     pub nodes: BTreeMap<NodeName, NodeCondition>,
     /// Impaired or cut directions between sites, keyed by source and destination.
     pub links: BTreeMap<(SiteName, SiteName), LinkCondition>,
+    /// The partial faults of the nodes' networks.
+    pub faults: BTreeSet<(NodeName, NetworkFault)>,
     /// Healthy meeting instances.
     pub instances: BTreeSet<UpstreamName>,
     /// The reason that excuses an outage, if any.
@@ -77,6 +84,12 @@ impl History {
         if *last != conditions {
             self.0.push((Period { from: seen, to: now }, conditions));
         }
+    }
+
+    /// Returns the start of an outage, and each time at which the conditions changed during it.
+    fn starts_in(&self, outage: Period) -> impl Iterator<Item = Instant> {
+        let changes = self.0.iter().map(|(period, _)| period.to);
+        std::iter::once(outage.from).chain(changes.filter(move |at| (outage.from..outage.to).contains(at)))
     }
 
     /// Returns all conditions that held at some time between `from` and `to`.
@@ -143,9 +156,7 @@ pub fn unserved(
 ) -> Option<LivenessViolation> {
     let mut worst: Option<LivenessViolation> = None;
     for (dark, owner) in outages(answers, observed, bounds.takeover) {
-        let changes =
-            history.0.iter().map(|(period, _)| period.to).filter(|at| (dark.from..dark.to).contains(at));
-        for since in std::iter::once(dark.from).chain(changes) {
+        for since in history.starts_in(dark) {
             let left = Period { from: since, to: dark.to };
             let takeover = bounds.takeover + provider(left);
             let Some(found) = violation(left, takeover, owner, history, layout, bounds) else { continue };
@@ -210,7 +221,7 @@ fn could_serve(
     layout: &Layout,
 ) -> Option<(Vec<NodeName>, NodeName)> {
     let is_excused = |now: &&Conditions| match now.excuse {
-        None => false,
+        None => partial::is_undetectable(now, owner, layout),
         Some(Excuse::Paused) => {
             owner.is_none_or(|owner| now.nodes.get(owner) != Some(&NodeCondition::Released))
         }

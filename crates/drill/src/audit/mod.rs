@@ -1,6 +1,7 @@
 //! The audit that ends every drill. It checks the invariants that must hold in any scenario.
 
 pub mod liveness;
+pub mod reporting;
 mod store;
 
 pub use store::StoreFollower;
@@ -8,6 +9,7 @@ pub use store::StoreFollower;
 use crate::engine::{Check, DrillEvent};
 use crate::time::since;
 use liveness::LivenessViolation;
+use reporting::{REPORT_LIMIT, UnreportedFailure};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 use twinsite_model::{Event, Token};
@@ -45,6 +47,10 @@ pub struct Audit {
     /// unknown, as for an unplanned failover. Must be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unserved_ms: Option<u64>,
+    /// Time beyond 30 s in which clients failed while the status was green or no alarm had been sent. `None`
+    /// outside a lab. Must be 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreported_ms: Option<u64>,
     /// Human-readable evidence, one line per observation.
     pub evidence: Vec<String>,
 }
@@ -65,6 +71,7 @@ impl Audit {
         self.two_hosts_ms = self.two_hosts_ms.max(other.two_hosts_ms);
         self.dark_frames = self.dark_frames.max(other.dark_frames);
         self.unserved_ms = self.unserved_ms.max(other.unserved_ms);
+        self.unreported_ms = self.unreported_ms.max(other.unreported_ms);
         self.evidence.extend(other.evidence);
     }
 
@@ -95,6 +102,15 @@ impl Audit {
                 dated(&Evidence { at: *at, line }, zero)
             },
         ));
+    }
+
+    /// Adds the worst violation of the reporting rule, if there was one.
+    pub fn take_unreported(&mut self, unreported: Option<&UnreportedFailure>, zero: Instant) {
+        self.unreported_ms =
+            Some(unreported.map_or(0, |found| ceil_ms(found.after.saturating_sub(REPORT_LIMIT))));
+        self.evidence.extend(
+            unreported.map(|found| dated(&Evidence { at: found.view.at, line: found.describe() }, zero)),
+        );
     }
 
     /// Returns one check per invariant.
@@ -142,6 +158,12 @@ impl Audit {
                 "the address was unserved for {ms} ms longer than allowed, although a node could serve it"
             );
             none(SERVED, ms, line)
+        }));
+        checks.extend(self.unreported_ms.map(|ms| {
+            let line = format!(
+                "clients failed for {ms} ms longer than allowed, without a warning in the status and an alarm"
+            );
+            none("failure-reported", ms, line)
         }));
         checks
     }
@@ -206,6 +228,7 @@ pub fn audit(
         two_hosts_ms: None,
         dark_frames: None,
         unserved_ms: None,
+        unreported_ms: None,
         evidence,
     }
 }

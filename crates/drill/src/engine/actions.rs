@@ -167,6 +167,7 @@ impl<'a> Run<'a> {
                 self.provider()?.mend();
             }
             Action::CutHost(hosts) => self.cut_hosts(hosts).await?,
+            Action::NetworkFault(fault) => self.break_networks(fault).await?,
             Action::FreezeHost(hosts) => self.freeze_hosts(hosts).await?,
             Action::FlushFirewall(hosts) => self.flush_firewalls(hosts).await?,
             Action::ClosePort(hosts) => self.close_ports(hosts).await?,

@@ -1,10 +1,11 @@
 //! The backend that a drill runs on: processes on loopback addresses or on a lab's network.
 
 use futures_util::future::BoxFuture;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::{NodeName, SiteName, UpstreamName};
-use twinsite_testbed::lab::Prober;
 use twinsite_testbed::lab::host_kernel::HostKernel;
+use twinsite_testbed::lab::{NetworkFault, Prober};
 use twinsite_testbed::layout::Layout;
 use twinsite_testbed::measure::condition::NodeCondition;
 use twinsite_testbed::meeting::ResponseMode;
@@ -94,6 +95,21 @@ pub trait DrillBackend: Send {
 
     /// Silently drops all traffic to and from a node's host.
     fn cut_host(&mut self, node: &NodeName) -> Result<(), BackendError>;
+
+    /// Breaks one part of the network of a node's host, until the links are healed.
+    fn add_network_fault(&mut self, _: &NodeName, _: NetworkFault) -> Result<(), BackendError> {
+        Err(BackendError::new(ProcessError::NoLab("network-fault")))
+    }
+
+    /// Returns the partial faults of the network of a node's host.
+    fn network_faults(&self, _: &NodeName) -> BTreeSet<NetworkFault> {
+        BTreeSet::new()
+    }
+
+    /// Returns the names of the alarms that a notification has reported and none has ended.
+    fn notified_alarms(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
 
     /// Restores all links, including those of hosts.
     fn heal_links(&mut self) -> Result<(), BackendError>;
@@ -216,6 +232,18 @@ impl DrillBackend for Cluster {
 
     fn cut_host(&mut self, node: &NodeName) -> Result<(), BackendError> {
         Self::cut_host(self, node).map_err(BackendError::new)
+    }
+
+    fn add_network_fault(&mut self, node: &NodeName, fault: NetworkFault) -> Result<(), BackendError> {
+        Self::add_network_fault(self, node, fault).map_err(BackendError::new)
+    }
+
+    fn network_faults(&self, node: &NodeName) -> BTreeSet<NetworkFault> {
+        Self::network_faults(self, node)
+    }
+
+    fn notified_alarms(&self) -> BTreeSet<String> {
+        Self::notified_alarms(self)
     }
 
     fn heal_links(&mut self) -> Result<(), BackendError> {

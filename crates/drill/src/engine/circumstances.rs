@@ -2,10 +2,13 @@
 
 use super::DrillBackend;
 use super::run::{Circumstances, Run};
-use crate::audit::liveness::{Bounds, Conditions, Excuse, LinkCondition, LivenessViolation, unserved};
+use crate::audit::liveness::{
+    Bounds, Conditions, Excuse, LinkCondition, LivenessViolation, unserved, unserved_after_fault,
+};
 use crate::scenario::{Action, PolicyChange};
 use std::time::{Duration, Instant};
 use twinsite_testbed::measure::condition::NodeCondition;
+use twinsite_testbed::measure::downloads::failing_periods;
 use twinsite_testbed::measure::hosts::Period;
 use twinsite_testbed::wan::{LinkShape, LossPercent};
 
@@ -91,7 +94,10 @@ impl Run<'_> {
         let delay = |period| provider.map_or(Duration::ZERO, |provider| provider.delayed_in(period));
         let answers = self.recorder.recording().answers;
         let bounds = Bounds::of(&self.timing);
-        unserved(&answers, observed, &self.circumstances.history, &self.layout, &bounds, delay)
+        let (history, failing) = (&self.circumstances.history, failing_periods(&self.recorder.downloads()));
+        let total = unserved(&answers, observed, history, &self.layout, &bounds, delay);
+        let partial = unserved_after_fault(&failing, &answers, history, &self.layout, &bounds);
+        total.into_iter().chain(partial).max_by_key(LivenessViolation::excess)
     }
 }
 
@@ -101,6 +107,9 @@ fn conditions(backend: &mut dyn DrillBackend, round_trip_max: Duration) -> Condi
     let mut found = Conditions::default();
     for node in &layout.nodes {
         found.nodes.insert(node.name.clone(), backend.node_condition(&node.name));
+        found
+            .faults
+            .extend(backend.network_faults(&node.name).into_iter().map(|fault| (node.name.clone(), fault)));
     }
     for instance in layout.instances.iter().filter(|instance| backend.instance_is_well(&instance.name)) {
         found.instances.insert(instance.name.clone());

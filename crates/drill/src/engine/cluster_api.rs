@@ -27,6 +27,10 @@ pub struct ClusterStatus {
     pub heard: BTreeSet<NodeName>,
     /// The primary Redis that meeting servers use, if the cluster manages one and it may be used now.
     pub redis: Option<RedisStatus>,
+    /// Whether the headline of the status is good.
+    pub is_green: bool,
+    /// The names of the raised alarms.
+    pub alarms: BTreeSet<String>,
 }
 
 /// The primary Redis.

@@ -3,6 +3,7 @@
 use super::actions::list;
 use super::run::Run;
 use super::{ClusterApi, ClusterStatus, DrillBackend, EngineError};
+use crate::audit::reporting::OperatorView;
 use crate::scenario::Condition;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -84,6 +85,7 @@ impl Run<'_> {
                 let Some(status) = self.status().await else { return false };
                 !status.moving && is_routed_to_its_owner(self.backend, &status)
             }
+            Condition::AlarmSent => self.operator_view().await.is_some_and(OperatorView::shows_problem),
             Condition::RedisPaired => {
                 let redis = self.status().await.and_then(|status| status.redis);
                 redis.is_some_and(|redis| redis.paired)

@@ -2,7 +2,7 @@
 
 use super::actions::{StepError, list};
 use super::run::Run;
-use crate::scenario::{Hosts, Processes, RedisAction, Upstream};
+use crate::scenario::{Hosts, NetworkFaultStep, Processes, RedisAction, Upstream};
 use twinsite_model::NodeName;
 use twinsite_testbed::process::ProcessName;
 
@@ -19,6 +19,15 @@ impl Run<'_> {
         self.record_action(format!("cut: the hosts of {}", list(&nodes)));
         for node in &nodes {
             self.backend.cut_host(node)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn break_networks(&mut self, fault: &NetworkFaultStep) -> Result<(), StepError> {
+        let nodes = self.hosts(&Hosts { nodes: fault.nodes.clone() }).await;
+        self.record_action(format!("{}: the hosts of {}", fault.kind, list(&nodes)));
+        for node in &nodes {
+            self.backend.add_network_fault(node, fault.kind)?;
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ mod error;
 mod faults;
 mod hosts;
 mod journal;
+mod operator_view;
 mod perform;
 pub(crate) mod phases;
 mod render;

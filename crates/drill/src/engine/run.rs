@@ -1,6 +1,7 @@
 //! One run of a scenario.
 
 use super::journal::Journal;
+use super::operator_view::OperatorViews;
 use super::roles::Roles;
 use super::{ClusterApi, ClusterStatus, DrillBackend, EngineError};
 use crate::audit::StoreFollower;
@@ -14,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{ClusterSpec, Timing};
 use twinsite_testbed::lab::Prober;
-use twinsite_testbed::layout::Layout;
+use twinsite_testbed::layout::{Layout, NetworkMode};
 use twinsite_testbed::load::LoadGenerator;
 use twinsite_testbed::measure::Recorder;
 use twinsite_testbed::measure::kernel::Sampler;
@@ -52,6 +53,8 @@ pub(super) struct Run<'a> {
     pub(super) spec_of_rollback: Option<ClusterSpec>,
     /// Input for the liveness rule.
     pub(super) circumstances: Circumstances,
+    /// Input for the reporting rule.
+    pub(super) operator_views: OperatorViews,
     /// Time at which clients ended, if they have.
     pub(super) clients_ended: Option<Instant>,
     /// Whether Redis was made a replica.
@@ -92,6 +95,9 @@ impl<'a> Run<'a> {
         };
         on_progress("starting the clients", None);
         let load = LoadGenerator::start(&scenario.load.plan(), &layout);
+        if layout.ground == NetworkMode::Lab {
+            load.start_downloads(&layout);
+        }
         let recorder = Arc::clone(load.recorder());
         let prober = backend.prober()?;
         let kernels = backend.kernels()?;
@@ -116,6 +122,7 @@ impl<'a> Run<'a> {
             spec_before: None,
             spec_of_rollback: None,
             circumstances: Circumstances::default(),
+            operator_views: OperatorViews::default(),
             clients_ended: None,
             redis_refuses: false,
             load,
@@ -149,6 +156,7 @@ impl<'a> Run<'a> {
     pub(super) async fn pause(&mut self, duration: Duration) {
         let end = Instant::now() + duration;
         loop {
+            self.sample_operator_view().await;
             let left = end.saturating_duration_since(Instant::now());
             let nap = sleep(left.min(TEND_EVERY));
             if self.abort.run_until_cancelled(nap).await.is_none() || Instant::now() >= end {

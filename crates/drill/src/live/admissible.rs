@@ -86,6 +86,9 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
         | Action::Repeat(_) => Ok(()),
         Action::Wait(wait) => match wait.until {
             Condition::Silent => Err(("wait.until", "a drill may not wait for an outage on a live cluster")),
+            Condition::AlarmSent => {
+                Err(("wait.until", "a drill may not wait for an alarm on a live cluster"))
+            }
             Condition::VictimsUnhealthy | Condition::VictimsEnded => {
                 Err(("wait.until", "a drill on a live cluster injects no faults, so it has no victims"))
             }
@@ -123,6 +126,7 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
         Action::Shape(_) => Err(("shape", NETWORK)),
         Action::HealLinks => Err(("heal-links", NETWORK)),
         Action::CutHost(_) => Err(("cut-host", HOST)),
+        Action::NetworkFault(_) => Err(("network-fault", HOST)),
         Action::FreezeHost(_) => Err(("freeze-host", HOST)),
         Action::FlushFirewall(_) => Err(("flush-firewall", HOST)),
         Action::ClosePort(_) => Err(("close-port", HOST)),

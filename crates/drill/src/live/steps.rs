@@ -171,7 +171,10 @@ impl Run<'_> {
             // A live drill has no participants.
             Condition::ParticipantsBack => true,
             // `admissible` has already rejected these.
-            Condition::Silent | Condition::VictimsUnhealthy | Condition::VictimsEnded => false,
+            Condition::Silent
+            | Condition::AlarmSent
+            | Condition::VictimsUnhealthy
+            | Condition::VictimsEnded => false,
         }
     }
 

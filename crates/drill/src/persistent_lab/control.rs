@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use twinsite_model::SiteName;
 use twinsite_model::spec::HumanDuration;
+use twinsite_testbed::lab::NetworkFault;
 use twinsite_testbed::wan::{LinkShape, LossPercent};
 
 /// The protocol version.
@@ -58,6 +59,13 @@ pub enum LabRequest {
         name: String,
         /// True drops all traffic to and from the host; false restores it.
         cut: bool,
+    },
+    /// Break one part of a host's network.
+    Fault {
+        /// The host's name, as the status shows it.
+        name: String,
+        /// The fault.
+        kind: NetworkFault,
     },
     /// Signal or start a process.
     Process {

@@ -2,13 +2,14 @@
 
 use super::LabName;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::{Profile, SiteName};
-use twinsite_testbed::lab::LabHost;
 use twinsite_testbed::lab::host_kernel::HostAddressState;
 use twinsite_testbed::lab::process_identity::ProcessState;
+use twinsite_testbed::lab::{LabHost, NetworkFault};
 use twinsite_testbed::wan::{LinkShape, LossPercent};
 
 /// The status of a lab.
@@ -47,6 +48,9 @@ pub struct HostStatus {
     /// Whether all traffic to and from the host is dropped.
     #[serde(rename = "cut")]
     pub is_cut: bool,
+    /// The partial faults of the host's network.
+    #[serde(default)]
+    pub faults: BTreeSet<NetworkFault>,
     /// The state of the floating address in the host's kernel; `None` if the host can never hold the address.
     pub floating: Option<HostAddressState>,
 }

@@ -66,6 +66,9 @@ impl LabSupervisor {
             LabRequest::Heal { from, to } => self.set(&from, &to, LinkShape::default()),
             LabRequest::HealAll => self.heal_all(),
             LabRequest::Host { name, cut } => self.set_host(&name, cut),
+            LabRequest::Fault { name, kind } => {
+                self.describe_change(&name, self.lab.add_fault(&name, kind), kind.as_str())
+            }
             LabRequest::Process { name, act } => self.act(&name, act).await,
             LabRequest::Down => unreachable!("the serve loop handles this request"),
         };
@@ -92,6 +95,11 @@ impl LabSupervisor {
 
     fn set_host(&self, name: &str, cut: bool) -> Result<String, String> {
         let done = if cut { self.lab.cut_host(name) } else { self.lab.heal_host(name) };
+        self.describe_change(name, done, if cut { "cut off" } else { "on the network" })
+    }
+
+    /// Returns the response to a change of a host's network.
+    fn describe_change(&self, name: &str, done: Result<(), LabError>, state: &str) -> Result<String, String> {
         done.map_err(|error| match error {
             LabError::NoHost(_) => {
                 let hosts = self.record.hosts.iter().filter(|host| host.site.is_some());
@@ -100,7 +108,7 @@ impl LabSupervisor {
             }
             other => other.to_string(),
         })?;
-        Ok(format!("{name}: {}", if cut { "cut off" } else { "on the network" }))
+        Ok(format!("{name}: {state}"))
     }
 
     /// Every direction between two sites.
@@ -162,7 +170,8 @@ impl LabSupervisor {
             // If the kernel cannot be queried, the address's state is unknown.
             let floating = kernel.and_then(|kernel| kernel.address_state_with_listener().ok());
             let is_cut = self.lab.is_cut(&place.name);
-            HostStatus { place, processes, is_cut, floating }
+            let faults = self.lab.partial_faults(&place.name);
+            HostStatus { place, processes, is_cut, faults, floating }
         });
         let hosts = hosts.collect();
         let links = self.pairs().map(|(from, to)| LinkStatus::of(from, to, self.cluster.link(from, to)));

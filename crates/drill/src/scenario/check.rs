@@ -1,13 +1,16 @@
 //! Parses and validates a scenario. Errors give the file, line, key and remedy.
 
 use super::limit::Limit;
-use super::steps::{Action, Hosts, Processes, RepeatStep, ScenarioStep, SpecChange};
+use super::steps::{
+    Action, Condition, Hosts, NetworkFaultStep, Processes, RepeatStep, ScenarioStep, SpecChange,
+};
 use super::target::{InstanceTarget, NodeTarget};
 use super::{FORMAT_VERSION, NetworkRequirement, Scenario, StoreRequirement};
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 use twinsite_model::{Profile, Timing};
+use twinsite_testbed::lab::NetworkFault;
 use twinsite_testbed::layout::Family;
 use twinsite_testbed::wan::LossPercent;
 use twinsite_text::{Diagnostic, TextPosition, parse_toml};
@@ -247,6 +250,7 @@ impl Findings<'_> {
                 problem(".do.shape.loss_percent", lossy);
             }
             Action::CutHost(_)
+            | Action::NetworkFault(_)
             | Action::FreezeHost(_)
             | Action::FlushFirewall(_)
             | Action::ClosePort(_)
@@ -255,6 +259,17 @@ impl Findings<'_> {
                 if needs_lab =>
             {
                 problem(".do", "nodes have hosts of their own in a lab only; set guards.network = \"lab\"");
+            }
+            Action::NetworkFault(fault)
+                if fault.kind == NetworkFault::NoUpstreams && scenario.topology.managed_redis =>
+            {
+                problem(
+                    ".do.network-fault.kind",
+                    "the upstreams run on the nodes' own hosts; remove topology.managed_redis",
+                );
+            }
+            Action::Wait(wait) if wait.until == Condition::AlarmSent && needs_lab => {
+                problem(".do.wait.until", "only a lab receives notifications; set guards.network = \"lab\"");
             }
             Action::EndCertificate(_) if !scenario.topology.https => {
                 problem(".do", "there is no certificate for clients; set topology.https = true");
@@ -364,6 +379,7 @@ fn targets(action: &Action) -> (Vec<&NodeTarget>, Option<&InstanceTarget>) {
             (nodes.into_iter().flatten().collect(), processes.instances.as_ref())
         }
         Action::CutHost(Hosts { nodes })
+        | Action::NetworkFault(NetworkFaultStep { nodes, .. })
         | Action::FreezeHost(Hosts { nodes })
         | Action::FlushFirewall(Hosts { nodes })
         | Action::ClosePort(Hosts { nodes })

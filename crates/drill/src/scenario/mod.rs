@@ -16,8 +16,8 @@ pub use check::ScenarioError;
 pub use limit::{Limit, LimitError};
 pub use schema::json_schema;
 pub use steps::{
-    Action, Condition, Cut, Hosts, Leadership, MoveDestination, PolicyChange, Processes, RecoveryStep,
-    RedisAction, RepeatStep, ScenarioStep, ShapingStep, SpecChange, Upstream, WaitStep,
+    Action, Condition, Cut, Hosts, Leadership, MoveDestination, NetworkFaultStep, PolicyChange, Processes,
+    RecoveryStep, RedisAction, RepeatStep, ScenarioStep, ShapingStep, SpecChange, Upstream, WaitStep,
 };
 pub use target::{InstanceTarget, NodeTarget, SiteTarget};
 

@@ -5,6 +5,7 @@ use super::target::{InstanceTarget, NodeTarget, SiteTarget};
 use serde::Deserialize;
 use twinsite_model::InterfaceName;
 use twinsite_model::spec::{AnnounceMode, ClusterSpec, HumanDuration, PolicySpec};
+use twinsite_testbed::lab::NetworkFault;
 use twinsite_testbed::meeting::ResponseMode;
 use twinsite_testbed::provider_plan::ProviderFaultSpec;
 use twinsite_testbed::wan::LossPercent;
@@ -54,6 +55,8 @@ pub enum Action {
     HealProvider,
     /// Silently drop all traffic to and from these nodes' hosts. No link goes down. Lab only.
     CutHost(Hosts),
+    /// Break one part of the network of these nodes' hosts, until `heal-links`. Lab only.
+    NetworkFault(NetworkFaultStep),
     /// Freeze these nodes and their guardians, while the hosts' kernels keep running. Lab only, because on
     /// loopback addresses no kernel would end the hold.
     FreezeHost(Hosts),
@@ -153,6 +156,16 @@ pub struct Upstream {
 pub struct Hosts {
     /// The nodes whose hosts are affected.
     pub nodes: NodeTarget,
+}
+
+/// A partial fault of the network of some hosts.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NetworkFaultStep {
+    /// The nodes whose hosts are affected.
+    pub nodes: NodeTarget,
+    /// The fault.
+    pub kind: NetworkFault,
 }
 
 /// One direction between two sites.
@@ -332,6 +345,8 @@ pub enum Condition {
     RedisPaired,
     /// The managed Redis may be used, and its primary is at the other site.
     RedisAtOtherSite,
+    /// The status is not green, and a notification has reported one of the raised alarms. Lab only.
+    AlarmSent,
 }
 
 impl Condition {
@@ -356,6 +371,7 @@ impl Condition {
             Self::MovesEnded => "no move is in progress",
             Self::RedisPaired => "a replica follows the primary Redis",
             Self::RedisAtOtherSite => "the primary Redis is at the other site",
+            Self::AlarmSent => "the status shows an alarm that was sent",
         }
     }
 }

@@ -127,6 +127,13 @@ fn contradictions_between_steps_are_found() {
         host,
         ["x.toml:9:1: step 2.do: nodes have hosts of their own in a lab only; set guards.network = \"lab\""]
     );
+    let fault = "[[step]]\ndo.network-fault = { nodes = \"all\", kind = \"no-upstreams\" }";
+    assert_eq!(errors(&with(fault)), host);
+    let shared =
+        errors(&with(&format!("{fault}\n[topology]\nmanaged_redis = true\n[guards]\nnetwork = \"lab\"")));
+    assert!(shared[0].contains("step 2.do.network-fault.kind: the upstreams run on"), "{shared:?}");
+    let alarm = errors(&with("[[step]]\ndo.wait = { until = \"alarm-sent\", within = \"1s\" }"));
+    assert!(alarm[0].contains("step 2.do.wait.until: only a lab receives"), "{alarm:?}");
     let disk = errors(&with("[[step]]\ndo.fill-disk = { nodes = \"owner\" }"));
     assert!(
         disk[0].contains("step 2.do: nodes share this machine's disk; set topology.disk_mib"),

@@ -1,7 +1,7 @@
-//! Finds and removes a lab's resources by name: its namespaces and the processes in them.
+//! Finds and removes a lab's resources by name: its namespaces, their resolver files and their processes.
 
 use super::process_identity::{LOOK_EVERY, ProcessIdentity};
-use super::{NAMES, PREFIX, disk, run};
+use super::{NAMES, PREFIX, disk, resolver, run};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,7 +21,9 @@ pub fn namespaces(pid: u32) -> Vec<String> {
 /// Removes the namespaces and file systems of labs whose process is gone.
 pub fn remove_leftovers() {
     disk::unmount_leftovers(is_left);
-    for name in all().filter(|name| is_left(name)) {
+    // The resolver's files also survive a reboot.
+    let names: BTreeSet<_> = all().chain(named_in(resolver::OWN_FILES)).collect();
+    for name in names.into_iter().filter(|name| is_left(name)) {
         remove(&name);
     }
 }
@@ -34,6 +36,10 @@ fn is_left(name: &str) -> bool {
 
 /// Removes a namespace. A missing one is not an error.
 pub fn remove(namespace: &str) {
+    // The name may come from a damaged record.
+    if namespace.starts_with(PREFIX) && !namespace.contains('/') {
+        drop(fs::remove_dir_all(resolver::files_of(namespace)));
+    }
     drop(run("ip", &["netns", "delete", namespace]));
 }
 
@@ -93,7 +99,12 @@ fn identity(file: &Path) -> Option<(u64, u64)> {
 
 /// Returns all namespaces whose name has the lab prefix.
 fn all() -> impl Iterator<Item = String> {
-    let names = fs::read_dir(NAMES).into_iter().flatten();
+    named_in(NAMES)
+}
+
+/// Returns the names in a folder that have the lab prefix.
+fn named_in(folder: &'static str) -> impl Iterator<Item = String> {
+    let names = fs::read_dir(folder).into_iter().flatten();
     names
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
         .filter(|name| name.starts_with(PREFIX))

@@ -12,7 +12,7 @@ use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc as threads};
 use std::thread::JoinHandle;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::consume_budget;
+use tokio::task::{JoinSet, consume_budget};
 use tokio::time::{Instant, sleep_until};
 use tokio_tun::Tun;
 use twinsite_model::SiteName;
@@ -27,11 +27,6 @@ const LEARNED_MAX: usize = 4_096;
 /// An Ethernet address.
 type Mac = [u8; 6];
 
-/// The name of a site's TAP.
-pub(super) fn tap(place: usize) -> String {
-    format!("wan{place}")
-}
-
 /// The forwarding thread and the settings of each direction. The thread stops on drop.
 #[derive(Debug)]
 pub(super) struct Links {
@@ -43,24 +38,30 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// Creates a TAP for each site in a namespace, and starts forwarding.
-    pub(super) fn start(namespace: &str, sites: &[SiteName]) -> Result<Self, LabError> {
+    /// Creates the TAPs in a namespace, and starts forwarding. `networks` has the names of each network's TAPs,
+    /// in the order of the sites. The networks share the links, but no frames.
+    pub(super) fn start(
+        namespace: &str,
+        sites: &[SiteName],
+        networks: Vec<Vec<String>>,
+    ) -> Result<Self, LabError> {
         let pairs = sites.iter().flat_map(|from| sites.iter().map(move |to| (from, to)));
         let directions: BTreeMap<_, _> = pairs
             .filter(|(from, to)| from != to)
             .map(|(from, to)| ((from.clone(), to.clone()), Arc::<Direction>::default()))
             .collect();
         let way = |from: &SiteName, to: &SiteName| directions.get(&(from.clone(), to.clone())).cloned();
-        let ways = sites.iter().map(|from| sites.iter().map(|to| way(from, to)).collect()).collect();
+        let ways: Vec<Vec<_>> =
+            sites.iter().map(|from| sites.iter().map(|to| way(from, to)).collect()).collect();
         let (stop, stopped) = oneshot::channel();
         let (ready_sender, ready_receiver) = threads::sync_channel(1);
         let ended = Arc::<OnceLock<String>>::default();
         let why = Arc::clone(&ended);
         let namespace = namespace.to_owned();
-        let run = move || match open(&namespace, ways) {
-            Ok((runtime, carrier)) => {
+        let run = move || match open(&namespace, &ways, &networks) {
+            Ok((runtime, forwarders)) => {
                 drop(ready_sender.send(Ok(())));
-                if let Some(reason) = runtime.block_on(carrier.run(stopped)) {
+                if let Some(reason) = runtime.block_on(forward(forwarders, stopped)) {
                     why.get_or_init(|| reason);
                 }
             }
@@ -103,25 +104,31 @@ impl Drop for Links {
 
 fn open(
     namespace: &str,
-    ways: Vec<Vec<Option<Arc<Direction>>>>,
-) -> Result<(tokio::runtime::Runtime, FrameForwarder), LabError> {
+    ways: &[Vec<Option<Arc<Direction>>>],
+    networks: &[Vec<String>],
+) -> Result<(tokio::runtime::Runtime, Vec<FrameForwarder>), LabError> {
     enter(namespace)?;
     // Lease renewals cross these links, and must not wait for the clients of a drill.
     twinsite_machine::raise_thread_priority();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| LabError::Link(error.to_string()))?;
     let entered = runtime.enter();
-    let taps = (0..ways.len()).map(|place| {
-        let made = Tun::builder().name(&tap(place)).tap().build();
+    let tap = |name: &String| {
+        let made = Tun::builder().name(name).tap().build();
         let made = made.map_err(|error| LabError::Link(error.to_string()))?;
         made.into_iter()
             .next()
             .map(Arc::new)
             .ok_or_else(|| LabError::Link("the TAP device has no queue".to_owned()))
+    };
+    let forwarders = networks.iter().map(|names| {
+        let taps = names.iter().map(tap).collect::<Result<Vec<_>, _>>()?;
+        let ways = ways.iter().take(taps.len()).map(|from| from.iter().take(taps.len()).cloned().collect());
+        Ok(FrameForwarder { ways: ways.collect(), taps, learned: Arc::default() })
     });
-    let taps = taps.collect::<Result<Vec<_>, _>>()?;
+    let forwarders = forwarders.collect::<Result<_, LabError>>()?;
     drop(entered);
-    Ok((runtime, FrameForwarder { taps, ways, learned: Arc::default() }))
+    Ok((runtime, forwarders))
 }
 
 struct FrameForwarder {
@@ -140,9 +147,7 @@ struct OutboundLink {
 }
 
 impl FrameForwarder {
-    /// Forwards frames until stopped. Returns the reason if it fails before that.
-    async fn run(self, stopped: oneshot::Receiver<()>) -> Option<String> {
-        let mut tasks = tokio::task::JoinSet::new();
+    fn spawn(&self, tasks: &mut JoinSet<io::Result<()>>) {
         for (place, ways) in self.ways.iter().enumerate() {
             let mut open = Vec::new();
             for (to, direction) in ways.iter().enumerate() {
@@ -158,14 +163,22 @@ impl FrameForwarder {
                 Arc::clone(&self.learned),
             ));
         }
-        tokio::select! {
-            _ = stopped => None,
-            ended = tasks.join_next() => Some(match ended {
-                Some(Ok(Err(error))) => error.to_string(),
-                Some(Err(error)) => error.to_string(),
-                Some(Ok(Ok(()))) | None => "a queue is gone".to_owned(),
-            }),
-        }
+    }
+}
+
+/// Forwards frames until stopped. Returns the reason if it fails before that.
+async fn forward(forwarders: Vec<FrameForwarder>, stopped: oneshot::Receiver<()>) -> Option<String> {
+    let mut tasks = JoinSet::new();
+    for forwarder in &forwarders {
+        forwarder.spawn(&mut tasks);
+    }
+    tokio::select! {
+        _ = stopped => None,
+        ended = tasks.join_next() => Some(match ended {
+            Some(Ok(Err(error))) => error.to_string(),
+            Some(Err(error)) => error.to_string(),
+            Some(Ok(Ok(()))) | None => "a queue is gone".to_owned(),
+        }),
     }
 }
 

@@ -5,19 +5,25 @@
 //! taken over. Resources are named `twinsite-lab-PID-HOST`, so that the next lab can find and remove the
 //! leftovers of a killed one. Needs root, `ip` (iproute2) and `/dev/net/tun`.
 //!
+//! Every host has `eth0` in the public network and `eth1` in the private one. Both networks are built alike:
+//!
 //! ```text
-//!            clients ── br0 ──┬─────────────┬─────────────┐
-//!                            site0         site1         site2     bridges, in the clients' namespace
-//!                           ╱  │  ╲       ╱  │  ╲       ╱  │  ╲
-//!                       hosts  │  hosts     wan1          wan2     a namespace each
-//!                             wan0 ─────────┴─────────────┘        frames from TAP to TAP
+//!            clients ── br0 ──┬─────────────┐
+//!                            site0         site1     bridges, in the clients' namespace
+//!                           ╱  │  ╲       ╱  │  ╲
+//!                       hosts  │  hosts     wan1     a namespace each
+//!                             wan0 ─────────┘        frames from TAP to TAP
 //! ```
 //!
 //! Bridge port isolation separates a site's client uplink from its WAN port. Traffic between sites therefore
 //! has only one path, and WAN faults do not affect the clients' path.
+//!
+//! The clients' namespace is also the router, which filters source addresses. The witness's site is part of
+//! the private network only. Its hosts reach the public network through the router, as clients do.
 
 mod disk;
 mod echo;
+mod fault;
 mod filter;
 pub mod host_kernel;
 pub mod leftovers;
@@ -25,20 +31,24 @@ mod links;
 mod ports;
 mod prober;
 pub mod process_identity;
+mod resolver;
 #[cfg(test)]
 mod tests;
+mod topology;
 
+pub use fault::NetworkFault;
 pub use leftovers::remove_leftovers;
 pub use prober::{PROBE_EVERY, Prober};
 
-use crate::layout::{Family, Layout, host_prefix};
+use crate::layout::{DOMAIN, Layout, host_prefix};
 use crate::wan::{Direction, LinkShape};
 pub(crate) use disk::Disk;
 use links::Links;
-use ports::{isolated, port};
+use ports::HostFaults;
+use resolver::Resolver;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -55,10 +65,10 @@ const TUN: &str = "/dev/net/tun";
 const PREFIX: &str = "twinsite-lab-";
 /// The namespace of the clients and the bridge.
 pub const CLIENTS: &str = "clients";
-/// The hardware address of the clients' bridge. It is locally administered.
-const GATEWAY_HARDWARE: &str = "02:88:00:00:00:01";
-/// The interface of every host.
+/// The public interface of every host.
 pub const INTERFACE: &str = "eth0";
+/// The private interface of every host.
+pub const PRIVATE_INTERFACE: &str = "eth1";
 
 /// An error in creating or operating a lab.
 #[derive(Debug, thiserror::Error)]
@@ -113,6 +123,17 @@ pub enum LabError {
     /// The links between the sites cannot be created, or have stopped.
     #[error("the links between the sites of the lab do not work: {0}")]
     Link(String),
+    /// The DNS server cannot be started.
+    #[error("the DNS server of the lab cannot start: {0}")]
+    Resolver(io::Error),
+    /// A host's resolver cannot be configured.
+    #[error("cannot write the resolver's settings to {}: {source}; a lab needs a writable /etc/netns", folder.display())]
+    ResolverFiles {
+        /// The host's folder.
+        folder: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
     /// There is no such host.
     #[error("there is no host {0} in this lab")]
     NoHost(String),
@@ -132,11 +153,11 @@ pub enum LabError {
 /// The network namespaces of a cluster. Removed on drop.
 #[derive(Debug)]
 pub struct LabNetwork {
-    /// The name of the lab's cluster.
-    cluster: ClusterName,
+    layout: Layout,
     hosts: Vec<LabHost>,
-    /// Indices of the hosts that are cut off.
-    cut: Mutex<BTreeSet<usize>>,
+    /// The hosts' faults, by the host's index.
+    faults: Mutex<BTreeMap<usize, HostFaults>>,
+    resolver: Option<Resolver>,
     /// Set from the creation of the namespaces until their removal.
     links: Option<Links>,
 }
@@ -147,83 +168,16 @@ impl LabNetwork {
         require()?;
         remove_leftovers();
         let mut lab = Self {
-            cluster: layout.cluster.clone(),
+            layout: layout.clone(),
             hosts: places(layout),
-            cut: Mutex::default(),
+            faults: Mutex::default(),
+            resolver: None,
             links: None,
         };
-        lab.make(layout)?;
+        // After an error, the drop removes the parts that exist.
+        lab.links = Some(topology::create(layout)?);
+        lab.resolver = Some(Resolver::start(layout, lab.clients(), &lab.hosts)?);
         Ok(Arc::new(lab))
-    }
-
-    fn make(&mut self, layout: &Layout) -> Result<(), LabError> {
-        let clients = namespace(CLIENTS);
-        run("ip", &["netns", "add", &clients])?;
-        let mut bridge = vec![
-            "link set lo up".to_owned(),
-            bridge_called("br0"),
-            format!("link set br0 address {GATEWAY_HARDWARE} up"),
-            address(layout.gateway(), layout, "br0"),
-            // Clients have thousands of addresses, and the kernel answers for them all.
-            format!("route add local {} dev lo", layout.client_network()),
-        ];
-        for site in 0..layout.sites.len() {
-            let of_site = site_bridge(site);
-            bridge.extend([
-                bridge_called(&of_site),
-                // The bridge is in the clients' namespace and would otherwise answer ARP for their addresses.
-                format!("link set {of_site} arp off up"),
-                format!("link add in{site} type veth peer name out{site}"),
-            ]);
-            bridge.extend(isolated(&format!("in{site}"), "br0"));
-            bridge.extend(isolated(&format!("out{site}"), &of_site));
-        }
-        for (number, host) in self.hosts.iter().enumerate() {
-            let Some(site) = &host.site else { continue };
-            run("ip", &["netns", "add", &host.namespace])?;
-            let port = port(number);
-            let commands = [
-                "link set lo up".to_owned(),
-                format!("link add {INTERFACE} type veth peer name {port} netns {clients}"),
-                format!("link set {INTERFACE} up"),
-                address(host.address, layout, INTERFACE),
-            ];
-            batch(&host.namespace, &commands)?;
-            if layout.provider.is_some() && !may_own(layout, &host.name) {
-                // A host that never has the address reaches it as clients do, through the routes that the provider changes.
-                let route =
-                    format!("route add {} via {}", host_prefix(layout.floating.ip()), layout.gateway());
-                batch(&host.namespace, &[route])?;
-            }
-            if layout.family == Family::Ipv6 {
-                let (clients, gateway) = (layout.client_network(), layout.gateway());
-                let known = format!("lladdr {GATEWAY_HARDWARE} dev {INTERFACE} nud permanent");
-                let commands = [
-                    format!("route add {clients} via {gateway}"),
-                    // A new owner can respond immediately, because it knows its router, as a busy production host would.
-                    format!("neigh add {gateway} {known}"),
-                ];
-                batch(&host.namespace, &commands)?;
-            }
-            let place = layout.sites.iter().position(|known| known == site).unwrap_or_default();
-            bridge.push(format!("link set {port} master {} up", site_bridge(place)));
-        }
-        batch(&clients, &bridge)?;
-        if layout.family == Family::Ipv6 {
-            // Without this, only an interface's own addresses can be a connection's source. With IPv4 the route is enough.
-            set(&clients, &[("/proc/sys/net/ipv6/ip_nonlocal_bind", "1")])?;
-        }
-        if layout.provider.is_some() {
-            // Disable ICMP redirects, because hosts would keep using a redirect after the route has changed.
-            let redirects = ["all", "br0"].map(|of| format!("/proc/sys/net/ipv4/conf/{of}/send_redirects"));
-            let [all, bridge] = redirects.each_ref().map(|setting| (setting.as_str(), "0"));
-            set(&clients, &[("/proc/sys/net/ipv4/ip_forward", "1"), all, bridge])?;
-        }
-        let links = Links::start(&clients, &layout.sites)?;
-        let attach = |place| isolated(&links::tap(place), &site_bridge(place));
-        batch(&clients, &(0..layout.sites.len()).flat_map(attach).collect::<Vec<_>>())?;
-        self.links = Some(links);
-        Ok(())
     }
 
     /// Moves this thread into the clients' namespace. Threads and processes that it starts inherit the namespace.
@@ -248,7 +202,7 @@ impl LabNetwork {
 
     /// Returns the name of the lab's cluster.
     pub fn cluster(&self) -> &ClusterName {
-        &self.cluster
+        &self.layout.cluster
     }
 
     /// Returns all hosts. The clients' host is last.
@@ -293,6 +247,7 @@ impl LabNetwork {
 impl Drop for LabNetwork {
     fn drop(&mut self) {
         self.links = None;
+        self.resolver = None;
         for host in &self.hosts {
             leftovers::remove(&host.namespace);
         }
@@ -307,7 +262,7 @@ pub struct LabHost {
     pub name: String,
     /// The host's site; `None` for the clients.
     pub site: Option<SiteName>,
-    /// The host's own address.
+    /// The host's public address.
     pub address: IpAddr,
     /// The host's namespace, as named in `ip netns`.
     pub namespace: String,
@@ -315,11 +270,8 @@ pub struct LabHost {
 
 /// Returns the hosts of this process's lab for a layout. The clients' host is last.
 pub fn places(layout: &Layout) -> Vec<LabHost> {
-    let nodes = layout.nodes.iter().map(|node| (node.name.as_str(), Some(&node.site), node.ip));
-    let instances = layout.instances.iter().filter(|one| one.beside.is_none());
-    let instances = instances.map(|one| (one.name.as_str(), Some(&one.site), one.address.ip()));
-    let redis = (REDIS, layout.sites.last(), layout.redis().ip());
-    let all = nodes.chain(instances).chain([redis, (CLIENTS, None, layout.gateway())]);
+    let hosts = members(layout).map(|(name, site, ip)| (name, Some(site), layout.public_address(ip)));
+    let all = hosts.chain([(CLIENTS, None, layout.gateway().ip)]);
     let place = |(name, site, address): (&str, Option<&SiteName>, _)| LabHost {
         name: name.to_owned(),
         site: site.cloned(),
@@ -327,6 +279,14 @@ pub fn places(layout: &Layout) -> Vec<LabHost> {
         namespace: namespace(name),
     };
     all.map(place).collect()
+}
+
+/// Returns the name, site and private address of every host except the clients'.
+fn members(layout: &Layout) -> impl Iterator<Item = (&str, &SiteName, IpAddr)> {
+    let nodes = layout.nodes.iter().map(|node| (node.name.as_str(), &node.site, node.ip));
+    let instances = layout.instances.iter().filter(|one| one.beside.is_none());
+    let instances = instances.map(|one| (one.name.as_str(), &one.site, one.address.ip()));
+    nodes.chain(instances).chain(layout.sites.last().map(|site| (REDIS, site, layout.redis().ip())))
 }
 
 /// A host's namespace, in the lab of this process.
@@ -339,6 +299,8 @@ pub fn on_host(host: &str, command: &tokio::process::Command) -> tokio::process:
     let command = command.as_std();
     let mut there = tokio::process::Command::new("ip");
     there.args(["netns", "exec", &namespace(host)]).arg(command.get_program()).args(command.get_args());
+    // With `LOCALDOMAIN`, glibc bypasses this machine's nscd. No host of a lab reaches this machine's proxy.
+    there.env("LOCALDOMAIN", DOMAIN).env("NO_PROXY", "*");
     if let Some(folder) = command.get_current_dir() {
         there.current_dir(folder);
     }
@@ -388,26 +350,25 @@ fn set(namespace: &str, settings: &[(&str, &str)]) -> Result<(), LabError> {
     })
 }
 
-/// Whether the node on this host may own the floating address.
-fn may_own(layout: &Layout, host: &str) -> bool {
-    layout.nodes.iter().any(|node| node.name.as_str() == host && node.kind.may_own())
+/// Checks that `nft` is installed. Only some faults need it.
+fn require_nft() -> Result<(), LabError> {
+    let (program, package) = ("nft", "nftables");
+    let status = Command::new(program).arg("-v").stdout(Stdio::null()).stderr(Stdio::null()).status();
+    status.map(drop).map_err(|_| LabError::Missing { program, package })
 }
 
 /// Removes all packet filter rules on a host, as a firewall restart does.
 pub(crate) fn flush_firewall(host: &str) -> Result<(), LabError> {
-    let (program, package) = ("nft", "nftables");
-    if Command::new(program).arg("-v").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
-        return Err(LabError::Missing { program, package });
-    }
-    run("ip", &["netns", "exec", &namespace(host), program, "flush", "ruleset"])
+    require_nft()?;
+    run("ip", &["netns", "exec", &namespace(host), "nft", "flush", "ruleset"])
 }
 
-/// Adds or removes a rule that drops incoming traffic to a port on a host, as a careless rule would.
+/// Adds or removes a rule that drops traffic to a port at a host's public interface, as a careless rule would.
 pub(crate) fn set_port_closed(host: &str, port: u16, closed: bool) -> Result<(), LabError> {
     let rules = if closed {
         format!(
             "add table inet careless; add chain inet careless in {{ type filter hook input priority 0; }}; \
-             add rule inet careless in tcp dport {port} drop"
+             add rule inet careless in iifname {INTERFACE} tcp dport {port} drop"
         )
     } else {
         "delete table inet careless".to_owned()
@@ -424,23 +385,6 @@ pub(crate) fn bind_for(pid: u32, file: &Path, over: &Path) -> Result<(), LabErro
 /// Removes such a bind mount.
 pub(crate) fn unbind_for(pid: u32, over: &Path) -> Result<(), LabError> {
     run("nsenter", &["--mount", "--target", &pid.to_string(), "umount", &over.to_string_lossy()])
-}
-
-/// Returns the command that gives an interface an address in the lab's network. It skips duplicate address
-/// detection, because no other host can have the address.
-fn address(address: IpAddr, layout: &Layout, interface: &str) -> String {
-    let nodad = if address.is_ipv6() { " nodad" } else { "" };
-    format!("address add {address}/{} dev {interface}{nodad}", layout.network_bits())
-}
-
-/// Returns the name of a site's bridge, by the site's index.
-fn site_bridge(site: usize) -> String {
-    format!("site{site}")
-}
-
-/// Returns the command that creates a bridge without forwarding delay or multicast snooping.
-fn bridge_called(name: &str) -> String {
-    format!("link add {name} type bridge forward_delay 0 mcast_snooping 0")
 }
 
 /// Runs several `ip` commands in one namespace, in a single process.

@@ -13,7 +13,8 @@
 
 use super::echo::{Mac, ProbeAddresses, Request, answered, kind};
 use super::filter::{CaptureClass, FRAME_BYTES, drop_all, sent_by};
-use super::{CLIENTS, INTERFACE, LabError, enter, namespace, site_bridge};
+use super::topology::Segment;
+use super::{CLIENTS, INTERFACE, LabError, enter, namespace};
 use crate::layout::Layout;
 use crate::measure::hosts::{HostProbeLog, Probe, ProbeRecording};
 use pnet_datalink::{Channel, ChannelType, Config, NetworkInterface};
@@ -38,8 +39,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 const LAST_ANSWERS: Duration = Duration::from_millis(50);
 /// Niceness of the prober's thread. It has priority because it takes the measurements.
 const NICE: i32 = -10;
-/// Number of the client address that probes use as their source.
-const CLIENT: usize = 15_997;
 /// Receive buffer of each capture socket in bytes, if the machine allows this size.
 const RECEIVE_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum number of frames read from one socket in a batch, so that the next probe is not late.
@@ -60,8 +59,8 @@ impl Prober {
     pub(crate) fn start(layout: &Layout, every: Duration) -> Result<Self, LabError> {
         let failed = |problem: String| LabError::Prober(problem);
         let floating = layout.floating.ip();
-        let ends = ProbeAddresses::new(layout.client(CLIENT), floating);
-        let ends = ends.ok_or_else(|| failed("the clients' addresses are of another family".to_owned()))?;
+        let ends = ProbeAddresses::new(layout.prober_address(), floating);
+        let ends = ends.ok_or_else(|| failed("the prober's address is of another family".to_owned()))?;
         let nodes = layout.nodes.iter().filter(|node| node.kind.serves());
         let places: Vec<_> = nodes
             .map(|node| ProbedHost {
@@ -201,14 +200,14 @@ impl ProbeLoop {
             macs.push(interface(INTERFACE).and_then(|interface| mac(&interface)).map_err(failed)?);
         }
         enter(clients)?;
-        let bridge = interface("br0").map_err(failed)?;
+        let bridge = interface(Segment::Public.bridge()).map_err(failed)?;
         let own = mac(&bridge).map_err(failed)?;
         let out = packet_socket(&bridge, false, &drop_all()).map_err(failed)?;
         let kinds = [CaptureClass::Answers, CaptureClass::Rest];
         let ears = (0..network.sites).flat_map(|site| kinds.map(|heard| (site, heard)));
         let ears = ears.map(|(site, heard)| {
             let filter = sent_by(network.floating, heard);
-            let socket = packet_socket(&interface(&site_bridge(site))?, true, &filter)?;
+            let socket = packet_socket(&interface(&Segment::Public.site_bridge(site))?, true, &filter)?;
             Ok(ProbeSocket { site, socket })
         });
         let ears = ears.collect::<io::Result<Vec<_>>>().map_err(failed)?;

@@ -1,5 +1,7 @@
 //! Tests on a real lab: its links, with hosts that exchange datagrams, and its prober.
 
+mod partial;
+
 use super::*;
 use crate::layout::{ClusterShape as Size, Family, NetworkMode, StoreChoice};
 use crate::left_out;
@@ -117,10 +119,13 @@ fn links_apply_delay_rate_loss_and_cuts() {
     let (gra, sbg) = (&layout.sites[0], &layout.sites[1]);
     let ((near, near_ip), (far, far_ip)) = (place(&layout, gra), place(&layout, sbg));
     let address = echo(&far, far_ip);
+    let public = echo(&far, layout.public_address(far_ip));
     let mut asker = EchoClient::new(&near, near_ip, address);
-    let mut client = EchoClient::new(CLIENTS, layout.gateway(), address);
+    let mut neighbour = EchoClient::new(&near, layout.public_address(near_ip), public);
+    let mut client = EchoClient::new(CLIENTS, layout.client(0), public);
     let whole = LinkShape::default();
     asker.comes_through();
+    neighbour.comes_through();
     client.comes_through();
 
     let slow = LinkShape { delay: Duration::from_millis(60), ..whole };
@@ -157,6 +162,7 @@ fn links_apply_delay_rate_loss_and_cuts() {
         assert!(asker.round_trip().is_some());
         lab.set_link(from, to, LinkShape { cut: true, ..whole }).unwrap();
         assert_eq!(asker.round_trip(), None, "{from} -> {to} is cut");
+        assert_eq!(neighbour.round_trip(), None, "in both networks");
         assert!(client.round_trip().is_some(), "and clients have ways of their own");
     }
     let bridge = std::thread::spawn(move || {
@@ -164,7 +170,7 @@ fn links_apply_delay_rate_loss_and_cuts() {
         let shown = Command::new("ip").args(["-oneline", "link", "show", "br0"]).output().unwrap();
         enter(&namespace(&far)).unwrap();
         let known =
-            Command::new("ip").args(["neigh", "show", &layout.gateway().to_string()]).output().unwrap();
+            Command::new("ip").args(["neigh", "show", &layout.gateway().ip.to_string()]).output().unwrap();
         drop(lab);
         (String::from_utf8(shown.stdout).unwrap(), String::from_utf8(known.stdout).unwrap())
     });
@@ -187,8 +193,9 @@ fn a_cut_host_is_unreachable_but_its_link_stays_up() {
     let ((near, near_ip), (far, far_ip)) =
         (place(&layout, &layout.sites[0]), place(&layout, &layout.sites[1]));
     let address = echo(&far, far_ip);
+    let public = echo(&far, layout.public_address(far_ip));
     let mut askers =
-        [EchoClient::new(&near, near_ip, address), EchoClient::new(CLIENTS, layout.gateway(), address)];
+        [EchoClient::new(&near, near_ip, address), EchoClient::new(CLIENTS, layout.client(0), public)];
     askers.iter_mut().for_each(EchoClient::comes_through);
     lab.cut_host(&far).unwrap();
     assert_eq!(askers.each_mut().map(EchoClient::round_trip), [None, None]);

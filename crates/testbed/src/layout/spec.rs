@@ -33,7 +33,7 @@ impl Layout {
             timing: twinsite_model::spec::TimingOverrides::default(),
             sites: self.sites.iter().map(|site| self.site_spec(site)).collect(),
             nodes: self.nodes.iter().map(|node| self.node_spec(node)).collect(),
-            upstreams: self.instances.iter().map(upstream_spec).collect(),
+            upstreams: self.instances.iter().map(|instance| self.upstream_spec(instance)).collect(),
             floating_ips: vec![FloatingIpSpec {
                 name: self.floating_ip.clone(),
                 address: self.floating.ip(),
@@ -93,8 +93,16 @@ impl Layout {
         }
     }
 
+    fn upstream_spec(&self, instance: &InstanceLayout) -> UpstreamSpec {
+        let address = match self.ground {
+            NetworkMode::Loopback => instance.address.to_string(),
+            NetworkMode::Lab => format!("{}:{}", Self::host_name(instance), instance.address.port()),
+        };
+        UpstreamSpec::new(instance.name.clone(), instance.site.clone(), address)
+    }
+
     fn node_spec(&self, node: &NodeLayout) -> NodeSpec {
-        let (serves, https) = (node.kind.serves(), SocketAddr::new(node.ip, HTTPS_PORT));
+        let (serves, https) = (node.kind.serves(), SocketAddr::new(self.public_address(node.ip), HTTPS_PORT));
         NodeSpec {
             id: node.id,
             name: node.name.clone(),
@@ -104,17 +112,16 @@ impl Layout {
             api: self.api(node),
             http: serves.then(|| self.own_http(node)).into_iter().collect(),
             https: self.https.as_ref().filter(|_| serves).map(|_| https).into_iter().collect(),
-            provider_server: self.provider.filter(|_| node.kind.may_own()).map(|api| server_name(api, node)),
+            provider_server: self
+                .provider
+                .filter(|_| node.kind.may_own())
+                .map(|api| server_name(api, self, node)),
         }
     }
 }
 
 fn certificate(folder: &Path) -> CertificateSpec {
     CertificateSpec { name: name("clients"), chain: folder.join("tls.pem"), key: folder.join("tls.key") }
-}
-
-fn upstream_spec(instance: &InstanceLayout) -> UpstreamSpec {
-    UpstreamSpec::new(instance.name.clone(), instance.site.clone(), instance.address.to_string())
 }
 
 #[allow(clippy::expect_used)] // constants

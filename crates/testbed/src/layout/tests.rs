@@ -61,10 +61,14 @@ fn a_lab_has_the_same_numbering_and_no_relays() {
     assert_eq!((lab.relayed_addresses(), lab.floating_relayed_addresses()), (Vec::new(), Vec::new()));
     assert!(lab.sites.iter().all(|site| lab.dial_rules(site).is_empty()));
     assert_eq!(lab.floating.to_string(), "10.88.0.10:8080");
-    assert_eq!(lab.nodes[3].ip.to_string(), "10.88.2.2");
+    let spec = lab.spec();
+    let (proxy, witness) = (&spec.nodes[3], &lab.nodes[4]);
+    assert_eq!([proxy.peer.to_string(), proxy.http[0].to_string()], ["10.89.2.2:7100", "10.88.2.2:8080"]);
+    assert_eq!(lab.public_address(witness.ip).to_string(), "10.88.192.1");
+    assert_eq!(spec.upstreams[0].address, "gra-meet-1.lab.test:3443");
     assert_eq!(lab.addresses_of(&lab.nodes[3]), [lab.nodes[3].ip]);
     assert_eq!(
-        (lab.client(0).to_string(), lab.client_network()),
+        (lab.client(0).to_string(), lab.client_network().to_string()),
         ("10.88.128.1".into(), "10.88.128.0/18".into())
     );
     let text = toml::to_string(&lab.spec()).unwrap();
@@ -76,14 +80,14 @@ fn a_lab_of_ipv6_has_no_other_address() {
     let shape = ClusterShape { family: Family::Ipv6, ..ClusterShape::default() };
     let lab = Layout::on(NetworkMode::Lab, 70, Profile::Lan, &shape, StoreChoice::OwnRedis);
     assert_eq!(lab.floating.to_string(), "[fd88::a]:8080");
-    assert_eq!(lab.redis_url().unwrap(), "redis://[fd88::3:9]:6379/0");
+    assert_eq!(lab.redis_url().unwrap(), "redis://[fd89::3:9]:6379/0");
     assert_eq!(
         (lab.client(251).to_string(), lab.gateway().to_string()),
-        ("fd88::1:0:0:1:2".into(), "fd88::1".into())
+        ("fd88::1:0:0:1:2".into(), "fd88::1/64".into())
     );
     let text = toml::to_string(&lab.spec()).unwrap();
     assert_eq!(twinsite_model::spec::from_toml(&text).unwrap(), lab.spec(), "{text}");
-    assert!(!text.contains("10.88") && !text.contains("127."), "{text}");
+    assert!(!text.contains("10.8") && !text.contains("127."), "{text}");
     let loopback = Layout::paired(70, Profile::Lan, &shape, StoreChoice::OwnRedis);
     assert_eq!(loopback.floating.to_string(), "127.70.0.10:8080", "there is one address only, `::1`");
 }

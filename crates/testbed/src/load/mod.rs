@@ -5,9 +5,11 @@
 //!   new connection if a used one breaks before the response. A request that still fails is a failed request.
 //!   Every attempt that a retry hides is counted too.
 //! * **Participants** join rooms over WebSocket and reconnect as Socket.IO does.
+//! * **Downloads** fetch a large response five times a second, if the caller starts them.
 //!
 //! An abandoned connection or tunnel is kept and probed further, to detect an old owner that resumes and responds on it.
 
+mod downloads;
 pub mod http;
 mod participants;
 mod requests;
@@ -69,9 +71,7 @@ pub enum ParticipantEntry {
 /// The running clients. They stop on drop.
 #[derive(Debug)]
 pub struct LoadGenerator {
-    recorder: Arc<Recorder>,
-    stop: CancellationToken,
-    tasks: TaskTracker,
+    client: Client,
 }
 
 /// The state that all clients share.
@@ -103,24 +103,29 @@ impl LoadGenerator {
         sampling::start(&client, layout);
         requests::start(&client, plan, layout);
         participants::start(&client, plan, layout);
-        Self { recorder: client.recorder, stop: client.stop, tasks: client.tasks }
+        Self { client }
+    }
+
+    /// Starts the large downloads. They count in no other figure.
+    pub fn start_downloads(&self, layout: &Layout) {
+        downloads::start(&self.client, layout);
     }
 
     /// Returns the clients' recorder.
     pub fn recorder(&self) -> &Arc<Recorder> {
-        &self.recorder
+        &self.client.recorder
     }
 
     /// Stops the clients and waits for their tasks.
     pub async fn stop(&self) {
-        self.stop.cancel();
-        self.tasks.close();
-        self.tasks.wait().await;
+        self.client.stop.cancel();
+        self.client.tasks.close();
+        self.client.tasks.wait().await;
     }
 }
 
 impl Drop for LoadGenerator {
     fn drop(&mut self) {
-        self.stop.cancel();
+        self.client.stop.cancel();
     }
 }

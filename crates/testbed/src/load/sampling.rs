@@ -13,7 +13,7 @@ const ANNOUNCED_TIMEOUT: Duration = Duration::from_millis(500);
 const LAG_EVERY: Duration = Duration::from_millis(5);
 
 pub(super) fn start(client: &Client, layout: &Layout) {
-    let source = layout.client(15_998);
+    let source = layout.operator();
     for instance in layout.instances.clone() {
         let this = client.clone();
         client.spawn(async move {

@@ -4,6 +4,7 @@
 //! other modules are pure functions over such records:
 //!
 //! * [`gap`]: time without responses
+//! * [`downloads`]: periods in which large downloads fail
 //! * [`answered`]: which nodes responded
 //! * [`dual`]: two owners that respond simultaneously
 //! * [`rooms`]: rooms on two instances
@@ -14,6 +15,7 @@
 pub mod announced;
 pub mod answered;
 pub mod condition;
+pub mod downloads;
 pub mod dual;
 pub mod gap;
 pub mod holders;

@@ -1,5 +1,6 @@
 //! Records the clients' observations during a drill.
 
+use super::downloads::Download;
 use super::holders::HolderPeriod;
 use super::{AnnouncedSample, ResponseRecord, Tunnel};
 use crate::load::http::Failure;
@@ -62,6 +63,8 @@ pub struct Recording {
     pub failures: Vec<(Instant, Failure)>,
     /// The new connections.
     pub connects: ClientRequestCounts,
+    /// The large downloads, in the order of their ends.
+    pub downloads: Vec<Download>,
     /// The record of every WebSocket. The index is its number.
     pub tunnels: Vec<Tunnel>,
     /// Times at which a participant lost its login.
@@ -130,6 +133,17 @@ impl Recorder {
             Ok(()) => connects.ok += 1,
             Err(failure) => *connects.failed.entry(failure).or_default() += 1,
         }
+    }
+
+    /// Records the outcome of a large download.
+    pub fn download(&self, download: Download) {
+        let recording = &mut *self.lock();
+        push(&mut recording.downloads, download, &mut recording.overflow);
+    }
+
+    /// Returns the large downloads so far.
+    pub fn downloads(&self) -> Vec<Download> {
+        self.lock().downloads.clone()
     }
 
     /// Records a new WebSocket and returns its number, or `None` if the recording is full.

@@ -12,6 +12,7 @@
 //!   `null` for a client without a session. If the session cannot be read, the only message is
 //!   `{"type":"rejected"}`, and the client must not retry.
 //! * `GET /auth/callback?peerId=P`: completes a login during a meeting. 409 if the participant is not on this instance.
+//! * `GET /large`: 32 KiB, which need many full packets.
 //! * any other path: one static page that needs no session, also at `/socket.io/socket.io.js`.
 //!
 //! A file can make the instance respond as broken servers do ([`ResponseMode`]). `/announced` and `/rooms` are never broken.
@@ -26,6 +27,7 @@ mod routes;
 
 pub use response_mode::ResponseMode;
 pub use rooms::{PEERS_PER_ROOM_MAX, ROOMS_MAX};
+pub(crate) use routes::LARGE_PATH;
 
 use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;

@@ -23,6 +23,9 @@ pub(super) type FullResponse = Response<FullBody<Bytes>>;
 
 /// The longest name of a room or of a participant, in bytes.
 const NAME_BYTES_MAX: usize = 256;
+/// The path of a response that needs many full packets, and its body.
+pub(crate) const LARGE_PATH: &str = "/large";
+static LARGE_BODY: [u8; 32 * 1024] = [0; 32 * 1024];
 const SESSION_COOKIE: &str = "meeting.sid";
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const PAGE: &str = "<!doctype html><title>Meeting</title><h1>Meeting</h1><p>A sample meeting instance. \
@@ -77,6 +80,10 @@ async fn route(
                 refuse(StatusCode::UPGRADE_REQUIRED, why)
             }
         }
+        LARGE_PATH => with_type(
+            Response::new(FullBody::new(Bytes::from_static(&LARGE_BODY))),
+            "application/octet-stream",
+        ),
         "/auth/login" => log_in(instance, &request, session).await,
         "/auth/callback" => {
             match parameter(&request, "peerId").filter(|peer| instance.rooms.has_peer(peer)) {

@@ -5,6 +5,7 @@ mod hosts;
 
 use super::children::{Children, PidTable};
 use super::files::Files;
+use super::webhook::Webhook;
 use super::{FilesError, Launcher, LoopbackBlock, ProcessError, ProcessName, StartupProgress, readiness};
 use crate::lab::host_kernel::{self, HostKernel};
 use crate::lab::{self, Disk, LabError, LabNetwork, Prober};
@@ -100,6 +101,8 @@ pub struct Cluster {
     lab: Option<Arc<LabNetwork>>,
     /// The simulated provider that routes the floating address, if any.
     provider: Option<LabProvider>,
+    /// The receiver of the notifications, in a lab.
+    webhook: Option<Webhook>,
     /// The nodes' own disks, if any. Declared before their folder, so that they are unmounted first.
     disks: BTreeMap<NodeName, Disk>,
     _block: Arc<LoopbackBlock>,
@@ -140,6 +143,11 @@ impl Cluster {
             _ => None,
         };
         files.write(&layout, provider.as_ref().map(LabProvider::access).as_ref())?;
+        let mut webhook = None;
+        if options.lab.is_some() {
+            let started = Webhook::start(layout.operator()).await.map_err(ProcessError::Webhook)?;
+            files.write_webhook(&webhook.insert(started).url())?;
+        }
         let disks = match (&options.lab, options.shape.disk_mib) {
             (Some(_), Some(mib)) => disks(&layout, &files, mib)?,
             _ => BTreeMap::new(),
@@ -160,6 +168,7 @@ impl Cluster {
             wan,
             lab: options.lab,
             provider,
+            webhook,
             disks,
             _block: block,
             _temporary: temporary,

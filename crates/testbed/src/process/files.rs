@@ -1,7 +1,7 @@
 //! The files of a cluster: one folder for each process, and the specification and certificates that they share.
 
 use super::expired_certificate;
-use crate::layout::{Layout, METRICS_PORT, NodeLayout};
+use crate::layout::{Layout, METRICS_PORT, NetworkMode, NodeLayout};
 use crate::meeting::ResponseMode;
 use crate::provider::Access;
 use serde::Serialize;
@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 use twinsite_certificates::{CertificateAuthority, IssuanceError, IssuedCertificate};
 use twinsite_model::dial::DialRule;
 use twinsite_model::{NameError, NodeName, PersonName, Role, UpstreamName};
+
+/// The file with the URL to which the nodes of a lab send notifications.
+const WEBHOOK_FILE: &str = "webhook.url";
 
 /// Why a cluster's files cannot be written.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +65,8 @@ struct NodeFile<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     redis: Option<ListenFile>,
     metrics: ListenFile,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    notify: Option<NotifyFile>,
     lab: LabFile,
     /// `[provider.API]`.
     provider: BTreeMap<&'static str, &'a BTreeMap<&'static str, String>>,
@@ -83,6 +88,16 @@ struct InstanceFile<'a> {
 #[derive(Serialize)]
 struct ListenFile {
     listen: SocketAddr,
+}
+
+#[derive(Serialize)]
+struct NotifyFile {
+    webhook: [WebhookFile; 1],
+}
+
+#[derive(Serialize)]
+struct WebhookFile {
+    url_file: PathBuf,
 }
 
 #[derive(Serialize)]
@@ -216,11 +231,19 @@ impl Files {
             instances: instances.collect(),
             redis: layout.endpoint(node).map(|listen| ListenFile { listen }),
             metrics: ListenFile { listen: SocketAddr::new(node.ip, METRICS_PORT) },
+            notify: (layout.ground == NetworkMode::Lab).then(|| NotifyFile {
+                webhook: [WebhookFile { url_file: Path::new("..").join(WEBHOOK_FILE) }],
+            }),
             lab: LabFile { exit_with_stdin: true },
             provider: provider.map(|provider| (provider.section, &provider.keys)).into_iter().collect(),
         };
         let text = toml::to_string(&file).map_err(|source| FilesError::Toml { what: "node.toml", source })?;
         write(&self.node_config(&node.name), &text)
+    }
+
+    /// Writes the URL that the nodes of a lab notify.
+    pub(super) fn write_webhook(&self, url: &str) -> Result<(), FilesError> {
+        write_secret(&self.root.join(WEBHOOK_FILE), url)
     }
 
     /// Writes `ended.pem` and `ended.key` into a node's folder.

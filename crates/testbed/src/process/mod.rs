@@ -12,6 +12,7 @@ mod files;
 mod launcher;
 mod meeting_program;
 mod readiness;
+mod webhook;
 
 pub use block::{LoopbackBlock, NoFreeBlockError};
 pub use children::Children;
@@ -68,6 +69,9 @@ pub enum ProcessError {
         /// The underlying error.
         source: io::Error,
     },
+    /// The receiver of notifications cannot be started.
+    #[error("cannot listen for the cluster's notifications: {0}")]
+    Webhook(io::Error),
     /// The reaper process cannot be started.
     #[error("cannot start /bin/sh, which ends the cluster's processes when this one dies: {0}")]
     Reaper(io::Error),

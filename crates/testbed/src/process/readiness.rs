@@ -30,30 +30,32 @@ enum ReadinessCheck {
     /// The address accepts connections.
     Listens(SocketAddr),
     /// The path is answered with 200 through this address.
-    Answers(SocketAddr, &'static str),
+    Answers { from: IpAddr, to: SocketAddr, path: &'static str },
 }
 
 impl fmt::Display for ReadinessCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Listens(address) => write!(f, "no process listens on {address}"),
-            Self::Answers(address, path) => write!(f, "no valid response from http://{address}{path}"),
+            Self::Answers { to, path, .. } => write!(f, "no valid response from http://{to}{path}"),
         }
     }
 }
 
 fn readiness_checks(layout: &Layout) -> Vec<(&'static str, Vec<ReadinessCheck>)> {
+    let answers = |from, to, path| ReadinessCheck::Answers { from, to, path };
+    let client = layout.client(15_999);
     let redis = (layout.store == StoreChoice::OwnRedis).then(|| ReadinessCheck::Listens(layout.redis()));
     let instances =
-        layout.instances.iter().map(|instance| ReadinessCheck::Answers(instance.address, "/health"));
+        layout.instances.iter().map(|instance| answers(layout.operator(), instance.address, "/health"));
     let nodes = layout.nodes.iter().map(|node| ReadinessCheck::Listens(SocketAddr::new(node.ip, PEER_PORT)));
     let proxies = layout.nodes.iter().filter(|node| node.kind.serves());
-    let proxies = proxies.map(|node| ReadinessCheck::Answers(layout.own_http(node), "/health"));
+    let proxies = proxies.map(|node| answers(client, layout.own_http(node), "/health"));
     vec![
         ("session store", redis.into_iter().collect()),
         ("meeting instances", instances.collect()),
         ("nodes", nodes.collect()),
-        ("floating address", vec![ReadinessCheck::Answers(layout.floating, "/.well-known/twinsite")]),
+        ("floating address", vec![answers(client, layout.floating, "/.well-known/twinsite")]),
         ("requests through every proxy", proxies.collect()),
     ]
 }
@@ -67,7 +69,6 @@ pub(super) async fn wait(
     progress: &mut (dyn FnMut(StartupProgress) + Send),
 ) -> Result<(), ProcessError> {
     let start = Instant::now();
-    let client = layout.client(15_999);
     for (stage, signs) in readiness_checks(layout).into_iter().filter(|(_, signs)| !signs.is_empty()) {
         let of = signs.len();
         let mut missing = signs;
@@ -85,7 +86,7 @@ pub(super) async fn wait(
             }
             let mut still_missing = Vec::new();
             for sign in missing {
-                if !passes(&sign, client).await {
+                if !passes(&sign).await {
                     still_missing.push(sign);
                 }
             }
@@ -99,13 +100,13 @@ pub(super) async fn wait(
     Ok(())
 }
 
-async fn passes(sign: &ReadinessCheck, client: IpAddr) -> bool {
+async fn passes(sign: &ReadinessCheck) -> bool {
     match sign {
         ReadinessCheck::Listens(address) => {
             matches!(timeout(ASK_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
         }
-        ReadinessCheck::Answers(address, path) => {
-            let answer = http::get_once(client, *address, path, ASK_TIMEOUT).await;
+        ReadinessCheck::Answers { from, to, path } => {
+            let answer = http::get_once(*from, *to, path, ASK_TIMEOUT).await;
             answer.is_ok_and(|answer| answer.status == 200)
         }
     }

@@ -187,7 +187,7 @@ impl Rig {
 
     /// Waits until a node reports that it is ready.
     pub(crate) async fn wait_ready(&self, node: &NodeLayout) -> Result<Duration, BenchError> {
-        let (client, at) = (self.cluster.layout().client(0), SocketAddr::new(node.ip, METRICS_PORT));
+        let (client, at) = (self.cluster.layout().operator(), SocketAddr::new(node.ip, METRICS_PORT));
         let is_ready = async || {
             http::get_once(client, at, "/ready", REQUEST_TIMEOUT).await.is_ok_and(|page| page.status == 200)
         };

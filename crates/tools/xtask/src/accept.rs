@@ -47,14 +47,20 @@ const PROVIDER_RUNS: u32 = 100;
 const HETZNER_RUNS: u32 = 10;
 
 /// Scenarios in which a healthy standby must take over within the limit of the liveness rule.
-const AVAILABILITY: [&str; 6] = [
+const AVAILABILITY: [&str; 9] = [
     "address-taken-out",
+    "carrier-lost",
+    "gateway-drops-owner",
     "interface-wrong",
     "owners-killed",
     "port-dropped",
     "proxies-and-instances-down",
     "standby-certificate-ended",
+    "upstreams-unreachable",
 ];
+
+/// The scenario in which every path loses packets for a minute. Its 20 runs in the part `availability` take 20 minutes.
+const LOSSY: &str = "light-loss-everywhere";
 
 /// Selects the end-to-end tests.
 const E2E: &[&str] = &["--test", "e2e"];
@@ -226,7 +232,7 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
         "exercises" => demo_drills()?,
         "scenarios" => scenarios(DRILL_RUNS, |_| true)?,
         "availability" => {
-            let mut jobs = scenarios(CORE_RUNS, |name| AVAILABILITY.contains(&name))?;
+            let mut jobs = scenarios(CORE_RUNS, |name| AVAILABILITY.contains(&name) || name == LOSSY)?;
             jobs.push(tests("900 days, 20 times", E2E, "day_900", ("TWINSITE_ROUNDS", "20")));
             jobs
         }

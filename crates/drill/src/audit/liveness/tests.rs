@@ -60,6 +60,28 @@ impl Drill {
         self
     }
 
+    /// The hosts of these nodes have this fault from now on.
+    fn fault(&mut self, fault: NetworkFault, nodes: &[&str]) -> &mut Self {
+        self.conditions.faults.extend(nodes.iter().map(|node| (node.parse().unwrap(), fault)));
+        self.set(NodeCondition::Unfit, nodes)
+    }
+
+    /// Returns the time beyond the bound of `wan` in which downloads failed, in milliseconds.
+    fn excess_of_downloads(&mut self, failing: std::ops::Range<u64>) -> Option<u128> {
+        self.until(60_000);
+        let last = ResponseRecord {
+            kind: Kind::NewConnection,
+            sent: None,
+            received: self.start,
+            identity: Some(ResponderIdentity { node: "gra-1".parse().unwrap(), token: None }),
+            floating: true,
+        };
+        let failing = [Period { from: self.at(failing.start), to: self.at(failing.end) }];
+        let bounds = Bounds::of(&Timing::of(Profile::Wan));
+        let found = unserved_after_fault(&failing, &[last], &self.history, &self.layout, &bounds);
+        found.map(|found| found.excess().as_millis())
+    }
+
     /// Returns the outage time beyond the bound, in milliseconds.
     fn excess(&mut self, dark: std::ops::Range<u64>) -> Option<u64> {
         self.until(30_000);
@@ -198,4 +220,33 @@ fn unsampled_conditions_prove_no_violation() {
     drill.until(5_000).set(NodeCondition::Gone, &["gra-1"]);
     drill.now_ms = 25_000;
     assert_eq!(drill.excess(5_000..25_000), None);
+}
+
+/// Returns a drill in which these nodes get a fault after five seconds.
+fn with_fault(fault: NetworkFault, nodes: &[&str]) -> Drill {
+    let mut drill = Drill::new();
+    drill.until(5_000).fault(fault, nodes);
+    drill
+}
+
+#[test]
+fn a_partial_fault_of_the_owner_has_its_own_limit() {
+    for fault in NetworkFault::ALL.into_iter().filter(|fault| fault.stops_service()) {
+        let limit = if fault == NetworkFault::NoCarrier { 3_000 } else { 15_000 };
+        let excess =
+            |late: u64| with_fault(fault, &["gra-1"]).excess_of_downloads(5_200..5_200 + limit + late);
+        assert_eq!([excess(0), excess(400)], [None, Some(400)], "{fault}");
+    }
+}
+
+#[test]
+fn a_fault_without_a_visible_difference_needs_no_move() {
+    let excess = |fault, nodes: &[&str]| with_fault(fault, nodes).excess_of_downloads(5_200..50_000);
+    assert_eq!(excess(NetworkFault::NoDefaultRoute, &NODES), None);
+    assert_eq!(
+        excess(NetworkFault::GatewayDrops, &["gra-1", "wit-1"]),
+        None,
+        "nobody probes beyond the router"
+    );
+    assert!(excess(NetworkFault::NoDefaultRoute, &["gra-1", "wit-1"]).is_some());
 }

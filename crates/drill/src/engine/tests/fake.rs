@@ -356,6 +356,8 @@ impl ClusterApi for FakeCluster {
                 verdicts: layout.instances.iter().map(|instance| healthy(&instance.name)).collect(),
                 heard: layout.nodes.iter().map(|node| node.name.clone()).collect(),
                 redis: None,
+                is_green: true,
+                alarms: [].into(),
             })
         })
     }

@@ -85,6 +85,8 @@ impl FakeLiveCluster {
             verdicts: spec.upstreams.iter().map(|one| (one.name.clone(), Verdict::Healthy)).collect(),
             heard: spec.nodes.iter().map(|node| node.name.clone()).collect(),
             redis: None,
+            is_green: true,
+            alarms: [].into(),
         };
         Self(Arc::new(Mutex::new(FakeState {
             status: LiveStatus { cluster, paused_by: None, drill: Some(DRILL), stop: None },

@@ -1,7 +1,7 @@
 //! Condition of the cluster's parts, derived from the actions of the drill and of the processes themselves.
 
 use super::{Cluster, ProcessName};
-use crate::lab::Disk;
+use crate::lab::{Disk, NetworkFault};
 use crate::measure::condition::NodeCondition;
 use crate::meeting::ResponseMode;
 use std::fs;
@@ -20,11 +20,18 @@ impl Cluster {
             let is_released = self.released.contains(node);
             return if is_released { NodeCondition::Released } else { NodeCondition::Gone };
         };
+        let faults = self.network_faults(node);
         if self.is_cut(node.as_str()) {
             NodeCondition::Gone
-        } else if own.min(guardian) < START_MAX || self.disks.get(node).is_some_and(Disk::is_full) {
+        } else if own.min(guardian) < START_MAX
+            || self.disks.get(node).is_some_and(Disk::is_full)
+            || faults.contains(&NetworkFault::PeerBlackHole)
+        {
             NodeCondition::Impaired
-        } else if self.closed_ports.contains(node) || self.ended_certificates.contains_key(node) {
+        } else if self.closed_ports.contains(node)
+            || self.ended_certificates.contains_key(node)
+            || faults.iter().any(|fault| fault.stops_service())
+        {
             NodeCondition::Unfit
         } else {
             NodeCondition::Well

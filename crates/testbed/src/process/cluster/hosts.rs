@@ -1,14 +1,30 @@
 //! Faults of a node's host, which are possible only in a lab.
 
 use super::{Cluster, ProcessName};
-use crate::lab;
+use crate::lab::{self, NetworkFault};
 use crate::process::ProcessError;
+use std::collections::BTreeSet;
 use twinsite_model::NodeName;
 
 /// The files of the client-facing certificate: the shared name, and the name of the expired copy in the node's folder.
 const CERTIFICATE: [(&str, &str); 2] = [("tls.pem", "ended.pem"), ("tls.key", "ended.key")];
 
 impl Cluster {
+    /// Breaks one part of the network of a node's host, until the links are healed.
+    pub fn add_network_fault(&self, node: &NodeName, fault: NetworkFault) -> Result<(), ProcessError> {
+        Ok(self.in_lab("network-fault")?.add_fault(node.as_str(), fault)?)
+    }
+
+    /// Returns the partial faults of the network of a node's host.
+    pub fn network_faults(&self, node: &NodeName) -> BTreeSet<NetworkFault> {
+        self.lab.as_ref().map(|lab| lab.partial_faults(node.as_str())).unwrap_or_default()
+    }
+
+    /// Returns the names of the alarms that a notification has reported and none has ended. Empty outside a lab.
+    pub fn notified_alarms(&self) -> BTreeSet<String> {
+        self.webhook.as_ref().map(super::Webhook::open_alarms).unwrap_or_default()
+    }
+
     /// Blocks or unblocks the client port in the packet filter of a node's host.
     pub fn set_port_closed(&mut self, node: &NodeName, closed: bool) -> Result<(), ProcessError> {
         self.in_lab("close-port")?;
