@@ -120,12 +120,13 @@ impl DrillApi {
 
 fn refused(error: twinsite_api::ApiError) -> ClusterApiError {
     let forbidden = error.reason == twinsite_api::ErrorReason::RuleForbids;
-    ClusterApiError { retryable: error.retryable(), forbidden, message: error.message }
+    let no_candidate = error.reason == twinsite_api::ErrorReason::NoCandidate;
+    ClusterApiError { retryable: error.retryable(), forbidden, no_candidate, message: error.message }
 }
 
 /// Returns an error that a retry cannot fix.
 fn permanent_error(message: String) -> ClusterApiError {
-    ClusterApiError { message, retryable: false, forbidden: false }
+    ClusterApiError { message, retryable: false, forbidden: false, no_candidate: false }
 }
 
 fn name<T>(made: Result<T, twinsite_model::NameError>) -> Result<T, ClusterApiError> {

@@ -256,7 +256,7 @@ impl<'a> Run<'a> {
             Ok(()) if destination.refused => {
                 Err(StepError("the move was accepted, but a refusal was expected".to_owned()))
             }
-            Err(error) if destination.refused && error.forbidden => {
+            Err(error) if destination.refused && (error.forbidden || error.no_candidate) => {
                 self.record_action(format!("refused: {error}"));
                 Ok(())
             }

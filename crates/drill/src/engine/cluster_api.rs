@@ -63,6 +63,8 @@ pub struct ClusterApiError {
     pub retryable: bool,
     /// Whether a safety rule forbids the request.
     pub forbidden: bool,
+    /// Whether no node at the destination of a move can take the address now.
+    pub no_candidate: bool,
 }
 
 /// The cluster, as a drill uses it. Calls follow the leader and survive the loss of single nodes. The

@@ -395,6 +395,7 @@ async fn fetch_status(live: &dyn LiveCluster) -> Result<LiveStatus, ClusterApiEr
         message: format!("no answer within {LOOK_MAX:?}"),
         retryable: true,
         forbidden: false,
+        no_candidate: false,
     };
     timeout(LOOK_MAX, live.live_status()).await.unwrap_or_else(|_| Err(late()))
 }

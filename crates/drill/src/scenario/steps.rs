@@ -206,7 +206,7 @@ pub struct ShapingStep {
 pub struct MoveDestination {
     /// The site; the best node there is chosen.
     pub to: SiteTarget,
-    /// Expect the cluster to refuse the move because of a safety rule.
+    /// Expect the cluster to refuse the move because of a safety rule, or because no node there can serve.
     #[serde(default)]
     pub refused: bool,
 }

@@ -32,6 +32,7 @@ pub async fn run(arguments: CompareArguments, lab: Arc<LabNetwork>) -> Result<Ex
             message: error.to_string(),
             retryable: false,
             forbidden: false,
+            no_candidate: false,
         };
         let file = write_client_file(cluster.directory(), cluster.layout(), None).map_err(refused)?;
         Ok(Box::new(DrillApi::local(

@@ -373,6 +373,7 @@ impl ClusterApi for FakeCluster {
             message: "target-healthy: no healthy upstream".to_owned(),
             retryable: true,
             forbidden: true,
+            no_candidate: false,
         };
         Box::pin(async { Err(refused) })
     }

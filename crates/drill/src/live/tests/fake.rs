@@ -183,7 +183,7 @@ pub(super) fn name(name: &str) -> NodeName {
 }
 
 fn error(message: &str, retryable: bool) -> ClusterApiError {
-    ClusterApiError { message: message.to_owned(), retryable, forbidden: false }
+    ClusterApiError { message: message.to_owned(), retryable, forbidden: false, no_candidate: false }
 }
 
 impl ClusterApi for FakeLiveCluster {
