@@ -229,6 +229,18 @@ pub(crate) fn spec_with_routed() -> ClusterSpec {
     spec
 }
 
+/// The sample specification with an address that has its own gateway.
+fn spec_with_gateway() -> ClusterSpec {
+    let mut spec = spec();
+    let ip = &mut spec.floating_ips[0];
+    ip.address = "203.0.113.9".parse().unwrap();
+    ip.provider = ProviderKind::Netlink;
+    ip.interface = Some(InterfaceName::new("eth1").unwrap());
+    ip.gateway = Some("203.0.113.14".parse().unwrap());
+    ip.prefix = Some("203.0.113.8/29".parse().unwrap());
+    spec
+}
+
 /// The sample specification with media ports and an announced name.
 pub(crate) fn spec_with_media() -> ClusterSpec {
     let media = "[media]\nports = \"42000-45999\"\nports_each = 800\nforward = true\n";
@@ -487,6 +499,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         ("apply-spec-media", Command::ApplySpec { spec: Arc::new(spec_with_media()) }),
         ("put-node-https", Command::PutNode { node: spec_with_edge().nodes[0].clone() }),
         ("apply-spec-routed", Command::ApplySpec { spec: Arc::new(spec_with_routed()) }),
+        ("apply-spec-gateway", Command::ApplySpec { spec: Arc::new(spec_with_gateway()) }),
         ("put-node-server", Command::PutNode { node: spec_with_routed().nodes[0].clone() }),
         ("rotate-ticket-key", Command::RotateTicketKey { secret: TicketSecret::new([9; 32]) }),
         ("apply-spec-redis", Command::ApplySpec { spec: Arc::new(spec_with_redis()) }),

@@ -1,6 +1,7 @@
 //! Sets up a cluster of five hosts in network namespaces, with the verbatim commands of `HA_SETUP.md`.
 
 mod acme;
+mod addresses;
 mod dynamic;
 mod hosts;
 mod operate;

@@ -94,6 +94,14 @@ pub struct FloatingIpSpec {
     /// configuration already does. A host can override the name in its `node.toml`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<InterfaceName>,
+    /// For `netlink`: the router for packets from this address, if the hosts' default route is not the way to its
+    /// clients. Every possible owner gets a routing rule for it. Default: the host's own routes apply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<IpAddr>,
+    /// With `gateway`: the network that contains the address, such as a block in a vRack. The owner reaches clients in
+    /// it directly. Default: all packets from the address go to the gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<Cidr>,
     /// The sites that may own the address, the preferred one first. Empty: all sites except witnesses, in their order.
     #[serde(default)]
     pub sites: Vec<SiteName>,
@@ -126,6 +134,11 @@ impl FloatingIpSpec {
                 OnQuorumUnknown::ServeFrozen
             }
         })
+    }
+
+    /// Whether it uses a setting of [`Format::FOUNDING`](crate::format::Format::FOUNDING).
+    pub(super) fn is_of_format_14(&self) -> bool {
+        self.gateway.is_some() || self.prefix.is_some()
     }
 
     /// Whether it uses a setting of [`Format::TWO_SITES`](crate::format::Format::TWO_SITES).

@@ -160,7 +160,9 @@ impl ClusterSpec {
 
     /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
-        if self.nodes.len() > NODES_BEFORE_SCALE {
+        if self.floating_ips.iter().any(FloatingIpSpec::is_of_format_14) {
+            Format::FOUNDING
+        } else if self.nodes.len() > NODES_BEFORE_SCALE {
             Format::SCALE
         } else if self
             .routes

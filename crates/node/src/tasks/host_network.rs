@@ -88,7 +88,15 @@ impl NetworkReconciler {
             if interface.is_some() || ip.provider.is_routed() {
                 self.managed.insert((ip.name.clone(), address));
             }
-            self.wanted.extend(interface.map(|_| address));
+            if let Some(interface) = interface {
+                self.wanted.insert(address);
+                self.routes.extend(ip.gateway.map(|gateway| ReplyRoute {
+                    address,
+                    interface,
+                    prefix: ip.prefix,
+                    gateway,
+                }));
+            }
         }
     }
 

@@ -46,6 +46,8 @@ impl Layout {
                     (NetworkMode::Lab, Some(Api::HetznerRobot)) => ProviderKind::HetznerRobot,
                 },
                 block: None,
+                gateway: None,
+                prefix: None,
                 interface: match self.ground {
                     NetworkMode::Loopback => None,
                     NetworkMode::Lab if self.provider.is_some() => Some(interface("lo")),

@@ -3,7 +3,7 @@
 use super::{DAY, FLOATING_IPS_MAX, Findings, SECOND, key, unique, unusable};
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec, NodeSpec, OnQuorumUnknown, ProviderKind};
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("floating_ip", spec.floating_ips.len(), 0..=FLOATING_IPS_MAX);
@@ -60,6 +60,8 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
         _ => {}
     }
     check_block(spec, ip, &key("block"), findings);
+    check_gateway(spec, ip, &key("gateway"), findings);
+    check_prefix(ip, &key("prefix"), findings);
     if !ip.provider.is_routed() && ip.on_quorum_unknown() != OnQuorumUnknown::Stop {
         findings.add(
             key("on_quorum_unknown"),
@@ -115,6 +117,37 @@ fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
             format!("`{}` is in `{block}` too, and would move with it", other.name),
             "serve the names of both at one address, or use addresses of different blocks",
         );
+    }
+}
+
+fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
+    let Some(gateway) = ip.gateway else { return };
+    let remedy = "write the address of the router in the floating IP's network";
+    if ip.provider != ProviderKind::Netlink {
+        let problem = format!("only `netlink` adds routes, and the provider is `{}`", ip.provider.as_str());
+        findings.add(key, problem, "remove it");
+    } else if gateway.is_ipv4() != ip.address.is_ipv4() {
+        findings.add(key, format!("{gateway} and {} are of different IP versions", ip.address), remedy);
+    } else if gateway.is_unspecified()
+        || gateway.is_multicast()
+        || gateway.is_loopback()
+        || gateway == Ipv4Addr::BROADCAST
+    {
+        findings.add(key, format!("{gateway} cannot be the address of a router"), remedy);
+    } else if spec.floating_ips.iter().any(|other| other.address == gateway) {
+        findings.add(key, format!("{gateway} is a floating IP"), remedy);
+    }
+}
+
+fn check_prefix(ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
+    let Some(prefix) = ip.prefix else { return };
+    let remedy = "write the floating IP's network, with its length";
+    if ip.gateway.is_none() {
+        findings.add(key, "it has no effect without `gateway`", "add `gateway`, or remove it");
+    } else if !prefix.contains(ip.address) {
+        findings.add(key, format!("{} is not in `{prefix}`", ip.address), remedy);
+    } else if prefix.is_everything() {
+        findings.add(key, format!("`{prefix}` leaves no address for the gateway"), remedy);
     }
 }
 
@@ -175,6 +208,13 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 key("floating_ip", index, &ip.name, "provider"),
                 "every node carries this address itself, so none can probe it from outside",
                 "add a node of kind `witness` at a third site",
+            );
+        }
+        if ip.gateway.is_some() && spec.media.forward {
+            findings.add(
+                key("floating_ip", index, &ip.name, "gateway"),
+                "forwarded media does not use it, and returns by the host's own routes",
+                "let the instances announce addresses of their own, or make it the hosts' default gateway",
             );
         }
         if owners.len() == 1 {

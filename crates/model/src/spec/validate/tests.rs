@@ -345,6 +345,35 @@ fn routed_addresses() {
 }
 
 #[test]
+fn a_gateway_and_a_prefix_must_fit_their_address() {
+    let set = |s: &mut ClusterSpec, gateway: &str, prefix: &str| {
+        let ip = &mut s.floating_ips[0];
+        (ip.provider, ip.interface) = (ProviderKind::Netlink, Some(InterfaceName::new("eth1").unwrap()));
+        (ip.address, ip.gateway, ip.prefix) =
+            ([203, 0, 113, 10].into(), gateway.parse().ok(), prefix.parse().ok());
+    };
+    for (gateway, prefix) in [("203.0.113.14", "203.0.113.8/29"), ("169.254.0.1", "")] {
+        assert_eq!(findings(|s| set(s, gateway, prefix)), []);
+        let mut spec = spec();
+        set(&mut spec, gateway, prefix);
+        assert_eq!(spec.required_format(), crate::Format::FOUNDING);
+    }
+    for (key, problem, gateway, prefix) in [
+        ("gateway", "different IP versions", "fe80::1", ""),
+        ("gateway", "cannot be the address of a router", "0.0.0.0", ""),
+        ("gateway", "is a floating IP", "203.0.113.10", ""),
+        ("prefix", "without `gateway`", "", "203.0.113.8/29"),
+        ("prefix", "is not in", "203.0.113.14", "203.0.113.0/29"),
+        ("prefix", "leaves no address", "203.0.113.14", "0.0.0.0/0"),
+    ] {
+        found(&format!("floating_ip[1] (public).{key}"), problem, |s| set(s, gateway, prefix));
+    }
+    found("floating_ip[1] (public).gateway", "only `netlink`", |s| {
+        s.floating_ips[0].gateway = Some([203, 0, 113, 14].into());
+    });
+}
+
+#[test]
 fn health_and_proxy() {
     found("health.path", "begins with", |s| s.health.path = "health".to_owned());
     found("health.path", "percent-encoded", |s| s.health.path = "/up?a b".to_owned());
