@@ -17,8 +17,8 @@ use twinsite_consensus::Consensus;
 use twinsite_controller::{OutsideView, RoutingView};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    ClusterName, ClusterSpec, DisabledRule, DisabledRules, FloatingIpName, NodeId, SiteName, State, Token,
-    UpstreamName,
+    ClusterName, ClusterSpec, DisabledRule, DisabledRules, FloatingIpName, NodeId, SiteName, State, Step,
+    StepResult, Token, UpstreamName,
 };
 
 /// Interval between comparisons of the announced and the desired address when no event triggers one.
@@ -212,8 +212,22 @@ fn observed_location(
         // An owner needs a quorum to renew. The probe got no response and no quorum was seen for a whole
         // lease, so this site is partitioned. It does not hold the address, whether or not another site does.
         (None, Some(OutsideView::Silent { .. })) if sight.cut_off => ObservedLocation::Elsewhere,
+        // A node whose own public path is broken never reaches the address, so it uses the leader's observation.
+        (None, Some(OutsideView::Silent { .. }))
+            if observed_owner(state, ip).is_some_and(|node| !is_at(node)) =>
+        {
+            ObservedLocation::Elsewhere
+        }
         _ => nowhere,
     }
+}
+
+/// Returns the owner of an address, if the leader has seen it hold the address.
+fn observed_owner(state: &State, ip: &FloatingIpName) -> Option<NodeId> {
+    let owner = state.owner(ip)?;
+    let running = state.floating_ips.get(ip)?.operation.as_ref();
+    let made = running.filter(|made| made.token == Some(owner.token)).or_else(|| state.move_to(ip, owner))?;
+    matches!(made.step(Step::Observe)?.finished, Some((_, StepResult::Done))).then_some(owner.node)
 }
 
 #[cfg(test)]
@@ -223,7 +237,9 @@ mod tests {
     use twinsite_model::Owner;
     use twinsite_model::spec::{AnnounceMode, ProviderKind};
     use twinsite_model::state::FloatingIpState;
-    use twinsite_model::{Epoch, Incarnation, WallTime};
+    use twinsite_model::{
+        Epoch, Incarnation, Operation, OperationId, OperationKind, Reason, StepRecord, WallTime,
+    };
 
     /// Returns a specification with two addresses, `public` and `second`. Each site announces the address that it holds.
     fn spec() -> ClusterSpec {
@@ -316,6 +332,58 @@ mod tests {
             at(elsewhere, None, Some(silent()), false),
             ObservedLocation::Nowhere { expected_here: false }
         );
+    }
+
+    #[test]
+    fn a_node_with_a_broken_path_follows_the_leaders_observation() {
+        let spec = spec();
+        let (here, far) = here_and_far(&spec);
+        let (site, ip) = (&spec.node(here).unwrap().site, &spec.floating_ips[0]);
+        let located = |owner, observed: Option<StepResult>, has_ended| {
+            let now = WallTime::default();
+            let finished = observed.map(|result| (now, result));
+            let made = Operation {
+                id: OperationId(1),
+                ip: ip.name.clone(),
+                kind: OperationKind::Failover,
+                reason: Reason::Unreachable,
+                evidence: Vec::new(),
+                from: None,
+                target: owner,
+                target_incarnation: Incarnation(1),
+                by: String::new(),
+                overrides: Vec::new(),
+                fence: None,
+                token: Some(Token::new(1, 4)),
+                steps: vec![StepRecord {
+                    step: Step::Observe,
+                    started: now,
+                    finished,
+                    detail: String::new(),
+                }],
+                ended: None,
+            };
+            let mut state = owned(&spec, 4, &[(owner, 4)]);
+            if has_ended {
+                state.history = [Arc::new(made)].into_iter().collect();
+            } else {
+                let entry = state.floating_ips.get(&ip.name).unwrap().clone();
+                state
+                    .floating_ips
+                    .insert(ip.name.clone(), FloatingIpState { operation: Some(made), ..entry });
+            }
+            let outside = BTreeMap::from([(ip.name.clone(), silent())]);
+            let (held, routed_to) = (|_: &FloatingIpName| None, |_: &FloatingIpName| None);
+            let sight = AddressObservations { held, outside, routed_to, cut_off: false };
+            observed_location(&state, &spec, site, ip, &sight)
+        };
+        let nowhere = |expected_here| ObservedLocation::Nowhere { expected_here };
+        for has_ended in [false, true] {
+            assert_eq!(located(far, Some(StepResult::Done), has_ended), ObservedLocation::Elsewhere);
+            assert_eq!(located(far, Some(StepResult::TimedOut), has_ended), nowhere(false));
+            assert_eq!(located(here, Some(StepResult::Done), has_ended), nowhere(true));
+        }
+        assert_eq!(located(far, None, false), nowhere(false));
     }
 
     /// The owner may hold the address long before the provider routes it there.
