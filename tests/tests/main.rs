@@ -44,3 +44,4 @@ mod socketio;
 mod standing_lab;
 mod strangers;
 mod surroundings;
+mod traffic_faults;

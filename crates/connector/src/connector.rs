@@ -200,7 +200,7 @@ async fn race_addresses(
     let mut error = ConnectError::Late(timeout);
     let (mut waiting, mut attempts) = (addresses.iter(), FuturesUnordered::new());
     loop {
-        attempts.extend(waiting.next().map(|address| TcpStream::connect(dial.resolve(*address))));
+        attempts.extend(waiting.next().map(|address| crate::shortage::connect(dial.resolve(*address))));
         tokio::select! {
             biased;
             result = attempts.next() => match result {
@@ -208,6 +208,8 @@ async fn race_addresses(
                     drop(stream.set_nodelay(true)); // affects only latency
                     return Ok(stream);
                 }
+                // The target may be alive at the address that could not be tried.
+                Some(Err(_)) if error.shortage().is_some() => {}
                 Some(Err(refused)) => error = ConnectError::Refused(refused),
                 None => return Err(error),
             },

@@ -10,6 +10,7 @@
 //! | `pem` | error messages for certificate and key files that do not reveal their content |
 //! | `discovery` | detects whether an h2c upstream really supports HTTP/2 |
 //! | `request` | one HTTP request on a connection of its own |
+//! | `shortage` | failures for lack of ports or descriptors on this host |
 //! | `connector` | combines these to open a [`Stream`] |
 
 mod connector;
@@ -17,6 +18,7 @@ mod discovery;
 mod dns_cache;
 mod pem;
 mod request;
+mod shortage;
 mod stream;
 mod target;
 mod trust;
@@ -25,6 +27,7 @@ pub use connector::{ConnectError, Connector, HttpVersion, Purpose};
 pub use dns_cache::{look_up, refresh, resolve};
 pub use pem::{key_problem, pem_problem};
 pub use request::{Io, send_request, start_tls};
+pub use shortage::LocalShortage;
 pub use stream::Stream;
 pub use target::ConnectTarget;
 pub use trust::{TlsSetupError, accept_any_certificate, client_config, crypto_provider};

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use twinsite_connector::{ConnectTarget, Connector, Purpose};
+use twinsite_connector::{ConnectTarget, Connector, LocalShortage, Purpose};
 use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeSettings};
 
 /// A Socket.IO handshake without a room: the server answers and forgets it.
@@ -24,6 +24,8 @@ pub(crate) enum FailureKind {
     Late,
     /// Its response reports a failure, or is invalid.
     Sick,
+    /// This host could not send the check, so the upstream's health is unknown.
+    Unsent(LocalShortage),
 }
 
 /// A failed check.
@@ -37,6 +39,14 @@ impl Failure {
     fn sick(detail: String) -> Self {
         Self { kind: FailureKind::Sick, detail }
     }
+
+    /// Returns the resource that this host lacked, if the check was not sent.
+    pub(crate) const fn shortage(&self) -> Option<LocalShortage> {
+        match self.kind {
+            FailureKind::Unsent(shortage) => Some(shortage),
+            FailureKind::Gone | FailureKind::Late | FailureKind::Sick => None,
+        }
+    }
 }
 
 impl fmt::Display for Failure {
@@ -45,6 +55,7 @@ impl fmt::Display for Failure {
             FailureKind::Gone => "gone",
             FailureKind::Late => "late",
             FailureKind::Sick => "sick",
+            FailureKind::Unsent(_) => "not sent",
         };
         write!(f, "{kind}, {}", self.detail)
     }
@@ -87,12 +98,15 @@ impl Checker {
         if let Err(failure) = &mut result
             && failure.kind == FailureKind::Gone
             && self.target.address != self.service
-            && self.connect(&self.service).await.is_ok()
+            && self.connect(&self.service).await.err().is_none_or(|failure| failure.shortage().is_some())
         {
             *failure = Failure::sick(format!("health port: {}", failure.detail));
         }
-        let is_late = result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Late);
-        self.late_streak = if is_late { self.late_streak.saturating_add(1) } else { 0 };
+        self.late_streak = match result.as_ref().map_err(|failure| failure.kind) {
+            Err(FailureKind::Late) => self.late_streak.saturating_add(1),
+            Err(FailureKind::Unsent(_)) => self.late_streak,
+            _ => 0,
+        };
         result
     }
 
@@ -112,7 +126,10 @@ impl Checker {
         if self.handshake {
             let answer =
                 self.get(HANDSHAKE_PATH, Extent::Body, self.timeout.saturating_sub(start.elapsed())).await;
-            let answer = answer.map_err(|failure| Failure::sick(format!("Socket.IO: {}", failure.detail)))?;
+            let answer = answer.map_err(|failure| match failure.kind {
+                FailureKind::Unsent(_) => failure,
+                _ => Failure::sick(format!("Socket.IO: {}", failure.detail)),
+            })?;
             self.cookies.store(&answer.headers);
             judge_handshake(&answer).map_err(Failure::sick)?;
         }
@@ -139,6 +156,7 @@ impl Checker {
 fn classify(error: &ProbeError, late_streak: u32) -> Failure {
     let kind = match error {
         ProbeError::ConnectTimeout(_) if late_streak >= LATE_BEFORE_FULL_QUEUE => FailureKind::Late,
+        ProbeError::Shortage(shortage) => FailureKind::Unsent(*shortage),
         ProbeError::Late(_) => FailureKind::Late,
         ProbeError::Tls(_) | ProbeError::Broken(_) => FailureKind::Sick,
         // A port forwarder accepts and closes when its backend is dead.

@@ -9,7 +9,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::future::Future;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-use twinsite_connector::{ConnectError, ConnectTarget, Connector, HttpVersion, Purpose, Stream};
+use twinsite_connector::{
+    ConnectError, ConnectTarget, Connector, HttpVersion, LocalShortage, Purpose, Stream,
+};
 
 /// Number of body bytes that are kept. The rest is read and discarded.
 const BODY_BYTES_KEPT: usize = 64 * 1024;
@@ -29,6 +31,9 @@ pub(crate) enum ProbeError {
     Unresolved { host: String, why: String },
     #[error("cannot connect: {0}")]
     Connect(String),
+    /// The request was not sent, for a cause on this host.
+    #[error("cannot connect: {0}")]
+    Shortage(LocalShortage),
     #[error("cannot connect within {} ms", .0.as_millis())]
     ConnectTimeout(Duration),
     #[error("cannot connect: TLS: {0}")]
@@ -152,6 +157,9 @@ fn error_before_head(error: hyper::Error) -> ProbeError {
 
 impl From<ConnectError> for ProbeError {
     fn from(error: ConnectError) -> Self {
+        if let Some(shortage) = error.shortage() {
+            return Self::Shortage(shortage);
+        }
         match error {
             ConnectError::Unresolved { host, why } => Self::Unresolved { host, why },
             // The kind reads the same on every node.

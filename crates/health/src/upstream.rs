@@ -3,13 +3,13 @@
 use crate::check::{Checker, Failure, FailureKind};
 use crate::rise_fall::RiseFallCounter;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use twinsite_connector::{ConnectTarget, Connector};
+use twinsite_connector::{ConnectTarget, Connector, LocalShortage};
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{HealthSpec, ProbeOverrides, UpstreamSpec};
 use twinsite_model::{SharedMap, UpstreamName};
@@ -76,6 +76,7 @@ struct ProberState {
     targets: AtomicUsize,
     slots: Semaphore,
     ejected: Mutex<BTreeSet<UpstreamName>>,
+    port_shortages: AtomicU64,
 }
 
 impl ProberState {
@@ -99,6 +100,7 @@ impl UpstreamProbes {
             targets: AtomicUsize::new(0),
             slots: Semaphore::new(CONCURRENT_MAX),
             ejected: Mutex::default(),
+            port_shortages: AtomicU64::new(0),
         };
         Self {
             connector: Arc::new(Connector::new(dial)),
@@ -176,6 +178,11 @@ impl UpstreamProbes {
         *known = ejected;
     }
 
+    /// Returns the number of probes that have found no free port on this host.
+    pub fn port_shortages(&self) -> u64 {
+        self.shared.port_shortages.load(Ordering::Relaxed)
+    }
+
     fn running(&self) -> MutexGuard<'_, BTreeMap<UpstreamName, ProbeHandle>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -207,6 +214,13 @@ impl Probe {
             // Boxed, so that a waiting probe does not keep the memory of a connection.
             let outcome = Box::pin(self.checker.check()).await;
             drop(slot);
+            if let Err(failure) = &outcome
+                && let Some(shortage) = failure.shortage()
+            {
+                self.keep_status(failure, shortage);
+                sleep(self.pause(true)).await;
+                continue;
+            }
             let (probed_at, failure) = (Instant::now(), outcome.as_ref().err().map(|failure| failure.kind));
             gone_streak = if failure == Some(FailureKind::Gone) { gone_streak.saturating_add(1) } else { 0 };
             if failure.is_none_or(|kind| kind == FailureKind::Sick) {
@@ -222,6 +236,18 @@ impl Probe {
                 () = sleep(pause) => {}
                 () = self.after_suspicion() => {}
             }
+        }
+    }
+
+    /// Shows that a probe was not sent, and leaves the vote as it is. Clients can use up ports and descriptors,
+    /// and must not be able to move an address that way.
+    fn keep_status(&self, failure: &Failure, shortage: LocalShortage) {
+        if shortage == LocalShortage::Ports {
+            self.shared.port_shortages.fetch_add(1, Ordering::Relaxed);
+        }
+        let known = self.shared.opinions.borrow().get(&self.name).cloned();
+        if let Some(known) = known {
+            self.publish(HealthStatus { detail: format!("last probe: {failure}"), ..known }, false);
         }
     }
 

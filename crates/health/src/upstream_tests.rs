@@ -338,3 +338,35 @@ async fn failed_requests_and_an_ejection_change_only_the_detail() {
     probes.show_ejected(BTreeSet::new());
     assert_eq!(first_opinion(&probes).await.detail, "answers");
 }
+
+/// Runs itself again in a process with few descriptors, because the limit applies to all tests of a process.
+#[tokio::test]
+async fn a_lack_of_descriptors_is_no_failure_of_the_upstream() {
+    const IS_LIMITED: &str = "TWINSITE_TEST_IS_LIMITED";
+    if std::env::var_os(IS_LIMITED).is_none() {
+        let mut again = std::process::Command::new("sh");
+        again
+            .args(["-c", "ulimit -n 64; exec \"$0\" a_lack_of_descriptors"])
+            .arg(std::env::current_exe().unwrap());
+        let output = again.env(IS_LIMITED, "1").output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+        return;
+    }
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let probes = UpstreamProbes::start(DialMap::default(), 1);
+    let health = HealthSpec { probe: ProbeKind::Tcp, fall: 1, ..quick() };
+    probes.configure(&health, vec![target(&listener.local_addr().unwrap().to_string())]);
+    assert!(first_opinion(&probes).await.healthy);
+    let mut files = Vec::new();
+    while first_opinion(&probes).await.detail == "answers" {
+        files.extend(std::iter::from_fn(|| std::fs::File::open("/dev/null").ok()));
+        sleep(Duration::from_millis(1)).await;
+    }
+    let opinion = first_opinion(&probes).await;
+    assert!(
+        opinion.healthy && !opinion.gone && opinion.detail.contains("no free file descriptor"),
+        "{opinion:?}"
+    );
+    drop((files, listener));
+    probes.opinions().wait_for(|opinions| opinions[&name()].gone).await.unwrap();
+}

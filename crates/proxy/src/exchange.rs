@@ -32,7 +32,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-use twinsite_connector::Purpose;
+use twinsite_connector::{LocalShortage, Purpose};
 use twinsite_model::{RoomKey, UpstreamName};
 use waiting::AbandonGuard;
 
@@ -91,6 +91,8 @@ enum UpstreamResult {
 enum AttemptError {
     /// Another upstream can be tried, because the request was not sent or is repeatable.
     Unreached,
+    /// This host lacks a port or a descriptor, which is no failure of the upstream.
+    Shortage(LocalShortage),
     /// The upstream may have acted on the request.
     Lost(RequestError),
     /// The upstream of the room was given up while the request waited.
@@ -209,8 +211,13 @@ impl Exchange {
                         fixed = Some(Box::pin(self.upstream_of_room(table, route, room)).await?);
                     }
                 },
-                Err(AttemptError::Unreached) => {
-                    self.record_failure(next);
+                // Ports are used up for one address at a time, so another upstream may work.
+                Err(error @ (AttemptError::Unreached | AttemptError::Shortage(_))) => {
+                    match error {
+                        AttemptError::Shortage(LocalShortage::Ports) => core.monitor.count_port_shortage(),
+                        AttemptError::Shortage(LocalShortage::Descriptors) => {}
+                        _ => self.record_failure(next),
+                    }
                     if !core.retries.withdraw(Instant::now()) {
                         metrics::counter!("twinsite_proxy_retries_refused_total").increment(1);
                         return Err(RequestError::Unreachable);
@@ -313,7 +320,7 @@ impl Exchange {
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::debug!(upstream = %upstream.name, %error, "upstream connection failed");
-                    return Err(AttemptError::Unreached);
+                    return Err(error.shortage().map_or(AttemptError::Unreached, AttemptError::Shortage));
                 }
             };
             // The time to connect does not count towards the upstream's time either.

@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-use twinsite_connector::{ConnectError as NotConnected, ConnectTarget, Connector, HttpVersion, Purpose};
+use twinsite_connector::{
+    ConnectError as NotConnected, ConnectTarget, Connector, HttpVersion, LocalShortage, Purpose,
+};
 use twinsite_model::dial::DialMap;
 
 /// Idle connections older than this are not reused. Most servers close after five seconds (Node's default) or
@@ -114,6 +116,16 @@ pub(crate) enum ConnectError {
     NotConnected(#[from] NotConnected),
     #[error("{0}")]
     Http2(#[from] hyper::Error),
+}
+
+impl ConnectError {
+    /// Returns the resource of this host whose lack made the attempt fail.
+    pub(crate) fn shortage(&self) -> Option<LocalShortage> {
+        match self {
+            Self::NotConnected(error) => error.shortage(),
+            Self::Http2(_) => None,
+        }
+    }
 }
 
 impl Pool {

@@ -1,7 +1,7 @@
 //! One core's outcomes of the current second, in a hash table of fixed size.
 //!
 //! Counting takes no lock, allocation or clock read. A client that finds no free slot is left out for this second,
-//! whatever its outcomes are, so the sample keeps their shares.
+//! regardless of its outcomes, so the sample keeps their shares.
 
 use super::{Outcome, OutcomeCounts, OutcomeKey, OutcomeMonitor, OutcomeSample, OutcomeScope};
 use std::cell::RefCell;

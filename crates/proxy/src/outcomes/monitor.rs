@@ -5,6 +5,7 @@ use super::{Outcome, OutcomeSample, OutcomeScope};
 use crate::table::{Route, RoutingTable};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Maximum number of entries in the sample of a second. It bounds memory and work with many cores.
@@ -17,6 +18,7 @@ pub(crate) struct OutcomeMonitor {
     inbox: Mutex<OutcomeSample>,
     nodes: Mutex<BTreeSet<IpAddr>>,
     judge: Mutex<OutcomeJudge>,
+    port_shortages: AtomicU64,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -33,6 +35,15 @@ impl OutcomeMonitor {
     /// Replaces the cluster's own addresses, which are no clients.
     pub(crate) fn set_nodes(&self, nodes: BTreeSet<IpAddr>) {
         *lock(&self.nodes) = nodes;
+    }
+
+    /// Records that a connection to an upstream found no free port.
+    pub(crate) fn count_port_shortage(&self) {
+        self.port_shortages.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn port_shortages(&self) -> u64 {
+        self.port_shortages.load(Ordering::Relaxed)
     }
 
     /// Ends a second, and describes the oldest fault that lasts.

@@ -11,6 +11,11 @@ impl Proxy {
         self.inner.outcomes.review(&self.inner.table.load())
     }
 
+    /// Returns the number of connections to upstreams that have found no free port on this host.
+    pub fn port_shortages(&self) -> u64 {
+        self.inner.outcomes.port_shortages()
+    }
+
     /// Returns the upstreams that this node avoids at present, because its requests to them failed.
     pub fn ejected(&self) -> BTreeSet<UpstreamName> {
         let table = self.inner.table.load();
