@@ -130,6 +130,11 @@ impl TlsProbe {
         }
     }
 
+    /// Whether the path to the server drops large packets, and passes small ones.
+    pub async fn loses_large_packets(&self, address: SocketAddr, timeout: Duration) -> bool {
+        self.probe(address, timeout).await == Err(TlsProbeError::LargePacketsLost)
+    }
+
     /// Whether an ordinary handshake times out. It costs half as much as [`Self::probe`].
     pub(super) async fn times_out(&self, address: SocketAddr, timeout: Duration) -> bool {
         let large = self.attempt_handshake(&self.connector, TcpStream::connect(address));

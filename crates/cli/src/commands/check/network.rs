@@ -17,7 +17,7 @@ use twinsite_host::config::HostConfig;
 use twinsite_host::identity::{TlsCredentials, server_name};
 use twinsite_model::NodeId;
 use twinsite_node::peer::{PeerClient, PeerError};
-use twinsite_node::tasks::{TlsProbe, another_disk, refused};
+use twinsite_node::tasks::{LARGE_PACKETS_LOST, TlsProbe, another_disk, refused};
 
 /// Timeout for each target.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,6 +48,8 @@ struct PortTarget {
     address: String,
     /// The node that must respond, if this is a peer port.
     node: Option<NodeId>,
+    /// Whether this is a node's API port.
+    is_api: bool,
 }
 
 /// Concurrently probes every address that this host's node needs.
@@ -75,6 +77,10 @@ pub(super) async fn probe_all(loaded: &HostConfig, credentials: &TlsCredentials)
             let findings = match node.filter(|_| refusal.is_none()) {
                 Some(node) => link_quality::check_link(&peers, node, round_trip_max).await,
                 None => link_quality::Findings::default(),
+            };
+            let refusal = match refusal {
+                None if way == PortState::Open => lost_large_packets(handshake.as_deref(), &place).await,
+                refusal => refusal,
             };
             (place, way, refusal, findings)
         });
@@ -129,6 +135,12 @@ async fn refusal(
     })
 }
 
+/// Returns the problem if large packets do not reach an API port. A peer port uses only small ones.
+async fn lost_large_packets(handshake: Option<&TlsProbe>, place: &PortTarget) -> Option<String> {
+    let address = place.address.parse().ok().filter(|_| place.is_api)?;
+    handshake?.loses_large_packets(address, TIMEOUT).await.then(|| LARGE_PACKETS_LOST.to_owned())
+}
+
 /// Returns the local state of every node that responds.
 async fn local_states(loaded: &HostConfig, credentials: &TlsCredentials) -> Vec<v1::GetStateResponse> {
     let tls = ClientTls {
@@ -166,11 +178,13 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
                 what: format!("node {}, peer port", node.name),
                 address: dial(node.peer),
                 node: Some(node.id),
+                is_api: false,
             };
             let of_people = PortTarget {
                 what: format!("node {}, API port", node.name),
                 address: dial(node.api),
                 node: None,
+                is_api: true,
             };
             [of_peers, of_people]
         })
@@ -180,6 +194,7 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
             what: format!("meeting instance {}", upstream.name),
             address: upstream.address.parse().map_or_else(|_| upstream.address.clone(), dial),
             node: None,
+            is_api: false,
         };
         places.extend(loaded.spec.upstreams.iter().map(upstream));
         let store = loaded.spec.sessions.url.as_deref().and_then(host_and_port);
@@ -187,11 +202,13 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
             what: "session store".to_owned(),
             address,
             node: None,
+            is_api: false,
         }));
         let servers = loaded.spec.redis.servers.iter().map(|server| PortTarget {
             what: format!("Redis beside {}", server.node),
             address: dial(server.address),
             node: None,
+            is_api: false,
         });
         places.extend(servers);
         let sentinels = loaded.spec.redis.sentinel.iter().flat_map(|sentinel| &sentinel.addresses);
@@ -199,12 +216,14 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
             what: "Sentinel".to_owned(),
             address: dial(*address),
             node: None,
+            is_api: false,
         }));
         let other = loaded.spec.redis.url.as_deref().and_then(host_and_port);
         places.extend(other.map(|address| PortTarget {
             what: "Redis of the meeting servers".to_owned(),
             address,
             node: None,
+            is_api: false,
         }));
     }
     places
