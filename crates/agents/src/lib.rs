@@ -69,4 +69,4 @@ pub use report::{ObservationChange, ProbeSource, Reporter};
 pub use routes::Routes;
 pub use supervise::{Supervisor, TaskFailure};
 pub use timing::timing;
-pub use transfer_leadership::{transfer_leadership, wait_for_redis_handover};
+pub use transfer_leadership::{transfer_leadership, transfer_leadership_to, wait_for_redis_handover};

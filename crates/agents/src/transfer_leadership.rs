@@ -15,7 +15,7 @@ const ROLE_SWAP: Duration = Duration::from_millis(1_500);
 
 /// Transfers the leadership of a node that could keep it. The target must first exchange a large message, because
 /// heartbeats also pass a path that drops log entries and TLS handshakes.
-pub(crate) async fn transfer_leadership_to<M: NodeRuntime, P: PeerRpc>(
+pub async fn transfer_leadership_to<M: NodeRuntime, P: PeerRpc>(
     raft: &Consensus<M>,
     peers: &P,
     to: NodeId,

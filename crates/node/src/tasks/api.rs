@@ -427,7 +427,8 @@ impl ApiBackend for NodeBackend {
             return Ok(());
         }
         tracing::info!(%node, by = caller, "transferring leadership");
-        self.shared.raft.transfer_leadership(node).await.map_err(|error| match error {
+        let transfer = twinsite_agents::transfer_leadership_to(&self.shared.raft, &self.shared.peers, node);
+        transfer.await.map_err(|error| match error {
             TransferError::NotLeader { leader } => self.not_leader(leader),
             TransferError::NotVoter(_) => ApiError::new(ErrorReason::UnknownNode, error.to_string()),
             other => ApiError::new(ErrorReason::Unavailable, other.to_string()),
