@@ -131,6 +131,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             }
             let addresses = u32::try_from(report.floating_ips.len().saturating_sub(1)).unwrap_or(u32::MAX);
             let earliest = now + PAUSE_PER_ADDRESS.saturating_mul(addresses).min(interval);
+            self.spread_fault(leader, &state, &report, &timing);
             self.send(
                 leader,
                 report,
@@ -180,6 +181,21 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             }
         }
         selection.through
+    }
+
+    /// Sends a faulty node's report to the other voters while no leader confirms a quorum. With a blocked disk or without
+    /// descriptors, a node does not learn of a new leader, which must name that fault.
+    fn spread_fault(&self, leader: Option<NodeId>, state: &State, report: &NodeReport, timing: &Timing) {
+        if !report.may_miss_elections() || self.quorum.age::<M>().is_some_and(|age| age < timing.lease / 2) {
+            return;
+        }
+        let not_ready = Some("it does not follow the leader".to_owned());
+        let report = NodeReport { not_ready, ..report.clone() };
+        let voters = state.spec.iter().flat_map(|spec| &spec.nodes).filter(|node| node.kind.votes());
+        for voter in voters.map(|node| node.id).filter(|node| *node != self.me && Some(*node) != leader) {
+            let (peers, report, timeout) = (self.peers.clone(), report.clone(), timing.lease);
+            drop(M::spawn(async move { drop(peers.report(voter, report, timeout).await) }));
+        }
     }
 
     /// Sends a report to the leader.

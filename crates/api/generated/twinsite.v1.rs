@@ -1293,6 +1293,10 @@ pub struct ClusterHealth {
     /// The most important fact. A node that does not lead knows only whether there is a quorum.
     #[prost(message, optional, tag = "15")]
     pub headline: ::core::option::Option<Headline>,
+    /// The responding node's own faults, such as a wrong clock: one line each, with cause and remedy. Every node can
+    /// report these, also without a quorum.
+    #[prost(string, repeated, tag = "16")]
+    pub diagnosis: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The most important fact about the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -171,8 +171,9 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
 /// Returns the reason why the loss of the owner would also be the loss of the quorum.
 fn lost_quorum(view: &View<'_>, me: NodeId, owner: Option<NodeId>) -> Option<String> {
     let (heard, missing) = alarms::voters(view, me);
-    let (voters, left) =
-        (heard.len() + missing.len(), heard.iter().filter(|node| Some(**node) != owner).count());
+    let can_vote = |node: NodeId| !view.fresh_report(node).is_some_and(crate::NodeReport::may_miss_elections);
+    let left = heard.iter().filter(|node| Some(**node) != owner && can_vote(**node)).count();
+    let voters = heard.len() + missing.len();
     (left <= voters / 2)
         .then(|| format!("without the owner, {left} of {voters} voters would be left, which is no quorum"))
 }

@@ -20,6 +20,11 @@ impl NodeReport {
         let kinds = [FaultKind::Disk, FaultKind::Clock, FaultKind::Descriptors];
         kinds.into_iter().find_map(|kind| Some((kind, self.faults.get(&kind)?.as_str())))
     }
+
+    /// Whether the node may be unable to store a vote, or to accept a new leader's connection.
+    pub fn may_miss_elections(&self) -> bool {
+        self.faults.contains_key(&FaultKind::Disk) || self.faults.contains_key(&FaultKind::Descriptors)
+    }
 }
 
 /// Returns the order in which voters stand for election. Nodes with the same state compute the same order,

@@ -17,6 +17,8 @@ pub(super) struct NodeSurvey {
     pub best: (SocketAddr, v1::GetStateResponse),
     /// Nodes known to be up, because they responded to this client or to another node.
     present: BTreeSet<u64>,
+    /// The nodes' own diagnoses, each line with its node's name.
+    causes: Vec<String>,
 }
 
 impl NodeSurvey {
@@ -36,9 +38,13 @@ impl NodeSurvey {
 
     fn of(answers: Vec<(SocketAddr, v1::GetStateResponse)>) -> Option<Self> {
         let health = answers.iter().filter_map(|(_, answer)| answer.health.as_ref());
+        let causes = health
+            .clone()
+            .flat_map(|health| health.diagnosis.iter().map(|line| format!("{}: {line}", health.node_name)));
+        let causes = causes.collect();
         let present = health.flat_map(|health| health.hears.iter().copied().chain([health.node])).collect();
         let best = answers.into_iter().max_by_key(|(_, answer)| (answer.has_quorum, answer.revision))?;
-        Some(Self { best, present })
+        Some(Self { best, present, causes })
     }
 
     /// Whether any node knows of a quorum.
@@ -60,19 +66,18 @@ impl NodeSurvey {
         self.best.1.health.iter().flat_map(|health| &health.members).filter(|member| member.votes)
     }
 
-    /// Returns a notice with the age of the data, the missing voters and the remedy, one line each.
+    /// Returns a notice with the age of the data, the known causes, the missing voters and the remedy, one line each.
     pub(super) fn notice(&self) -> String {
         let answer = &self.best.1;
         let node = answer.health.as_ref().map_or("", |health| &health.node_name);
         let age = answer
             .quorum_age_ms
             .map_or_else(|| "of unknown age".to_owned(), |age| format!("{:.1} s old", age as f64 / 1e3));
-        if self.has_quorum() {
-            return format!("the leader is unreachable from here: showing the local state of {node}, {age}");
-        }
-        let mut lines = vec![format!("NO QUORUM: showing the local state of {node}, {age}")];
+        let problem = if self.has_quorum() { "the leader is unreachable from here" } else { "NO QUORUM" };
+        let mut lines = vec![format!("{problem}: showing the local state of {node}, {age}")];
+        lines.extend(self.causes.iter().map(|cause| format!("  cause      {cause}")));
         let (all, missing) = (self.voters().count(), self.missing());
-        if !missing.is_empty() {
+        if !self.has_quorum() && !missing.is_empty() {
             let needed = all / 2 + 1;
             let there = all - missing.len();
             lines.push(format!(
@@ -183,6 +188,14 @@ mod tests {
             "{notice}"
         );
         assert!(NodeSurvey::of(Vec::new()).is_none());
+    }
+
+    #[test]
+    fn without_a_quorum_each_diagnosis_is_shown() {
+        let mut older = answer(1, &[2], 7, false);
+        older.1.health.as_mut().unwrap().diagnosis.push("the clock is wrong".to_owned());
+        let notice = NodeSurvey::of(vec![older, answer(2, &[1], 9, false)]).unwrap().notice();
+        assert_eq!(notice.lines().nth(1), Some("  cause      node-1: the clock is wrong"), "{notice}");
     }
 
     #[test]

@@ -36,7 +36,10 @@ impl NodeBackend {
         });
         let voters: Vec<_> = status.voters().collect();
         let tolerated = heard.as_ref().map(|heard| {
-            let alive = voters.iter().filter(|voter| heard.contains(voter)).count();
+            let is_faulty = |voter: NodeId| {
+                reports.iter().any(|report| report.node == voter && report.may_miss_elections())
+            };
+            let alive = voters.iter().filter(|voter| heard.contains(voter) && !is_faulty(**voter)).count();
             u32::try_from(alive.saturating_sub(voters.len() / 2 + 1)).unwrap_or(u32::MAX)
         });
         let leader = status.leader.and_then(|leader| state.spec.as_ref()?.node(leader).cloned());
@@ -61,6 +64,7 @@ impl NodeBackend {
             redis: reported::redis_servers(&state, &reports),
             hears: peers.iter().map(|node| node.0).collect(),
             links: peers.iter().filter_map(link).collect(),
+            diagnosis: self.shared.faults.all().into_values().collect(),
             alarms: alarms.iter().map(|alarm| alarm_to_pb(alarm, &name)).collect(),
         }
     }

@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use twinsite_controller::{FaultKind, Input, NodeFaults, NodeReport, Notice};
+use twinsite_controller::{FaultKind, Forecast, Input, NodeFaults, NodeReport, Notice};
 use twinsite_model::NodeId;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -106,6 +106,17 @@ fn leadership_stays_if_the_election_needs_a_faulty_voter() {
     assert_eq!(scenario.target_within(12 * SECOND), None);
     scenario.repair(GRA_2);
     assert_eq!(scenario.target_within(2 * SECOND), Some(SBG_2));
+}
+
+#[test]
+fn no_failover_is_promised_that_needs_a_blocked_disk() {
+    let mut scenario = Scenario::led_by(SBG_1);
+    scenario.add_fault(&[GRA_2], FaultKind::Disk);
+    scenario.transfer_within(SECOND);
+    assert!(matches!(scenario.cluster.explain().failover, Forecast::Possible { .. }));
+    scenario.add_fault(&[WITNESS], FaultKind::Disk);
+    scenario.transfer_within(SECOND);
+    assert!(matches!(scenario.cluster.explain().failover, Forecast::Impossible { .. }));
 }
 
 #[test]
