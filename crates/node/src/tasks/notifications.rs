@@ -1,6 +1,7 @@
 //! The leader sends notifications (`[notify]` in `node.toml`), and heartbeats to an external monitor.
 
 mod alarm_tracker;
+mod begun_moves;
 pub mod notification_text;
 
 pub use alarm_tracker::SharedAlarmTracker;
@@ -9,6 +10,7 @@ use super::Raft;
 use super::api_convert::node_name;
 use super::headline;
 use super::shared::NodeShared;
+use begun_moves::BegunMoves;
 use futures_util::FutureExt;
 use futures_util::future::join;
 use notification_text::Notification;
@@ -82,28 +84,30 @@ impl Notifier {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Alarms since the last comparison, which may already have cleared.
         let mut raised = Vec::new();
+        let mut moves = BegunMoves::default();
         loop {
             tokio::select! {
-                            biased;
-                            _ = ticks.tick() => self.compare_alarms(std::mem::take(&mut raised)).await,
-                            notice = notices.recv() => match notice {
-                                Ok(Notice::AlarmRaised(alarm)) => raised.push(alarm),
-                                Ok(Notice::AlarmCleared(_)) => {}
-                                Ok(notice) => self.notice(&notice).await,
-                                Err(RecvError::Lagged(missed)) => tracing::warn!(missed, "notifier missed notices of the controller"),
-                                Err(RecvError::Closed) => return,
-                            },
-                            change = changes.next() => match change {
-                                // Every node sees the same changes, so only the leader notifies.
-                                Ok(change) if raft.status().borrow().is_leader => {
-                                    for event in &change.events {
-             self.event(event, &change.state).await;
-            }
-                                }
-                                Ok(_) => {}
-                                Err(_) => changes = raft.subscribe().1,
-                            },
+                biased;
+                _ = ticks.tick() => self.compare_alarms(std::mem::take(&mut raised)).await,
+                notice = notices.recv() => match notice {
+                    Ok(Notice::AlarmRaised(alarm)) => raised.push(alarm),
+                    Ok(Notice::AlarmCleared(_)) => {}
+                    Ok(Notice::Decided(decision)) if !moves.begin(&decision) => {}
+                    Ok(notice) => self.notice(&notice).await,
+                    Err(RecvError::Lagged(missed)) => {
+                        tracing::warn!(missed, "notifier missed notices of the controller");
+                    }
+                    Err(RecvError::Closed) => return,
+                },
+                change = changes.next() => match change {
+                    Ok(change) => {
+                        for event in &change.events {
+                            self.event(event, &change.state, &mut moves).await;
                         }
+                    }
+                    Err(_) => changes = raft.subscribe().1,
+                },
+            }
         }
     }
 
@@ -155,8 +159,13 @@ impl Notifier {
         self.send(&state, notification).await;
     }
 
-    async fn event(&self, event: &Event, state: &Arc<State>) {
+    async fn event(&self, event: &Event, state: &State, moves: &mut BegunMoves) {
         let Event::OperationEnded { ip, operation, outcome } = event else { return };
+        moves.end(ip);
+        // Every node sees the same changes, so only the leader notifies.
+        if !self.shared.raft.status().borrow().is_leader {
+            return;
+        }
         let Some(ended) = state.history.iter().rev().find(|known| known.id == *operation) else { return };
         let notification = notification_text::ended(ip, ended, *outcome, &|node| node_name(state, node));
         self.send(state, notification).await;
