@@ -6,9 +6,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 use twinsite_certificates::CertificateAuthority;
-use twinsite_model::ClusterName;
-use twinsite_testbed::layout::{METRICS_PORT, StoreChoice};
-use twinsite_tests::{LoneNode, TestCluster, http_get, left_out, wait_until};
+use twinsite_model::{ClusterName, Profile};
+use twinsite_testbed::layout::{ClusterShape, METRICS_PORT, StoreChoice};
+use twinsite_testbed::process::ProcessName;
+use twinsite_tests::{LoneNode, TestCluster, http_get, is_reporting, left_out, wait_until};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(30);
@@ -147,19 +148,59 @@ fn ready(node: SocketAddr) -> String {
     http_get(node, "/ready").unwrap_or_default()
 }
 
-/// The node receives all messages, but its peers reject it because it has lost acknowledged state.
+/// Kills nodes with their guardians, and deletes their data.
+async fn lose_disks(lab: &mut TestCluster, names: &[&str]) {
+    for name in names {
+        lab.cluster.kill_all(&processes(lab, name)).await.unwrap();
+        fs::remove_dir_all(lab.cluster.directory().join(name).join("data")).unwrap();
+    }
+}
+
+fn processes(lab: &TestCluster, name: &str) -> Vec<ProcessName> {
+    let is_own = |process: &ProcessName| matches!(process, ProcessName::Node(own) | ProcessName::Guardian(own) if own.as_str() == name);
+    lab.cluster.processes().into_iter().filter(is_own).collect()
+}
+
+fn start_nodes(lab: &mut TestCluster, names: &[&str]) {
+    for process in names.iter().flat_map(|name| processes(lab, name)).collect::<Vec<_>>() {
+        lab.cluster.start_process(&process).unwrap();
+    }
+}
+
+/// Waits until a node has exited with this text in its log.
+fn wait_for_exit(lab: &mut TestCluster, name: &str, text: &str) {
+    let process = TestCluster::node(&name.parse().unwrap());
+    wait_until("the node exits", SOON, || !lab.cluster.runs(&process));
+    let log = fs::read_to_string(lab.cluster.log(&process)).unwrap();
+    assert!(log.contains(text) && log.contains("twinsite members replace"), "{log}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_disk_under_the_old_id() {
-    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
-    let node = lab.cluster.layout().nodes.iter().find(|node| !node.kind.serves()).unwrap().clone();
-    let metrics = SocketAddr::new(node.ip, METRICS_PORT);
-    assert!(ready(metrics).ends_with("\r\n\r\nready\n"), "{}", ready(metrics));
-    lab.cluster.kill_all(&[TestCluster::node(&node.name)]).await.unwrap();
-    fs::remove_dir_all(lab.cluster.directory().join(node.name.as_str()).join("data")).unwrap();
-    lab.cluster.start_process(&TestCluster::node(&node.name)).unwrap();
-    wait_until("the node names the cause", SOON, || ready(metrics).contains("another disk"));
-    let response = ready(metrics);
-    assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("new node id"), "{response}");
+async fn a_founder_without_its_disk_hides_no_second_history() {
+    let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 1, ..ClusterShape::default() };
+    let mut lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
+    // Two nodes found the cluster without the witness, and acknowledge a change.
+    lose_disks(&mut lab, &["gra-1", "sbg-1", "wit-1"]).await;
+    start_nodes(&mut lab, &["gra-1", "sbg-1"]);
+    lab.wait("the founding", SOON, |status| is_reporting(status, "sbg-1"));
+    lab.ask(&["pause", "--for", "10m"]).assert_success();
+
+    // The founder starts with its unchanged files, and the witness starts for the first time.
+    lose_disks(&mut lab, &["gra-1"]).await;
+    start_nodes(&mut lab, &["gra-1", "wit-1"]);
+    wait_for_exit(&mut lab, "gra-1", "knows this node with another disk");
+    let status = lab.wait("a quorum with the witness", SOON, |status| is_reporting(status, "wit-1"));
+    assert!(status["paused_until_ms"].is_u64(), "the acknowledged change is gone: {status:#}");
+
+    // Empty nodes that reach no history cannot tell this from the first founding.
+    lab.cluster.kill_all(&processes(&lab, "sbg-1")).await.unwrap();
+    lose_disks(&mut lab, &["gra-1", "wit-1"]).await;
+    start_nodes(&mut lab, &["gra-1", "wit-1"]);
+    lab.wait("the second founding", SOON, |status| is_reporting(status, "wit-1"));
+    start_nodes(&mut lab, &["sbg-1"]);
+    wait_for_exit(&mut lab, "sbg-1", "the cluster was founded twice");
+    wait_until("the alarm", SOON, || lab.ask(&["status"]).out.contains("sbg-1 has another history"));
+    lab.wait("sbg-1 is not counted", SOON, |status| !is_reporting(status, "sbg-1"));
     lab.cluster.stop().await;
 }
 

@@ -20,6 +20,52 @@ pub struct Header {
     /// The random id that the sender's data directory got at its creation.
     #[prost(fixed64, tag = "6")]
     pub disk: u64,
+    /// The sender's history. A program that reads only formats before 14 omits it.
+    #[prost(message, optional, tag = "7")]
+    pub history: ::core::option::Option<History>,
+    /// The id of the data directory by which the sender knows the recipient; absent before their first contact.
+    #[prost(fixed64, optional, tag = "8")]
+    pub recipient_disk: ::core::option::Option<u64>,
+}
+/// The founding from which a node's log descends.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct History {
+    /// Required.
+    #[prost(oneof = "history::Kind", tags = "1, 2, 3")]
+    pub kind: ::core::option::Option<history::Kind>,
+}
+/// Nested message and enum types in `History`.
+pub mod history {
+    /// Required.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// The node belongs to no founding yet.
+        #[prost(message, tag = "1")]
+        Empty(super::EmptyHistory),
+        /// A program that recorded no founding began the history, or passed it on.
+        #[prost(message, tag = "2")]
+        Unnamed(super::Blank),
+        /// The founding.
+        #[prost(message, tag = "3")]
+        Founded(super::Founding),
+    }
+}
+/// A node that belongs to no founding yet.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EmptyHistory {
+    /// Whether the node is configured to found the cluster.
+    #[prost(bool, tag = "1")]
+    pub founds: bool,
+}
+/// The identity of a founding.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Founding {
+    /// The founder's node id.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// The random id of the founder's data directory.
+    #[prost(fixed64, tag = "2")]
+    pub disk: u64,
 }
 /// A position in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -259,13 +305,13 @@ pub struct ExchangeResponse {
     /// Sender and recipient.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<Header>,
-    /// The response, of the same kind as the request.
+    /// The response, of the same kind as the request. It is absent if the histories or disks in the headers conflict.
     #[prost(oneof = "exchange_response::Body", tags = "2, 3, 4, 5, 6")]
     pub body: ::core::option::Option<exchange_response::Body>,
 }
 /// Nested message and enum types in `ExchangeResponse`.
 pub mod exchange_response {
-    /// The response, of the same kind as the request.
+    /// The response, of the same kind as the request. It is absent if the histories or disks in the headers conflict.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
         /// Response to `append`.
@@ -341,12 +387,28 @@ pub struct InstallSnapshotResponse {
     #[prost(message, optional, tag = "2")]
     pub vote: ::core::option::Option<Vote>,
 }
-/// On disk only: the data directory that each peer had at first contact.
+/// On disk only: the node's history, and the data directory that each peer had at first contact.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KnownDisks {
     /// One for each peer.
     #[prost(message, repeated, tag = "1")]
     pub disks: ::prost::alloc::vec::Vec<KnownDisk>,
+    /// The node's history; absent while it has none, and in the data of a program that recorded none.
+    #[prost(message, optional, tag = "2")]
+    pub history: ::core::option::Option<History>,
+    /// Set once a peer has shown that this data directory replaced another one.
+    #[prost(message, optional, tag = "3")]
+    pub lost: ::core::option::Option<LostDisk>,
+}
+/// On disk only: a peer knows this node with another data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostDisk {
+    /// The peer.
+    #[prost(uint64, tag = "1")]
+    pub peer: u64,
+    /// The node's generation at that time. A forced recovery on this node overrules the peer.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
 }
 /// On disk only: a peer's data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

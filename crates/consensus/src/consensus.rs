@@ -10,7 +10,7 @@ use crate::log_store::LogStore;
 use crate::network::{Network, Peer};
 use crate::options::RaftOptions;
 use crate::pb;
-use crate::raft_types::{Command, CommittedLeaderId, Types};
+use crate::raft_types::{Address, Command, CommittedLeaderId, Types};
 use crate::recovery::members_on_disk;
 use crate::state_machine::StateMachine;
 use crate::status::{LogIndex, RaftStatus};
@@ -48,7 +48,7 @@ pub(crate) struct RaftHandleState<RT: AsyncRuntime> {
     pub(crate) options: RaftOptions,
     pub(crate) published: Arc<StateBroadcast>,
     pub(crate) turns: Arc<ElectionSchedule<RT>>,
-    local: Arc<LocalIdentity>,
+    pub(crate) local: Arc<LocalIdentity>,
     disk: Arc<dyn Disk>,
     status: watch::Sender<RaftStatus>,
     started: watch::Sender<bool>,
@@ -85,11 +85,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let config = Arc::new(options.config()?);
         let mut contents = disk.load()?;
         let published = Arc::new(StateBroadcast::new(options.subscription_capacity));
-        let (cluster, node) = (options.cluster.clone(), options.node);
+        let node = options.node;
         if let Some(theirs) = contents.superseded_by.filter(|theirs| *theirs > contents.generation) {
             return Err(RaftStopReason::Superseded { ours: contents.generation, theirs }.into());
         }
-        let local = LocalIdentity::new(cluster, node, Arc::clone(&disk), Arc::clone(&published), &contents)?;
+        let local = LocalIdentity::new(&options, Arc::clone(&disk), Arc::clone(&published), &contents)?;
         let local = Arc::new(local);
         let members = members_on_disk(&contents).map_err(|error| DiskError::Damaged {
             path: "of this node".to_owned(),
@@ -100,7 +100,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let machine = StateMachine::new(Arc::clone(&published), Arc::clone(&disk), seen, reads)?;
         let network = Network::<RT, T>::new(Arc::clone(&local), transport.clone());
         let urgent = Network::<RT, T>::new(Arc::clone(&local), transport);
-        let others = members.iter().filter(|(member, _)| *member != node.0);
+        // A node without members asks the nodes with which it would found the cluster.
+        let plan = options.founding.iter().filter(|_| members.is_empty());
+        let planned = plan.flat_map(|plan| plan.voters.iter().chain(&plan.others));
+        let planned: Vec<_> = planned.map(|(node, address)| (node.0, Address(address.clone()))).collect();
+        let founds = !planned.is_empty();
+        let others = members.iter().chain(&planned).filter(|(member, _)| *member != node.0);
         let peers =
             others.map(|(member, address)| urgent.peer(*member, address, RaftTrafficClass::Urgent)).collect();
         let raft = Raft::build(node.0, config, network, log.clone(), machine).await.map_err(|fatal| {
@@ -120,7 +125,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             ready: watch::Sender::new(false),
         });
         let consensus = Self { raft, shared };
-        drop(RT::spawn(consensus.clone().begin(peers)));
+        drop(RT::spawn(consensus.clone().begin(peers, founds)));
+        drop(RT::spawn(consensus.clone().stop_if_outnumbered()));
         drop(RT::spawn(consensus.clone().follow_status()));
         drop(RT::spawn(consensus.clone().run_election_timer()));
         drop(RT::spawn(consensus.clone().limit_log(log)));
@@ -133,11 +139,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     }
 
     /// Waits until every lease granted by the previous incarnation has expired, then starts participating.
-    /// Meanwhile it asks the members whether a forced recovery has excluded this node.
-    async fn begin<T: Transport>(self, peers: Vec<Peer<RT, T>>) {
+    /// Meanwhile it asks the members whether a forced recovery has excluded this node. A founder asks later.
+    async fn begin<T: Transport>(self, peers: Vec<Peer<RT, T>>, founds: bool) {
         // Twice the lease. A peer that has not responded by then counts as down and is checked on later contact.
         let timeout = 2 * self.shared.options.timing.election_max;
-        let greetings = join_all(peers.iter().map(|peer| peer.handshake(timeout)));
+        let greetings = join_all(peers.iter().filter(|_| !founds).map(|peer| peer.handshake(timeout)));
         join(RT::sleep(self.shared.options.start_delay), greetings).await;
         let mut ready = self.shared.ready.subscribe();
         let stopped = self.shared.published.until_stopped();
@@ -146,6 +152,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             self.raft.run();
             self.shared.started.send_replace(true);
             self.refresh_status();
+            if let Some(plan) = self.shared.options.founding.as_ref().filter(|_| founds) {
+                RT::select2(self.stopped(), self.found(plan, &peers)).await;
+            }
         }
     }
 

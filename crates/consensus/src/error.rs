@@ -35,6 +35,23 @@ pub enum RaftStopReason {
         /// The cluster's generation.
         theirs: Generation,
     },
+    /// A peer knows this node with another disk, so the node has lost its votes and acknowledged entries.
+    #[error(
+        "node {peer} knows this node with another disk, so this node has lost its Raft state: move its data directory away, and give it a new node id with `twinsite members replace`; to start a new cluster instead, empty the data directories of all nodes"
+    )]
+    LostDisk {
+        /// The peer.
+        peer: NodeId,
+    },
+    /// A majority of the voters belongs to another founding.
+    #[error(
+        "a majority of the voters (nodes {}) has another history than this node, because the cluster was founded twice: to keep theirs, give this node a new id with `twinsite members replace`; to keep this node's, stop them and run `twinsite recover` here",
+        .peers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    )]
+    OtherHistory {
+        /// Those voters.
+        peers: Vec<NodeId>,
+    },
     /// An unexpected internal error.
     #[error("the consensus stopped: {0}")]
     Internal(String),
@@ -45,7 +62,7 @@ impl RaftStopReason {
     pub const fn is_permanent(&self) -> bool {
         match self {
             Self::Disk(error) => error.is_permanent(),
-            Self::Superseded { .. } => true,
+            Self::Superseded { .. } | Self::LostDisk { .. } | Self::OtherHistory { .. } => true,
             Self::Shutdown | Self::Undecodable { .. } | Self::Internal(_) => false,
         }
     }

@@ -1,14 +1,16 @@
 //! This node's identity, and the checks on the identity of its peers.
 
 use crate::changes::StateBroadcast;
-use crate::disk::{Disk, DiskContents, DiskError, DiskWrite, WritePriority};
-use crate::error::RaftStopReason;
+use crate::disk::{Disk, DiskContents, DiskWrite, WritePriority};
+use crate::error::{RaftStartError, RaftStopReason};
+use crate::history::{FoundingId, HistoryRecord, LogHistory};
+use crate::options::RaftOptions;
 use crate::pb;
-use crate::wire;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use twinsite_model::{ClusterName, Generation, NodeId};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
+use twinsite_model::{ClusterName, DisabledRule, DisabledRules, Format, Generation, NodeId};
 
 /// Version of the protocol between nodes.
 pub(crate) const PROTOCOL: u32 = 1;
@@ -50,6 +52,9 @@ pub enum MessageRejection {
     /// The sender's disk ID differs from the one at first contact.
     #[error("node {0} has another disk than before: it must join again under a new node id")]
     OtherDisk(NodeId),
+    /// Sender and receiver belong to different foundings, or the sender knows the receiver by a former disk.
+    #[error("node {0} has another history than this node: one of them must join again under a new node id")]
+    OtherHistory(NodeId),
     /// The certificate does not belong to the sender.
     #[error("the certificate does not belong to node {claimed} of this cluster")]
     OtherCertificate {
@@ -61,49 +66,98 @@ pub enum MessageRejection {
     NotTakingPart,
 }
 
+/// Reason why a peer's messages are rejected until an operator acts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PeerConflict {
+    /// The peer belongs to another founding.
+    OtherHistory,
+    /// The peer has lost the disk that it had at first contact.
+    OtherDisk,
+}
+
 /// This node's identity towards its peers.
 pub(crate) struct LocalIdentity {
     cluster: ClusterName,
     node: NodeId,
     number: u64,
+    /// Whether this node is configured to found the cluster.
+    founds: bool,
     generation: AtomicU64,
-    /// Whether the disk had no log and no vote at start-up. Such a node may join a cluster of any generation.
-    is_new: bool,
-    peers: Mutex<BTreeMap<u64, u64>>,
+    record: Mutex<HistoryRecord>,
+    /// The peers whose last message was rejected for a conflict.
+    conflicts: Mutex<BTreeMap<NodeId, PeerConflict>>,
+    /// The peers that have a history, and whose last response showed that this node is no part of it.
+    pub(crate) excluding: watch::Sender<BTreeSet<NodeId>>,
     disk: Arc<dyn Disk>,
     published: Arc<StateBroadcast>,
 }
 
 impl LocalIdentity {
+    /// Fails if a peer has shown that this node lost its former disk.
     pub(crate) fn new(
-        cluster: ClusterName,
-        node: NodeId,
+        options: &RaftOptions,
         disk: Arc<dyn Disk>,
         published: Arc<StateBroadcast>,
         contents: &DiskContents,
-    ) -> Result<Self, DiskError> {
-        let peers: pb::KnownDisks =
-            wire::decode(contents.peers.as_deref().unwrap_or_default()).map_err(|error| {
-                DiskError::Damaged { path: "of this node".to_owned(), what: format!("the peers: {error}") }
-            })?;
+    ) -> Result<Self, RaftStartError> {
+        let record = HistoryRecord::read(contents)?;
+        if let Some((peer, _)) = record.lost.filter(|(_, generation)| *generation == contents.generation) {
+            return Err(RaftStopReason::LostDisk { peer }.into());
+        }
         Ok(Self {
-            cluster,
-            node,
+            cluster: options.cluster.clone(),
+            node: options.node,
             number: contents.disk,
+            founds: options.founding.is_some(),
             generation: AtomicU64::new(contents.generation.0),
-            is_new: contents.log.is_empty() && contents.vote.is_none() && contents.snapshot.is_none(),
-            peers: Mutex::new(peers.disks.into_iter().map(|known| (known.node, known.disk)).collect()),
+            record: Mutex::new(record),
+            conflicts: Mutex::default(),
+            excluding: watch::Sender::default(),
             disk,
             published,
         })
+    }
+
+    fn record(&self) -> MutexGuard<'_, HistoryRecord> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The disk writes in order, so the record is durable before any later vote or entry. The next awaited write
+    /// reports a failure.
+    fn store(&self, record: &HistoryRecord) {
+        self.disk.submit(vec![DiskWrite::Peers(record.encode())], WritePriority::Now, Box::new(drop));
+    }
+
+    pub(crate) fn conflicts(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerConflict>> {
+        self.conflicts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn generation(&self) -> Generation {
         Generation(self.generation.load(Ordering::SeqCst))
     }
 
+    pub(crate) fn history(&self) -> LogHistory {
+        self.record().history
+    }
+
+    /// Returns the history that begins if this node founds the cluster.
+    pub(crate) const fn own_founding(&self) -> LogHistory {
+        LogHistory::Founded(FoundingId { node: self.node, disk: self.number })
+    }
+
+    /// Gives an empty node this history. Returns the node's history.
+    pub(crate) fn begin_history(&self, history: LogHistory) -> LogHistory {
+        let mut record = self.record();
+        if record.history == LogHistory::Empty {
+            record.history = history;
+            self.store(&record);
+        }
+        record.history
+    }
+
     /// Returns the header for a message to a peer.
     pub(crate) fn header(&self, to: NodeId) -> pb::Header {
+        let record = self.record();
         pb::Header {
             cluster: self.cluster.to_string(),
             protocol: PROTOCOL,
@@ -111,6 +165,8 @@ impl LocalIdentity {
             from: self.node.0,
             to: to.0,
             disk: self.number,
+            history: Some(record.history.to_wire(self.founds)),
+            recipient_disk: record.disks.get(&to).copied(),
         }
     }
 
@@ -127,8 +183,41 @@ impl LocalIdentity {
             return Err(MessageRejection::OtherNode { meant: NodeId(header.to) });
         }
         self.admit_generation(Generation(header.generation))?;
-        self.admit_disk(header.from, header.disk)?;
-        Ok(NodeId(header.from))
+        let from = NodeId(header.from);
+        let Err(conflict) = self.admit_history(from, header) else {
+            if self.conflicts().remove(&from).is_some() {
+                self.excluding.send_if_modified(|peers| peers.remove(&from));
+            }
+            return Ok(from);
+        };
+        if self.conflicts().insert(from, conflict) != Some(conflict) {
+            tracing::warn!(peer = %from, ?conflict, "peer rejected");
+        }
+        Err(match conflict {
+            PeerConflict::OtherHistory => MessageRejection::OtherHistory(from),
+            PeerConflict::OtherDisk => MessageRejection::OtherDisk(from),
+        })
+    }
+
+    /// Like `admit`, for a response. Only a response counts against this node, because it comes from the member's
+    /// address. A request may come from any forgotten host.
+    pub(crate) fn admit_response(&self, header: Option<&pb::Header>) -> Result<NodeId, MessageRejection> {
+        let admitted = self.admit(header);
+        let history = header.and_then(|header| LogHistory::from_wire(header.history.as_ref()));
+        if let Err(MessageRejection::OtherHistory(peer) | MessageRejection::OtherDisk(peer)) = admitted
+            && history.is_some_and(|history| history != LogHistory::Empty)
+        {
+            self.excluding.send_modify(|peers| {
+                peers.insert(peer);
+            });
+        }
+        admitted
+    }
+
+    /// Whether this node has no data from its generation, and may join any newer one.
+    fn is_new(&self) -> bool {
+        let record = self.record();
+        record.history == LogHistory::Empty && record.disks.is_empty()
     }
 
     fn admit_generation(&self, theirs: Generation) -> Result<(), MessageRejection> {
@@ -136,10 +225,7 @@ impl LocalIdentity {
         if theirs == ours {
             return Ok(());
         }
-        // An empty node has no data from an old generation, so it adopts the generation of its first contact.
-        // After that the normal rule applies.
-        let first_contact = self.peers.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
-        if theirs > ours && self.is_new && first_contact {
+        if theirs > ours && self.is_new() {
             self.generation.store(theirs.0, Ordering::SeqCst);
             self.disk.submit(vec![DiskWrite::Generation(theirs)], WritePriority::Now, Box::new(drop));
             return Ok(());
@@ -153,7 +239,7 @@ impl LocalIdentity {
     /// second cluster.
     pub(crate) fn observe_generation(&self, theirs: Generation) {
         let ours = self.generation();
-        if theirs > ours && self.published.stopped().is_none() {
+        if theirs > ours && !self.is_new() && self.published.stopped().is_none() {
             // Persist this, so that it survives a restart that reaches no peer. If the write fails, the next
             // contact detects it again.
             self.disk.submit(vec![DiskWrite::SupersededBy(theirs)], WritePriority::Now, Box::new(drop));
@@ -161,20 +247,73 @@ impl LocalIdentity {
         }
     }
 
-    /// Records a peer's disk ID at first contact, and rejects any other ID later. A voter that returns with
-    /// an empty disk has lost its acknowledged entries and its vote.
-    fn admit_disk(&self, node: u64, disk: u64) -> Result<(), MessageRejection> {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        match peers.get(&node) {
-            Some(known) if *known == disk => return Ok(()),
-            Some(_) => return Err(MessageRejection::OtherDisk(NodeId(node))),
-            None => {}
+    /// Compares the histories and disks of both sides. An empty node joins the sender's history. A voter that
+    /// returns with another disk has lost its acknowledged entries and its vote.
+    fn admit_history(&self, from: NodeId, header: &pb::Header) -> Result<(), PeerConflict> {
+        let theirs = LogHistory::from_wire(header.history.as_ref());
+        let mut record = self.record();
+        let history = self.common_history(&record, theirs).ok_or(PeerConflict::OtherHistory)?;
+        let known = record.disks.get(&from).copied();
+        let is_replaced = header.recipient_disk.is_some_and(|disk| disk != self.number);
+        // Two unnamed histories may differ, so one peer stops only a node that has applied nothing yet.
+        let is_proven = self.published.applied_index().is_none()
+            || (record.history != LogHistory::Unnamed && theirs == Some(record.history));
+        if is_replaced && !is_proven && theirs != Some(LogHistory::Empty) {
+            return Err(PeerConflict::OtherHistory);
         }
-        peers.insert(node, disk);
-        let disks = peers.iter().map(|(node, disk)| pb::KnownDisk { node: *node, disk: *disk }).collect();
-        let known = wire::encode(&pb::KnownDisks { disks });
-        // The next awaited write reports a disk failure. A failure here only loses the recorded disk ID.
-        self.disk.submit(vec![DiskWrite::Peers(known)], WritePriority::Now, Box::new(drop));
+        if known.is_some_and(|disk| disk != header.disk) {
+            return Err(PeerConflict::OtherDisk);
+        }
+        if is_replaced && is_proven {
+            drop(record);
+            self.stop_for_lost_disk(from);
+            return Err(PeerConflict::OtherHistory);
+        }
+        // An empty peer has promised nothing, so it may still get another disk.
+        let is_first_contact = known.is_none() && theirs != Some(LogHistory::Empty);
+        if is_first_contact || history != record.history {
+            record.disks.extend(is_first_contact.then_some((from, header.disk)));
+            record.history = history;
+            self.store(&record);
+        }
         Ok(())
+    }
+
+    /// Returns this node's history after a contact, or `None` if the peer has another one.
+    fn common_history(&self, record: &HistoryRecord, theirs: Option<LogHistory>) -> Option<LogHistory> {
+        match (record.history, theirs) {
+            (ours, None | Some(LogHistory::Empty)) => Some(ours),
+            (LogHistory::Empty, theirs) => theirs,
+            (ours, theirs) if Some(ours) == theirs => theirs,
+            (ours, _) if DisabledRules::for_thread().has(DisabledRule::HistoriesMix) => Some(ours),
+            (LogHistory::Unnamed, Some(LogHistory::Founded(founding))) => {
+                theirs.filter(|_| self.may_descend_from(record, founding))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether an unnamed history may have begun with this founding. An older program drops the name when it
+    /// stores or passes on a log. Once every member runs a newer one, all have learnt the name, if there is one.
+    fn may_descend_from(&self, record: &HistoryRecord, founding: FoundingId) -> bool {
+        let own = (founding.node == self.node).then_some(self.number);
+        let known = own.or_else(|| record.disks.get(&founding.node).copied());
+        let may_lack_name = self.published.state().format < Format::FOUNDING;
+        known.map_or(may_lack_name, |disk| disk == founding.disk)
+            || DisabledRules::for_thread().has(DisabledRule::UnnamedHistoryAdoptsAny)
+    }
+
+    /// Stops this node, because a peer knows it with another disk. The stop survives a restart, because a founder
+    /// that then reaches only empty nodes would found again.
+    pub(crate) fn stop_for_lost_disk(&self, peer: NodeId) {
+        if self.published.stopped().is_some()
+            || DisabledRules::for_thread().has(DisabledRule::LostDiskContinues)
+        {
+            return;
+        }
+        let mut record = self.record();
+        record.lost = Some((peer, self.generation()));
+        self.store(&record);
+        self.published.stop(RaftStopReason::LostDisk { peer });
     }
 }

@@ -3,6 +3,7 @@
 use crate::changes::StateBroadcast;
 use crate::disk::{self, Disk};
 use crate::election_schedule::ElectionSchedule;
+use crate::history::LogHistory;
 use crate::identity::{LocalIdentity, MessageRejection};
 use crate::pb::{self, exchange_request::Body as Ask, exchange_response::Body as Answer};
 use crate::raft_types::{Snapshot, Types};
@@ -15,7 +16,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, V
 use openraft::{AsyncRuntime, Raft};
 use std::sync::Arc;
 use tokio::sync::watch;
-use twinsite_model::NodeId;
+use twinsite_model::{DisabledRule, DisabledRules, NodeId};
 
 /// Handler for messages from peers. Cheap to clone.
 pub struct InboundHandler<RT: AsyncRuntime> {
@@ -52,11 +53,21 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         &self,
         message: pb::ExchangeRequest,
     ) -> Result<pb::ExchangeResponse, MessageRejection> {
-        let from = match message.body {
+        let header = message.header.as_ref();
+        let admitted = match message.body {
             // A node answers handshakes even before it participates, so that two nodes starting together do
             // not wait for each other.
-            Some(Ask::Greeting(_)) => self.recognize(message.header.as_ref())?,
-            _ => self.admit(message.header.as_ref())?,
+            Some(Ask::Greeting(_)) => self.recognize(header),
+            _ => self.admit(header),
+        };
+        let from = match admitted {
+            // The sender finds the conflict in this node's header. An older program needs the error.
+            Err(MessageRejection::OtherHistory(from) | MessageRejection::OtherDisk(from))
+                if header.is_some_and(|header| header.history.is_some()) =>
+            {
+                return Ok(pb::ExchangeResponse { header: Some(self.local.header(from)), body: None });
+            }
+            admitted => admitted?,
         };
         let answer = match message.body.ok_or(MessageRejection::Malformed)? {
             Ask::Append(append) => Answer::Append(self.append(from, append).await?),
@@ -107,7 +118,21 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         if !*self.started.borrow() || self.published.stopped().is_some() {
             return Err(MessageRejection::NotTakingPart);
         }
+        if header.is_some_and(|header| header.history.is_none()) {
+            // The message of an older program may leave a vote or entries.
+            self.local.begin_history(LogHistory::Unnamed);
+        }
         Ok(from)
+    }
+
+    /// Checks the history and the disk of a peer that calls a service other than Raft. The caller must have
+    /// authenticated the sender as the node in the header. Generations are left to Raft's own messages.
+    pub fn admit_caller(&self, header: &pb::Header) -> Result<(), MessageRejection> {
+        let compares = !DisabledRules::for_thread().has(DisabledRule::CallersNotCompared);
+        if compares && header.generation == self.local.generation().0 {
+            self.local.admit(Some(header))?;
+        }
+        Ok(())
     }
 
     /// Validates the header and returns the sender. Rejects a removed node.

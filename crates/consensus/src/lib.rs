@@ -13,7 +13,9 @@ mod consensus;
 mod disk;
 mod election_schedule;
 mod error;
+mod founding;
 pub mod grpc;
+mod history;
 mod identity;
 mod inbound;
 mod log_limit;
@@ -51,7 +53,9 @@ pub use disk::{
 pub use error::{
     MembershipError, ProposeError, RaftStartError, RaftStopReason, ReadError, TransferError, WaitError,
 };
-pub use identity::MessageRejection;
+pub use founding::FoundingPlan;
+pub use history::{FoundingId, LogHistory, without_history};
+pub use identity::{MessageRejection, PeerConflict};
 pub use inbound::InboundHandler;
 pub use openraft_rt::AsyncRuntime;
 pub use options::{ElectionBias, RaftOptions};

@@ -14,9 +14,14 @@ const BEHIND_MAX: u64 = 100;
 
 impl<RT: AsyncRuntime> Consensus<RT> {
     /// Initialises the cluster with these voters, which must include this node. Call it once, on one of them.
+    /// It asks no peer, unlike [`crate::RaftOptions::founding`].
     pub async fn initialize(&self, members: &BTreeMap<NodeId, String>) -> Result<(), MembershipError> {
         if !members.contains_key(&self.node()) {
             return Err(MembershipError::NotAmongMembers);
+        }
+        let founding = self.shared.local.own_founding();
+        if self.shared.local.begin_history(founding) != founding {
+            return Err(MembershipError::AlreadyInitialised);
         }
         let members: BTreeMap<_, _> =
             members.iter().map(|(node, address)| (node.0, Address(address.clone()))).collect();

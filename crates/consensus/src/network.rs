@@ -1,7 +1,8 @@
 //! openraft's network interface, implemented over a [`Transport`].
 
+use crate::founding::FoundingAnswer;
 use crate::identity::LocalIdentity;
-use crate::pb::{self, exchange_request::Body as Ask, exchange_response::Body as Answer};
+use crate::pb::{self, exchange_request::Body as Ask, exchange_response::Body as Answer, history::Kind};
 use crate::raft_types::{Address, Snapshot, Types, Vote};
 use crate::transport::{RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError};
 use crate::wire::{self, WireError};
@@ -87,9 +88,22 @@ impl From<WireError> for RaftCallError {
 }
 
 impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
+    pub(crate) const fn node(&self) -> NodeId {
+        self.to.node
+    }
+
+    async fn call(&self, lane: RaftTrafficClass, body: Ask, ttl: Duration) -> Result<Answer, RaftCallError> {
+        self.exchange(lane, body, ttl).await?.body.ok_or(RaftCallError::Nonsense)
+    }
+
     /// Sends a message and waits at most `ttl`. Any outcome except a response from the right peer is an
     /// error, so that silence never grants a vote.
-    async fn call(&self, lane: RaftTrafficClass, body: Ask, ttl: Duration) -> Result<Answer, RaftCallError> {
+    async fn exchange(
+        &self,
+        lane: RaftTrafficClass,
+        body: Ask,
+        ttl: Duration,
+    ) -> Result<pb::ExchangeResponse, RaftCallError> {
         let message = pb::ExchangeRequest { header: Some(self.local.header(self.to.node)), body: Some(body) };
         let exchange = self.transport.exchange(&self.to, lane, message, ttl);
         let answer = RT::timeout(ttl, exchange)
@@ -97,7 +111,7 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
             .map_err(|_| RaftCallError::Transport(TransportError::TimedOut))?
             .map_err(|error| self.failed(error))?;
         self.check(answer.header.as_ref())?;
-        answer.body.ok_or(RaftCallError::Nonsense)
+        Ok(answer)
     }
 
     fn failed(&self, error: TransportError) -> RaftCallError {
@@ -113,8 +127,50 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
         drop(self.call(RaftTrafficClass::Urgent, Ask::Greeting(pb::Blank {}), ttl).await);
     }
 
+    /// Asks whether the peer has a history. An empty node joins that history, or stops if the peer knows it with
+    /// another disk.
+    pub(crate) async fn ask_history(&self, ttl: Duration) -> FoundingAnswer {
+        match self.exchange(RaftTrafficClass::Urgent, Ask::Greeting(pb::Blank {}), ttl).await {
+            Ok(response) => match response.header.and_then(|header| header.history?.kind) {
+                Some(Kind::Empty(pb::EmptyHistory { founds })) => FoundingAnswer::Empty { founds },
+                Some(Kind::Unnamed(_) | Kind::Founded(_)) => FoundingAnswer::HasHistory,
+                None => self.ask_older_program(ttl).await,
+            },
+            Err(RaftCallError::Transport(TransportError::Refused(why))) => {
+                // An older program gives this reason only as text.
+                if why.contains("has another disk") {
+                    self.local.stop_for_lost_disk(self.to.node);
+                }
+                tracing::warn!(peer = %self.to.node, %why, "bootstrap rejected");
+                FoundingAnswer::HasHistory
+            }
+            Err(RaftCallError::Transport(TransportError::OtherGeneration(theirs)))
+                if theirs > self.local.generation() =>
+            {
+                FoundingAnswer::HasHistory
+            }
+            Err(_) => FoundingAnswer::Silent,
+        }
+    }
+
+    /// An older program names no history. A pre-vote changes nothing there, and its response shows log and term.
+    async fn ask_older_program(&self, ttl: Duration) -> FoundingAnswer {
+        let vote = pb::Vote { term: 0, node: self.local.header(self.to.node).from, committed: false };
+        let ballot = pb::Ballot { vote: Some(vote), last: None, transfer: false };
+        match self.call(RaftTrafficClass::Urgent, Ask::PreVote(ballot), ttl).await {
+            Ok(Answer::PreVote(result))
+                if result.last.is_some() || result.vote.is_some_and(|vote| vote.term > 0) =>
+            {
+                FoundingAnswer::HasHistory
+            }
+            Ok(Answer::PreVote(_)) => FoundingAnswer::Empty { founds: false },
+            _ => FoundingAnswer::Silent,
+        }
+    }
+
     fn check(&self, header: Option<&pb::Header>) -> Result<(), RaftCallError> {
-        let from = self.local.admit(header).map_err(|refused| RaftCallError::Transport(refused.into()))?;
+        let from =
+            self.local.admit_response(header).map_err(|refused| RaftCallError::Transport(refused.into()))?;
         if from == self.to.node { Ok(()) } else { Err(RaftCallError::Nonsense) }
     }
 

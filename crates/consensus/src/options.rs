@@ -1,6 +1,7 @@
 //! Options of a Raft node, and their translation into openraft's configuration.
 
 use crate::error::RaftStartError;
+use crate::founding::FoundingPlan;
 use openraft::{Config, SnapshotPolicy};
 use std::time::Duration;
 use twinsite_model::{ClusterName, Format, NodeId, Timing};
@@ -26,6 +27,8 @@ pub struct RaftOptions {
     pub node: NodeId,
     /// The newest encoding that this program reads. An entry in a newer one stops the node.
     pub format_max: Format,
+    /// The cluster that this node founds, unless it or a peer has a history.
+    pub founding: Option<FoundingPlan>,
     /// Heartbeat and election timeouts.
     pub timing: Timing,
     /// Bias of the election timer.
@@ -55,6 +58,7 @@ impl RaftOptions {
             cluster,
             node,
             format_max: Format::NEWEST,
+            founding: None,
             timing,
             bias: ElectionBias::default(),
             start_delay: timing.election_max,

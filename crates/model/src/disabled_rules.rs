@@ -40,6 +40,20 @@ pub enum DisabledRule {
     HoldBeforeGuardian,
     /// Membership reconciler: does not finish a membership change that an earlier leader left half done.
     HalfDoneChangeStays,
+    /// Founding: a founder with an empty disk does not ask its peers.
+    FoundsWithoutAsking,
+    /// Founding: a node accepts messages from another history.
+    HistoriesMix,
+    /// Founding: a node accepts reports and renewals from another history.
+    CallersNotCompared,
+    /// Founding: a history of an earlier release takes the name of any founding.
+    UnnamedHistoryAdoptsAny,
+    /// Founding: a node continues although a peer knows it with another disk.
+    LostDiskContinues,
+    /// Founding: a node continues although a majority of the voters has another history.
+    MinorityHistoryContinues,
+    /// Founding: one peer with another history stops a node.
+    StrayNodeStopsOthers,
     /// Reporter: does not resend its health votes, after a loss or to a new leader.
     OpinionsToldOnce,
     /// Controller: treats a recalled provider call as finished immediately.
@@ -114,7 +128,7 @@ pub enum DisabledRule {
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 59] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -132,6 +146,13 @@ impl DisabledRule {
         Self::StopNotWaitedFor,
         Self::HoldBeforeGuardian,
         Self::HalfDoneChangeStays,
+        Self::FoundsWithoutAsking,
+        Self::HistoriesMix,
+        Self::CallersNotCompared,
+        Self::UnnamedHistoryAdoptsAny,
+        Self::LostDiskContinues,
+        Self::MinorityHistoryContinues,
+        Self::StrayNodeStopsOthers,
         Self::OpinionsToldOnce,
         Self::ProviderCallNotAwaited,
         Self::ProviderCallWithoutRecheck,

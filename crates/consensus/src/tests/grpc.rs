@@ -172,7 +172,15 @@ async fn one(authority: &TestCa) -> GrpcNode {
 
 fn message(from: u64, to: u64) -> pb::ExchangeRequest {
     pb::ExchangeRequest {
-        header: Some(pb::Header { cluster: "test".into(), protocol: 1, generation: 1, from, to, disk: from }),
+        header: Some(pb::Header {
+            cluster: "test".into(),
+            protocol: 1,
+            generation: 1,
+            from,
+            to,
+            disk: from,
+            ..pb::Header::default()
+        }),
         body: Some(pb::exchange_request::Body::PreVote(pb::Ballot {
             vote: Some(pb::Vote { term: 1, node: from, committed: false }),
             last: None,

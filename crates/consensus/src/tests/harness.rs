@@ -50,6 +50,8 @@ pub(crate) enum MessageKind {
 struct Links {
     cut: BTreeSet<(u64, u64)>,
     blocked: BTreeSet<MessageKind>,
+    /// Nodes that neither send nor read the history in a header.
+    older: BTreeSet<u64>,
     sent: Vec<(u64, u64, MessageKind)>,
     answers_take: Duration,
 }
@@ -97,6 +99,24 @@ impl Net {
                     links.cut.remove(&link)
                 };
             }
+        }
+    }
+
+    /// Sets whether a node's messages are those of a program that knows no histories.
+    pub(crate) fn set_older(&self, node: u64, is_older: bool) {
+        let older = &mut self.links.lock().unwrap().older;
+        if is_older {
+            older.insert(node)
+        } else {
+            older.remove(&node)
+        };
+    }
+
+    fn translate(&self, header: &mut Option<pb::Header>) {
+        let older = &self.links.lock().unwrap().older;
+        if let Some(header) = header.as_mut().filter(|it| older.contains(&it.from) || older.contains(&it.to))
+        {
+            (header.history, header.recipient_disk) = (None, None);
         }
     }
 
@@ -165,7 +185,7 @@ impl Transport for MemoryTransport {
         &self,
         to: &RaftDestination,
         _: RaftTrafficClass,
-        message: pb::ExchangeRequest,
+        mut message: pb::ExchangeRequest,
         _: Duration,
     ) -> Result<pb::ExchangeResponse, TransportError> {
         let kind = match message.body.as_ref().unwrap() {
@@ -177,7 +197,9 @@ impl Transport for MemoryTransport {
             Body::Greeting(_) => MessageKind::Greeting,
         };
         let inbound = self.net.reach(self.from, to.node.0, kind)?;
-        let answer = inbound.exchange(message).await?;
+        self.net.translate(&mut message.header);
+        let mut answer = inbound.exchange(message).await?;
+        self.net.translate(&mut answer.header);
         self.net.release().await;
         self.net.answer(self.from, to.node.0)?;
         Ok(answer)
@@ -205,13 +227,17 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    pub(crate) fn without_nodes(adjust: fn(&mut RaftOptions)) -> Self {
+        Self { net: Net::new(), nodes: BTreeMap::new(), disks: BTreeMap::new(), adjust }
+    }
+
     pub(crate) async fn start(size: u64) -> Self {
         Self::start_with(size, |_| ()).await
     }
 
     /// Starts nodes 1 to `size` as voters and waits for a leader.
     pub(crate) async fn start_with(size: u64, adjust: fn(&mut RaftOptions)) -> Self {
-        let mut cluster = Self { net: Net::new(), nodes: BTreeMap::new(), disks: BTreeMap::new(), adjust };
+        let mut cluster = Self::without_nodes(adjust);
         for node in 1..=size {
             cluster.boot(node).await;
         }
@@ -223,15 +249,21 @@ impl Cluster {
 
     /// Starts a node on its disk, or on a new disk if it has none.
     pub(crate) async fn boot(&mut self, node: u64) -> Node {
+        let started = self.launch(node).await.unwrap();
+        wait_for(&started, "taking part", |status| status.started).await;
+        started
+    }
+
+    /// Like `boot`, but does not wait until the node participates.
+    pub(crate) async fn launch(&mut self, node: u64) -> Result<Node, crate::RaftStartError> {
         let disk = self.disks.entry(node).or_insert_with(|| MemoryDisk::new(1000 + node)).clone();
         let mut options = options(node);
         (self.adjust)(&mut options);
         let disk: Arc<dyn Disk> = Arc::new(disk);
-        let started = Node::start(options, disk, self.net.end(node)).await.unwrap();
+        let started = Node::start(options, disk, self.net.end(node)).await?;
         self.net.attach(&started);
         self.nodes.insert(node, started.clone());
-        wait_for(&started, "taking part", |status| status.started).await;
-        started
+        Ok(started)
     }
 
     /// Stops a node. To its peers this looks like a crash.

@@ -89,6 +89,7 @@ async fn a_retired_voter_participates_until_the_membership_changes() {
         from: retired.0,
         to: next.node().0,
         disk: 1000 + retired.0,
+        ..pb::Header::default()
     };
     assert_eq!(next.inbound().admit(Some(&header)), Err(MessageRejection::Retired(retired)));
     cluster.stop(retired.0).await;

@@ -54,8 +54,15 @@ async fn trap_12_a_snapshot_is_answered_when_its_entries_are_on_disk() {
     let node = Node::start(options(2), Arc::new(stalling), net.end(2)).await.unwrap();
     wait_for(&node, "taking part", |status| status.started).await;
     let inbound = node.inbound();
-    let header =
-        || pb::Header { cluster: "test".into(), protocol: 1, generation: 1, from: 1, to: 2, disk: 1 };
+    let header = || pb::Header {
+        cluster: "test".into(),
+        protocol: 1,
+        generation: 1,
+        from: 1,
+        to: 2,
+        disk: 1,
+        ..pb::Header::default()
+    };
     let members = BTreeMap::from([(1, Address("node-1".into())), (2, Address("node-2".into()))]);
     let members = Membership::new(vec![BTreeSet::from([1, 2])], members).unwrap();
     let vote = pb::Vote { term: 1, node: 1, committed: true };

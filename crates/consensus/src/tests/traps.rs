@@ -35,6 +35,7 @@ async fn trap_1_a_restarted_node_waits_for_the_old_lease() {
             from: 2,
             to: 1,
             disk: 2,
+            ..pb::Header::default()
         }),
         body: Some(pb::exchange_request::Body::Vote(pb::Ballot {
             vote: Some(pb::Vote { term: 5, node: 2, committed: false }),
@@ -212,7 +213,9 @@ async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
     let wiped = (1..=3).find(|node| *node != leader.node().0).unwrap();
     cluster.stop(wiped).await;
     cluster.disks.insert(wiped, MemoryDisk::new(9_999));
-    let node = cluster.boot(wiped).await;
+    let node = cluster.launch(wiped).await.unwrap();
+    let reason = tokio::time::timeout(DEADLINE, node.stopped()).await.unwrap();
+    assert!(matches!(reason, RaftStopReason::LostDisk { .. }), "{reason}");
     let rest = cluster.others(wiped);
     cluster.propose_among("after", &rest).await;
 
@@ -226,6 +229,7 @@ async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
             from: wiped,
             to: rest[0],
             disk: 9_999,
+            ..pb::Header::default()
         }),
         body: None,
     });
@@ -484,6 +488,7 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
             from: from.node().0,
             to,
             disk: 1000 + from.node().0,
+            ..pb::Header::default()
         }),
         body: None,
     };
@@ -534,6 +539,7 @@ async fn messages_that_are_not_for_this_node_are_refused() {
         from: gone,
         to: leader.node().0,
         disk: 1000 + gone,
+        ..pb::Header::default()
     };
     assert_eq!(kept.admit(Some(&good)), Ok(NodeId(gone)));
     assert_eq!(kept.admit(None), Err(MessageRejection::Malformed));

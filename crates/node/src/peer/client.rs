@@ -1,18 +1,21 @@
 //! Client for calls to other nodes.
 
+use super::caller_header::CallerHeader;
 use super::pb::{self, node_service_client::NodeServiceClient};
 use super::public_addresses::PublicAddresses;
 use super::report_wire;
 use super::wire::{self, MalformedMessage};
 use super::{DrillStartRequest, EndedDrill, REMOVED, drill_wire};
+use crate::tasks::Raft;
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 use twinsite_agents::{ConnectionSync, PermitGrant, ReleaseAck, ReportAck, SyncMessage, urgent_runtime};
@@ -39,6 +42,8 @@ const STALE_AFTER: Duration = Duration::from_millis(500);
 const CLOCK_FRESH: Duration = Duration::from_secs(3);
 /// Padding of a large ping, in bytes. It fills several packets, and fits into the initial congestion window.
 const LARGE_BYTES: usize = 8 << 10;
+
+type ServiceClient = NodeServiceClient<InterceptedService<Channel, CallerHeader>>;
 
 /// Traffic class. Each class has its own connection, so that neither waits for the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,6 +107,8 @@ struct Inner {
     tls: ArcSwap<PeerTls>,
     /// Whether a node has answered that this one was removed from the cluster.
     removed: AtomicBool,
+    /// The node's consensus, whose header goes with every call.
+    raft: OnceLock<Raft>,
     dial: DialMap,
     addresses: ArcSwap<BTreeMap<NodeId, SocketAddr>>,
     connections: Mutex<BTreeMap<(NodeId, CallPriority), Connection>>,
@@ -116,12 +123,18 @@ impl PeerClient {
             cluster: spec.cluster.clone(),
             tls: ArcSwap::from_pointee(tls),
             removed: AtomicBool::new(false),
+            raft: OnceLock::new(),
             dial,
             addresses: ArcSwap::from_pointee(addresses(spec)),
             connections: Mutex::default(),
             public_addresses: PublicAddresses::default(),
         };
         Self(Arc::new(inner))
+    }
+
+    /// Sends the history and the disk of this consensus with every later call.
+    pub(crate) fn identify_with(&self, raft: &Raft) {
+        self.0.raft.get_or_init(|| raft.clone());
     }
 
     /// Updates the addresses from a new specification.
@@ -302,9 +315,10 @@ impl PeerClient {
         to: NodeId,
         lane: CallPriority,
         timeout: Duration,
-        call: impl AsyncFnOnce(NodeServiceClient<Channel>) -> Result<Response<R>, Status>,
+        call: impl AsyncFnOnce(ServiceClient) -> Result<Response<R>, Status>,
     ) -> Result<R, PeerError> {
-        let client = NodeServiceClient::new(self.channel(to, lane)?);
+        let header = CallerHeader(self.0.raft.get().map(|raft| raft.header(to)));
+        let client = NodeServiceClient::with_interceptor(self.channel(to, lane)?, header);
         let result = match tokio::time::timeout(timeout, call(client)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status))

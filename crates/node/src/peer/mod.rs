@@ -1,6 +1,7 @@
 //! Messages between nodes outside the consensus: observations, renewals, releases and room placements.
 
 mod alarms;
+mod caller_header;
 mod certificates;
 mod client;
 mod drill_wire;

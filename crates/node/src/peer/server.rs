@@ -80,6 +80,7 @@ impl NodePeerService {
     fn caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = self.certified(request)?;
         check_member(caller, self.raft().is_retired(caller), self.local.request_handler.peers.knows(caller))?;
+        super::caller_header::check(&self.raft().inbound(), caller, request.metadata())?;
         Ok(caller)
     }
 
@@ -200,10 +201,8 @@ impl NodeService for NodePeerService {
         if !may_forward(&command, caller) {
             return Err(Status::permission_denied("a peer may not propose this command"));
         }
-        let proposal = Proposal {
-            by: format!("node {caller}"),
-            ..Proposal::by_controller(TokioRuntime::wall_now(), command)
-        };
+        let at = self.local.request_handler.controller_task.proposal_time::<TokioRuntime>().await;
+        let proposal = Proposal { by: format!("node {caller}"), ..Proposal::by_controller(at, command) };
         let applied =
             self.raft().propose(&proposal).await.map_err(|error| Status::unavailable(error.to_string()))?;
         let refusal = applied.result.err().map(|refusal| refusal.to_string());

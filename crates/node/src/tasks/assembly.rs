@@ -16,7 +16,7 @@ use super::restarting::InstanceRestarter;
 use super::servers::NodeListeners;
 use super::shared::NodeShared;
 use super::shutdown::shut_down;
-use super::{Raft, connections, notifications, servers};
+use super::{connections, founding, notifications, servers};
 use crate::error::NodeError;
 use crate::incident::{IncidentSender, LocalIncarnation};
 use futures_util::FutureExt;
@@ -31,7 +31,7 @@ use twinsite_agents::{
 };
 use twinsite_announce::Announcer;
 use twinsite_api::WatchHub;
-use twinsite_consensus::{MembershipError, RaftStopReason, TokioRuntime};
+use twinsite_consensus::{RaftStopReason, TokioRuntime};
 use twinsite_health::{AnnouncementPoller, ExternalProber, MediaProbes};
 use twinsite_host::config::HostConfig;
 use twinsite_host::service_manager;
@@ -177,8 +177,11 @@ pub(super) async fn run_until_stopped(
         bootstrap_input: BootstrapInput { spec: loaded.spec.clone(), recovery },
     };
     tasks.spawn(supervisor.permanent("the membership reconciler", keeper.run(stop.clone())));
-    let rotating = super::ticket_keys::rotate(shared.raft.clone(), stop.clone());
+    let rotating =
+        super::ticket_keys::rotate(shared.raft.clone(), shared.controller_task.clone(), stop.clone());
     tasks.spawn(supervisor.permanent("the rotation of session ticket keys", rotating));
+    let conflicts = founding::report_conflicts(Arc::clone(&shared), stop.clone());
+    tasks.spawn(supervisor.permanent("the report of other histories", conflicts));
     super::acme::start(&shared, &mut tasks, &stop);
     if let Some(proxy) = shared.proxy.clone() {
         let resolving = super::dynamic_upstreams::run(Arc::clone(&shared), stop.clone());
@@ -214,7 +217,7 @@ pub(super) async fn run_until_stopped(
     servers::start(&mut tasks, listeners, &loaded, &shared, hub, &readiness, announced.endpoint, &stop)?;
     shared.raft.set_ready();
     if loaded.node.bootstrap {
-        bootstrap(&loaded, &shared.raft).await?;
+        founding::wait_for_founding(&loaded, &shared.raft).await?;
     }
     readiness.set(true);
     let about = format!("node {} of cluster {}", loaded.me.name, loaded.spec.cluster);
@@ -290,16 +293,4 @@ fn start_redis(
         .boxed(),
     );
     (Some(permits), shared.redis.clone())
-}
-
-/// Bootstraps a new cluster. Has no effect on a node that has ever been a member.
-async fn bootstrap(loaded: &HostConfig, raft: &Raft) -> Result<(), NodeError> {
-    let voters = loaded.spec.nodes.iter().filter(|node| node.kind.votes());
-    let members = voters.map(|node| (node.id, node.peer.to_string())).collect();
-    match raft.initialize(&members).await {
-        Ok(()) => tracing::info!(voters = members.len(), "new cluster bootstrapped"),
-        Err(MembershipError::AlreadyInitialised) => {}
-        Err(error) => return Err(NodeError::Usage(format!("bootstrap: {error}"))),
-    }
-    Ok(())
 }

@@ -53,6 +53,7 @@ mod dynamic_upstreams;
 mod faults;
 mod file_roots;
 mod floating_ip_deps;
+mod founding;
 mod gauges;
 mod guardian_handle;
 mod headline;

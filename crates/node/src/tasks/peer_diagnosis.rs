@@ -33,6 +33,8 @@ pub(super) enum PeerProbeResult {
     Accepted,
     /// The peer rejects this node, for this reason.
     Refused(String),
+    /// The peer has another history. Either node may be the wrong one.
+    OtherHistory,
     /// No TLS connection could be established.
     NoConnection(TlsProbeError),
 }
@@ -99,6 +101,7 @@ impl PeerProber<'_> {
             Err(error @ (TransportError::Unreachable(_) | TransportError::TimedOut)) => {
                 PeerProbeResult::NoConnection(TlsProbeError::Unreachable(error.to_string()))
             }
+            Ok(response) if response.body.is_none() => PeerProbeResult::OtherHistory,
             // The consensus detects a newer generation on its own, and stops.
             _ => PeerProbeResult::Accepted,
         }
@@ -122,6 +125,12 @@ fn reason(
     }
     if answers.is_empty() || answers.iter().any(|(_, answer)| *answer == PeerProbeResult::Accepted) {
         return None;
+    }
+    if let Some((node, _)) = answers.iter().find(|(_, answer)| *answer == PeerProbeResult::OtherHistory) {
+        return Some(format!(
+            "{} has another history than this node, because the cluster was founded twice: give one of them a new node id with `twinsite members replace`",
+            node.name
+        ));
     }
     if own.is_some() {
         return own;
@@ -203,6 +212,13 @@ mod tests {
             diagnosis.contains("another disk") && diagnosis.contains("members replace gra-1"),
             "{diagnosis}"
         );
+    }
+
+    #[test]
+    fn another_history_counts_only_if_no_peer_accepts() {
+        assert_eq!(found(&[PeerProbeResult::OtherHistory, PeerProbeResult::Accepted], None), None);
+        let diagnosis = found(&[PeerProbeResult::OtherHistory, unreachable()], None).unwrap();
+        assert!(diagnosis.contains("founded twice"), "{diagnosis}");
     }
 
     #[test]

@@ -104,6 +104,7 @@ async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(),
         credentials.now().peer_tls()?,
         loaded.node.dial.clone(),
     );
+    peers.identify_with(&raft);
     renewal::start(&credentials, &peers, transport, &supervisor, &stop);
     let controller_task =
         ControllerHandle::start(loaded.me.id, raft.clone(), peers.clone(), &supervisor, stop.clone());

@@ -4,7 +4,7 @@
 use super::Raft;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::NodeRuntime;
+use twinsite_agents::ControllerHandle;
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, WallTime, ticket_keys};
 
@@ -12,11 +12,14 @@ use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, Wal
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Rotates the key whenever it is due, until cancelled.
-pub(super) async fn rotate(raft: Raft, stop: CancellationToken) {
+pub(super) async fn rotate(raft: Raft, controller_task: ControllerHandle, stop: CancellationToken) {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     while stop.run_until_cancelled(looks.tick()).await.is_some() {
-        let now = TokioRuntime::wall_now();
-        if !raft.status().borrow().is_leader || !is_due(&raft.state(), now) {
+        if !raft.status().borrow().is_leader {
+            continue;
+        }
+        let now = controller_task.proposal_time::<TokioRuntime>().await;
+        if !is_due(&raft.state(), now) {
             continue;
         }
         let mut secret = [0; 32];

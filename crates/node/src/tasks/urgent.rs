@@ -11,7 +11,9 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinError;
 use twinsite_agents::{set_urgent_runtime, urgent_runtime};
-use twinsite_consensus::{Consensus, DiskIdentity, ElectionBias, RaftOptions, RedbDisk, TokioRuntime};
+use twinsite_consensus::{
+    Consensus, DiskIdentity, ElectionBias, FoundingPlan, RaftOptions, RedbDisk, TokioRuntime,
+};
 use twinsite_host::config::HostConfig;
 use twinsite_host::live_credentials::LiveCredentials;
 use twinsite_host::telemetry;
@@ -75,6 +77,7 @@ pub(super) async fn prepare_consensus(
     let transport = RenewableTransport::new(cluster, dial, credentials)?;
     let mut options = RaftOptions::new(loaded.spec.cluster.clone(), loaded.me.id, configured_timing(loaded));
     options.bias = bias(loaded);
+    options.founding = loaded.node.bootstrap.then(|| FoundingPlan::of(&loaded.spec));
     // The preparation computes for up to 200 ms. At real-time priority it would stall every other process of
     // the host, so it runs on an ordinary thread. The tasks that it spawns go to the urgent runtime.
     let (urgent, prepare) =

@@ -15,6 +15,9 @@ pub enum Rule {
     AnnouncedGrows,
     /// After healing, every address is soon answered, and the cluster then stays stable.
     Recovers,
+    /// A cluster is founded once, if a node with its history is reachable. Two histories never mix, and only the one
+    /// without a quorum stops.
+    OneHistory,
     /// A term has one leader.
     OneLeader,
     /// An acknowledged revision persists and matches its request.

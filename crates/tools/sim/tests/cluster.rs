@@ -36,8 +36,8 @@ fn the_reported_loss_holds_in_a_slow_network() {
     assert_eq!(Run::of(12_001_247).execute().violation.map(|violation| violation.to_string()), None);
 }
 
-/// With this seed, the first node is drawn to lose its disk before the first election has ended.
+/// With this seed, the first node loses its disk before the first election has ended.
 #[test]
-fn the_founder_keeps_its_disk_until_there_is_a_cluster() {
+fn a_founder_without_its_disk_leaves_one_cluster() {
     assert_eq!(Run::of(12_007_919).execute().violation.map(|violation| violation.to_string()), None);
 }

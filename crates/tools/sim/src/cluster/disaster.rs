@@ -22,6 +22,7 @@ impl SimulationRun {
     pub(super) fn disaster(&mut self) {
         let survivors: Vec<_> = (0..self.nodes.len()).filter(|node| self.could_survive(*node)).collect();
         let damaged = self.nodes.iter().any(|node| node.disk.is_damaged());
+        let damaged = damaged || self.has_restarted_founding;
         if damaged || !self.disaster.lost.is_empty() || self.replacement.is_some() || survivors.is_empty() {
             return;
         }

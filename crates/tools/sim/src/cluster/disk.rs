@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use twinsite_consensus::{
     AsyncRuntime, Disk, DiskContents, DiskError, DiskWrite, MemoryDisk, WriteCallback, WritePriority,
+    without_history,
 };
 
 /// Maximum time that a non-urgent batch stays unsynced.
@@ -84,6 +85,21 @@ impl SimDisk {
             Some((index, _)) if state.health.guesses => state.keep(vec![DiskWrite::TruncateFrom(*index)]),
             _ => state.is_damaged = true,
         }
+    }
+
+    /// Turns the data into that of a program that records no founding.
+    pub(super) fn remove_history(&self) {
+        let state = self.state();
+        let peers = state.synced.load().ok().and_then(|contents| contents.peers);
+        state.keep(peers.iter().map(|peers| DiskWrite::Peers(without_history(peers))).collect());
+    }
+
+    /// Whether an entry or a snapshot is synced.
+    pub(super) fn has_log(&self) -> bool {
+        self.state()
+            .synced
+            .load()
+            .is_ok_and(|contents| !contents.log.is_empty() || contents.snapshot.is_some())
     }
 
     /// Whether a stored bit has flipped.

@@ -163,9 +163,9 @@ impl SimulationRun {
         }
     }
 
-    fn can_lose_a_disk(&self, node: usize) -> bool {
-        // The first node founds the cluster. Before that, there is no cluster that its replacement could join.
-        if node == 0 && !self.oracle.is_founded {
+    fn can_lose_a_disk(&self) -> bool {
+        // The founder may not have been replaced yet.
+        if self.has_restarted_founding {
             return false;
         }
         let damaged = self.nodes.iter().any(|node| node.disk.is_damaged());
@@ -174,13 +174,21 @@ impl SimulationRun {
 
     /// Destroys a disk, unless a replacement is pending. Losing two of three would lose the quorum permanently.
     fn lose_disk(&mut self, node: usize) {
-        if self.can_lose_a_disk(node) {
+        if self.can_lose_a_disk() {
             self.replace_disk(node);
         }
     }
 
     /// The machine gets an empty disk, and joins again.
     pub(super) fn replace_disk(&mut self, node: usize) {
+        if self.is_founder(node) && !self.oracle.is_founded {
+            self.restart_founding();
+        } else {
+            self.join_under_new_id(node);
+        }
+    }
+
+    pub(super) fn join_under_new_id(&mut self, node: usize) {
         let old = self.nodes[node].id;
         self.nodes[node].power_off();
         if self.mistake == Some(SeededBug::ReuseNodeId) {
@@ -210,7 +218,7 @@ impl SimulationRun {
 
     /// Cuts the machine's power and corrupts its disk.
     fn flip_a_bit(&mut self, node: usize) {
-        if !self.can_lose_a_disk(node) {
+        if !self.can_lose_a_disk() {
             return;
         }
         self.power_loss(node);

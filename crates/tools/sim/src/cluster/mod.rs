@@ -14,6 +14,7 @@ mod edges;
 mod external_probes;
 mod faults;
 mod fingerprints;
+mod founding;
 mod gossip;
 mod guardian;
 mod instances;
@@ -109,6 +110,22 @@ impl SeededBug {
                             | DisabledRule::EndpointNotWaitedFor
                     )
             )
+    }
+
+    /// Whether the bug can only appear when the founder loses its disk.
+    const fn is_about_founding(self) -> bool {
+        matches!(
+            self,
+            Self::Rule(
+                DisabledRule::FoundsWithoutAsking
+                    | DisabledRule::HistoriesMix
+                    | DisabledRule::CallersNotCompared
+                    | DisabledRule::UnnamedHistoryAdoptsAny
+                    | DisabledRule::LostDiskContinues
+                    | DisabledRule::MinorityHistoryContinues
+                    | DisabledRule::StrayNodeStopsOthers
+            )
+        )
     }
 
     /// Whether the bug can only appear with provider calls.

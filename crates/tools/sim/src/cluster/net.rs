@@ -239,7 +239,7 @@ impl NetHandle {
         *self.known.lock().unwrap_or_else(PoisonError::into_inner) = nodes;
     }
 
-    /// Sends a request to a node's peer request handler. A retired node gets no answer.
+    /// Sends a request to a node's peer request handler. A node of another history gets no answer.
     async fn ask<A, F>(
         &self,
         to: NodeId,
@@ -250,9 +250,15 @@ impl NetHandle {
         A: Send + 'static,
         F: Future<Output = Option<A>> + Send + 'static,
     {
+        // A guardian whose node has ended sends no header.
+        let own = self.net.links().nodes.get(&self.node).map(|(_, door)| Arc::clone(door));
+        let header = own.map(|door| door.request_handler.raft.header(to));
         let answer = self.net.carry(self.node, to, move |door| {
-            let ask = ask.clone();
-            async move { ask(door.request_handler.clone()).await.ok_or_else(busy) }
+            let (ask, header) = (ask.clone(), header.clone());
+            async move {
+                header.iter().try_for_each(|header| door.inbound.admit_caller(header))?;
+                ask(door.request_handler.clone()).await.ok_or_else(busy)
+            }
         });
         SimRuntime::timeout(timeout, answer).await.unwrap_or_else(|_| Err(silent()))
     }

@@ -10,7 +10,7 @@ use crate::runtime::{Executor, MachineId, ProcessId, Raft, spawn};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use twinsite_consensus::{Disk, DiskError, RaftStartError};
+use twinsite_consensus::{Disk, DiskError, RaftStartError, RaftStopReason};
 use twinsite_model::{Format, Incarnation, NodeId};
 
 /// The state of a node's process.
@@ -189,6 +189,15 @@ impl Node {
     pub(super) fn refusal(&self) -> Option<String> {
         match &*self.process_state() {
             NodeProcessState::Refused(error) => Some(error.to_string()),
+            _ => None,
+        }
+    }
+
+    /// Returns the reason why the consensus stopped, now or at its start.
+    pub(super) fn stop_reason(&self) -> Option<RaftStopReason> {
+        match &*self.process_state() {
+            NodeProcessState::Running(running) => running.raft.status().borrow().stopped.clone(),
+            NodeProcessState::Refused(RaftStartError::Stopped(reason)) => Some(reason.clone()),
             _ => None,
         }
     }

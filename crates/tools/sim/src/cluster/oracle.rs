@@ -66,6 +66,11 @@ impl Oracle {
         self.violation.get_or_insert(Violation { rule, at_seconds: now as f64 / 1e9, detail });
     }
 
+    /// Forgets who led in which term, because another founding uses the terms again.
+    pub(super) fn forget_leaders(&mut self) {
+        self.eras.values_mut().for_each(|history| history.leaders.clear());
+    }
+
     /// Returns the newest revision that was acknowledged to a client.
     pub(super) fn acknowledged(&self) -> (Generation, Revision) {
         let newest = self.eras.iter().rev().find_map(|(generation, generation_history)| {

@@ -10,7 +10,7 @@ use tokio::task::unconstrained;
 use twinsite_model::DisabledRules;
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 107] = [
+pub(super) const COUNTED: [&str; 109] = [
     "hosts that strangers did not reach",
     "service ports that a firewall dropped",
     "certificates that ended",
@@ -104,6 +104,8 @@ pub(super) const COUNTED: [&str; 107] = [
     "stale writers that the Redis refused",
     "steps of a replacement that were tried again",
     "tasks that came to pass twice",
+    "founders that lost their disk",
+    "second foundings",
     "tasks that failed",
     "tasks that hung",
     "transfers of leadership",
@@ -177,7 +179,17 @@ impl Run {
         } else {
             None
         });
-        let life = || self.inside(|| SimulationRun::begin(self).run());
+        let life = || match self.inside(|| super::founding::execute(self)) {
+            // A seeded bug that has a founding run can appear only there.
+            Some(founding) if founding.violation.is_some() || self.mistake.is_some() => founding,
+            founding => {
+                let mut report = self.inside(|| SimulationRun::begin(self).run());
+                for (what, times) in founding.into_iter().flat_map(|founding| founding.counts) {
+                    *report.counts.entry(what).or_default() += times;
+                }
+                report
+            }
+        };
         catch_unwind(AssertUnwindSafe(life)).unwrap_or_else(|panic| {
             let message = panic.downcast_ref::<&str>().map(ToString::to_string);
             let message = message.or_else(|| panic.downcast_ref::<String>().cloned());

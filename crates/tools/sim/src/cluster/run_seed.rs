@@ -22,13 +22,13 @@ use super::run::{COUNTED, Run, SeedReport};
 use super::watch::Watches;
 use super::{SeededBug, announced};
 use crate::clock::{MS, TrueTime, nanos};
-use crate::runtime::{Executor, spawn};
+use crate::runtime::Executor;
 use crate::trace::Trace;
 use crate::violation::Rule;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use twinsite_consensus::{ElectionBias, RaftOptions, RaftStopReason};
+use twinsite_consensus::{ElectionBias, FoundingPlan, RaftOptions, RaftStopReason};
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{Format, NodeId, ProviderCallOutcome};
 
@@ -68,6 +68,8 @@ pub(super) struct SimulationRun {
     pub(super) replacement: Option<Replacement>,
     /// Whether a request for the replacement's next step is pending.
     pub(super) replacing: bool,
+    /// Whether the founder has lost its disk before the first specification was committed.
+    pub(super) has_restarted_founding: bool,
     pub(super) ids: u64,
     /// Number of faults and operator requests so far, and the subset that is enabled.
     events: u64,
@@ -163,6 +165,7 @@ impl SimulationRun {
             disaster: Disaster::default(),
             replacement: None,
             replacing: false,
+            has_restarted_founding: false,
             ids,
             events: 0,
             only: run.only.clone(),
@@ -207,6 +210,11 @@ impl SimulationRun {
             self.count("answers of a Redis that came after the permit", late);
             self.count("writes lost with the primary Redis", lost);
         }
+        self.report()
+    }
+
+    /// Ends the run.
+    pub(super) fn report(mut self) -> SeedReport {
         self.net.close();
         SeedReport {
             violation: self.oracle.violation(),
@@ -365,6 +373,7 @@ impl SimulationRun {
         let spec = Arc::clone(&self.plan.spec);
         let mut options = RaftOptions::new(spec.cluster.clone(), id, spec.timing());
         options.format_max = self.nodes[node].format;
+        options.founding = self.is_founder(node).then(|| FoundingPlan::of(&spec));
         options.snapshot_after = self.plan.snapshot_after;
         options.keep_after_snapshot = self.plan.snapshot_after / 4;
         if self.is_witness(id) {
@@ -406,23 +415,12 @@ impl SimulationRun {
         self.plan.spec.node(id).is_some_and(|node| node.kind == NodeKind::Witness)
     }
 
-    /// Starts all nodes, and initialises the cluster at the first.
+    /// Starts all nodes. The first one founds the cluster.
     pub(super) fn found(&mut self) {
         for node in 0..self.nodes.len() {
             self.start(node);
         }
-        let voters = self
-            .plan
-            .spec
-            .nodes
-            .iter()
-            .filter(|node| node.kind.votes())
-            .map(|node| (node.id, node.peer.to_string()))
-            .collect();
-        self.advance(500 * MS);
-        let (Some(raft), Some(process)) = (self.nodes[0].raft(), self.nodes[0].process) else { return };
-        drop(spawn(process, async move { raft.initialize(&voters).await }));
-        self.advance(500 * MS);
+        self.advance(1_000 * MS);
     }
 
     /// Lets the guardians kill hung nodes.
@@ -450,7 +448,7 @@ impl SimulationRun {
             } else if self.nodes[node].is_damaged() {
                 // Damage is never repaired by guessing: an operator replaces the disk.
                 self.replace_disk(node);
-            } else if self.has_stopped(node) {
+            } else if self.has_stopped(node) && !self.repair_founding(node) {
                 self.check_stop(node);
                 self.count("nodes that stopped", 1);
                 self.crash(node);
