@@ -138,7 +138,7 @@ impl FloatingIpSpec {
 
     /// Whether it uses a setting of [`Format::FOUNDING`](crate::format::Format::FOUNDING).
     pub(super) fn is_of_format_14(&self) -> bool {
-        self.gateway.is_some() || self.prefix.is_some()
+        self.gateway.is_some() || self.prefix.is_some() || self.probe_target.is_some()
     }
 
     /// Whether it uses a setting of [`Format::TWO_SITES`](crate::format::Format::TWO_SITES).

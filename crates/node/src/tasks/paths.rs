@@ -205,7 +205,9 @@ impl PathMonitor {
             let listener = node.http.iter().find(|at| at.ip() == address).copied();
             Some((node.id, ProbeTarget::Host(listener.unwrap_or((address, port?).into()))))
         };
-        observer.candidates = candidates.filter(|_| port.is_some()).filter_map(target).collect();
+        // With a gateway of its own, the address does not take the way of the hosts' addresses.
+        observer.candidates =
+            candidates.filter(|_| port.is_some() && ip.gateway.is_none()).filter_map(target).collect();
     }
 
     fn own_paths(&mut self, spec: &ClusterSpec, now: Instant) -> BTreeMap<FloatingIpName, PathView> {

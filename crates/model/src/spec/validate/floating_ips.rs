@@ -62,6 +62,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
     check_block(spec, ip, &key("block"), findings);
     check_gateway(spec, ip, &key("gateway"), findings);
     check_prefix(ip, &key("prefix"), findings);
+    check_probe_target(spec, ip, &key("probe_target"), findings);
     if !ip.provider.is_routed() && ip.on_quorum_unknown() != OnQuorumUnknown::Stop {
         findings.add(
             key("on_quorum_unknown"),
@@ -136,6 +137,18 @@ fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &
         findings.add(key, format!("{gateway} cannot be the address of a router"), remedy);
     } else if spec.floating_ips.iter().any(|other| other.address == gateway) {
         findings.add(key, format!("{gateway} is a floating IP"), remedy);
+    }
+}
+
+fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
+    let Some(target) = ip.probe_target else { return };
+    let (host, remedy) = (target.ip(), "write the address and TCP port of a host beyond the router");
+    if host.is_ipv4() != ip.address.is_ipv4() {
+        findings.add(key, format!("{host} and {} are of different IP versions", ip.address), remedy);
+    } else if target.port() == 0 || host.is_unspecified() || host.is_multicast() || host.is_loopback() {
+        findings.add(key, format!("{target} cannot be a server beyond the router"), remedy);
+    } else if spec.floating_ips.iter().any(|other| other.address == host) {
+        findings.add(key, format!("{host} is a floating IP"), remedy);
     }
 }
 

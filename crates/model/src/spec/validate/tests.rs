@@ -374,6 +374,27 @@ fn a_gateway_and_a_prefix_must_fit_their_address() {
 }
 
 #[test]
+fn a_probe_target_must_be_another_host() {
+    let set = |s: &mut ClusterSpec, target: &str| {
+        let ip = &mut s.floating_ips[0];
+        (ip.provider, ip.interface) = (ProviderKind::Netlink, Some(InterfaceName::new("eth1").unwrap()));
+        (ip.address, ip.probe_target) = ([203, 0, 113, 10].into(), target.parse().ok());
+    };
+    assert_eq!(findings(|s| set(s, "198.51.100.20:443")), []);
+    let mut spec = spec();
+    set(&mut spec, "198.51.100.20:443");
+    assert_eq!(spec.required_format(), crate::Format::FOUNDING);
+    for (problem, target) in [
+        ("different IP versions", "[2001:db8::1]:443"),
+        ("cannot be a server", "198.51.100.20:0"),
+        ("cannot be a server", "127.0.0.1:443"),
+        ("is a floating IP", "203.0.113.10:443"),
+    ] {
+        found("floating_ip[1] (public).probe_target", problem, |s| set(s, target));
+    }
+}
+
+#[test]
 fn health_and_proxy() {
     found("health.path", "begins with", |s| s.health.path = "health".to_owned());
     found("health.path", "percent-encoded", |s| s.health.path = "/up?a b".to_owned());
