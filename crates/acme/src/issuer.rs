@@ -10,13 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use twinsite_model::acme::{AcmeCommand, HostNames, IssuedCertificate};
-use twinsite_model::spec::AcmeSpec;
+use twinsite_model::acme::{AcmeCommand, HostNames, IssuedCertificate, stored_error};
+use twinsite_model::spec::{AcmeSpec, AuthoritySpec};
+use twinsite_model::{Format, State};
 
 /// Interval between checks of the schedule.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest interval between two reviews of a certificate (RFC 9773 section 4.3).
 const REVIEW_INTERVAL_MAX: Duration = Duration::from_hours(6);
+/// Multiple of `retry_delay` after which a failed review or check is repeated. No certificate waits for them.
+const REVIEW_RETRY_FACTOR: u32 = 8;
 
 /// Orders and renews the certificates of one specification.
 pub struct CertificateIssuer {
@@ -25,12 +28,14 @@ pub struct CertificateIssuer {
     certificates: BTreeSet<HostNames>,
     /// The time of each certificate's next review, with the serial number that it applies to.
     reviews: BTreeMap<HostNames, (String, Instant)>,
+    /// The time of each authority's next check, by directory URL.
+    checks: BTreeMap<String, Instant>,
 }
 
 impl CertificateIssuer {
     /// Creates the issuer.
     pub fn new(cluster: Arc<dyn ClusterLink>, acme: AcmeSpec, certificates: BTreeSet<HostNames>) -> Self {
-        Self { cluster, acme, certificates, reviews: BTreeMap::new() }
+        Self { cluster, acme, certificates, reviews: BTreeMap::new(), checks: BTreeMap::new() }
     }
 
     /// Runs until it is dropped. That is safe at any point, because a successor continues from the committed records.
@@ -54,6 +59,15 @@ impl CertificateIssuer {
         let record = |hosts| state.acme.certificates.get(hosts).unwrap_or(&empty);
         let plans = self.certificates.iter().map(|hosts| (hosts, record(hosts).plan(&self.acme, hosts)));
         let due = plans.filter(|(_, plan)| plan.at <= self.cluster.now()).min_by_key(|(_, plan)| plan.at);
+        // The order itself shows whether its authority works.
+        let in_use = due.as_ref().map(|(_, plan)| &plan.authority);
+        let is_unchecked =
+            |it: &AuthoritySpec| Some(it) != in_use && self.is_check_due(&state, &it.directory);
+        if let Some(authority) = self.acme.authorities().into_iter().find(is_unchecked) {
+            let delay = check(&*self.cluster, &self.acme, &authority).await?;
+            self.checks.insert(authority.directory, Instant::now() + delay);
+            return Ok(());
+        }
         let attempt = |hosts| Attempt {
             cluster: &*self.cluster,
             acme: &self.acme,
@@ -63,7 +77,7 @@ impl CertificateIssuer {
         if let Some((hosts, plan)) = due {
             let mut attempt = attempt(hosts);
             return match attempt.run(&plan).await {
-                Ok(()) => Ok(()),
+                Ok(()) => record_authority_error(&*self.cluster, &plan.authority.directory, None).await,
                 Err(error) => record_failure(attempt, &plan.authority.directory, error).await,
             };
         }
@@ -80,6 +94,46 @@ impl CertificateIssuer {
         }
         Ok(())
     }
+
+    fn is_check_due(&self, state: &State, directory: &str) -> bool {
+        let mut limits = state.acme.certificates.values().filter_map(|it| it.rate_limits.get(directory));
+        self.checks.get(directory).is_none_or(|at| *at <= Instant::now())
+            && limits.all(|until| *until <= self.cluster.now())
+    }
+}
+
+/// Contacts an authority, and creates the account there before a certificate needs it: an unused external account
+/// key may expire within days. Returns the delay until the next check.
+async fn check(
+    cluster: &dyn ClusterLink,
+    acme: &AcmeSpec,
+    authority: &AuthoritySpec,
+) -> Result<Duration, CommitRefusal> {
+    let retry_delay = acme.retry_delay.0.saturating_mul(REVIEW_RETRY_FACTOR);
+    let (error, delay) = match Authority::connect(cluster, acme, authority).await {
+        Ok(_) => (None, REVIEW_INTERVAL_MAX),
+        Err(OrderError::Superseded(refusal)) => return Err(refusal),
+        Err(OrderError::RateLimited(error, pause)) => (Some(error), pause.max(retry_delay)),
+        Err(error) => (Some(error.to_string()), retry_delay),
+    };
+    if let Some(error) = &error {
+        tracing::warn!(authority = authority.directory, error, "certificate authority is unusable");
+    }
+    record_authority_error(cluster, &authority.directory, error.as_deref().map(stored_error)).await?;
+    Ok(delay)
+}
+
+async fn record_authority_error(
+    cluster: &dyn ClusterLink,
+    authority: &str,
+    error: Option<String>,
+) -> Result<(), CommitRefusal> {
+    let state = cluster.state();
+    if state.format >= Format::FOUNDING && state.acme.authority_errors.get(authority) != error.as_ref() {
+        let (issuer, authority) = (cluster.me(), authority.to_owned());
+        cluster.commit(AcmeCommand::SetAuthorityError { issuer, authority, error }).await?;
+    }
+    Ok(())
 }
 
 async fn record_failure(
@@ -134,7 +188,7 @@ async fn review(mut attempt: Attempt<'_>, current: &IssuedCertificate) -> Result
         Err(OrderError::RateLimited(_, pause)) => Ok(pause),
         Err(error) => {
             tracing::info!(hosts = %attempt.hosts, %error, "renewal information is unavailable; keeping the schedule");
-            Ok(acme.retry_delay.0.saturating_mul(8))
+            Ok(acme.retry_delay.0.saturating_mul(REVIEW_RETRY_FACTOR))
         }
     }
 }

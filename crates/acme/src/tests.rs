@@ -26,12 +26,15 @@ retry_delay = "100ms"
 directory = "ORIGIN/first/directory"
 ca_file = "FOLDER/ca.pem"
 "#;
+const FALLBACK: &str = r#"
+fallback = { directory = "ORIGIN/second/directory", external_account = { key_id = "k", key_file = "FOLDER/hmac" } }
+"#;
 
 struct IssuerTest {
     authority: MockAuthority,
     cluster: Arc<MemoryCluster>,
     issuer: CertificateIssuer,
-    _folder: tempfile::TempDir,
+    folder: tempfile::TempDir,
 }
 
 impl IssuerTest {
@@ -44,11 +47,15 @@ impl IssuerTest {
         let cluster = Arc::new(MemoryCluster::new(spec.clone(), format));
         let issuer =
             CertificateIssuer::new(cluster.clone(), spec.acme.clone().unwrap(), spec.acme_certificates());
-        Self { authority, cluster, issuer, _folder: folder }
+        Self { authority, cluster, issuer, folder }
     }
 
     fn record(&self) -> ManagedCertificate {
         self.cluster.state().managed_certificate(&HostNames::new([HOST]))
+    }
+
+    fn authority_error(&self) -> String {
+        self.cluster.state().acme.authority_errors.values().cloned().collect()
     }
 
     async fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
@@ -84,6 +91,38 @@ async fn an_unauthorized_order_discards_only_a_closed_account() {
             vec![("/first/new-order", rejection), ("/first/account", account.clone())];
         assert!(test.fail(2).await.contains("this profile is not permitted"));
         assert_eq!(test.authority.state().count("/first/new-account"), accounts, "{account:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_fallback_gets_its_account_before_it_is_needed() {
+    let mut test = IssuerTest::start(FALLBACK, Format::NEWEST).await;
+    // With a valid certificate, no order contacts an authority.
+    let certificate = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
+    let key = crate::PrivateKey::from_pem(certificate.signing_key.serialize_pem()).unwrap();
+    let (hosts, certificate) = crate::read_chain(&certificate.cert.pem(), &key, test.cluster.now()).unwrap();
+    let certificate = twinsite_model::acme::IssuedCertificate { begins: test.cluster.now(), ..certificate };
+    test.cluster.share_key(&key).await.unwrap();
+    test.cluster.commit(AcmeCommand::Import { hosts, certificate: Arc::new(certificate) }).await.unwrap();
+
+    test.run_until(|test| test.authority_error().contains("external_account.key_file")).await;
+    std::fs::write(test.folder.path().join("hmac"), "c2VjcmV0").unwrap();
+    let expired = problem(403, "unauthorized", "the key has expired");
+    test.authority.state().overrides = vec![("/second/new-account", expired)];
+    test.run_until(|test| test.authority_error().contains("the key has expired; if the key")).await;
+    test.authority.state().overrides.clear();
+    test.run_until(|test| test.authority_error().is_empty()).await;
+    assert_eq!(test.cluster.state().acme.accounts.len(), 2);
+    assert_eq!((test.record().failure, test.authority.state().count("/second/new-order")), (None, 0));
+}
+
+#[tokio::test]
+async fn an_unusable_fallback_blocks_no_order_in_any_format() {
+    for format in [Format::WEB, Format::NEWEST] {
+        let mut test = IssuerTest::start(FALLBACK, format).await;
+        test.authority.state().overrides = vec![("/first/new-order", problem(403, "caa", "CAA forbids it"))];
+        assert!(test.fail(1).await.contains("CAA records"));
+        assert_eq!(test.authority_error().is_empty(), format == Format::WEB);
     }
 }
 

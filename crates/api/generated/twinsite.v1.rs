@@ -5413,6 +5413,19 @@ pub struct ListServerCertificatesResponse {
     /// Name of the node that orders certificates; empty if there is none.
     #[prost(string, tag = "2")]
     pub issuer: ::prost::alloc::string::String,
+    /// The authorities whose last check failed. The issuer checks each one before a certificate needs it.
+    #[prost(message, repeated, tag = "3")]
+    pub authority_errors: ::prost::alloc::vec::Vec<AuthorityError>,
+}
+/// The reason for which the cluster cannot reach a certificate authority, or has no account there.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuthorityError {
+    /// The authority's directory URL.
+    #[prost(string, tag = "1")]
+    pub directory: ::prost::alloc::string::String,
+    /// The error, with its remedy.
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
 }
 /// A certificate that clients get. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

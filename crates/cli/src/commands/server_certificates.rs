@@ -138,7 +138,12 @@ fn to_json(list: &v1::ListServerCertificatesResponse) -> Value {
             "missing_on": it.missing_on,
         })
     };
-    json!({ "issuer": text(&list.issuer), "certificates": list.certificates.iter().map(certificate).collect::<Vec<_>>() })
+    let error = |it: &v1::AuthorityError| json!({ "directory": it.directory, "error": it.error });
+    json!({
+        "issuer": text(&list.issuer),
+        "certificates": list.certificates.iter().map(certificate).collect::<Vec<_>>(),
+        "authority_errors": list.authority_errors.iter().map(error).collect::<Vec<_>>(),
+    })
 }
 
 fn to_text(list: &v1::ListServerCertificatesResponse) -> String {
@@ -165,6 +170,9 @@ fn to_text(list: &v1::ListServerCertificatesResponse) -> String {
         if !it.missing_on.is_empty() {
             notes += &format!("\n{hosts}: not confirmed by {}", it.missing_on.join(", "));
         }
+    }
+    for it in &list.authority_errors {
+        notes += &format!("\nAuthority {} is unusable: {}", one_line(&it.directory), one_line(&it.error));
     }
     if !list.issuer.is_empty() {
         notes += &format!("\nNode {} orders the certificates.", list.issuer);

@@ -53,9 +53,11 @@ fn is_session_command(command: &Command) -> bool {
 /// Whether a serving node may propose this command through the leader.
 fn may_forward(command: &Command, caller: NodeId) -> bool {
     match command {
-        Command::Acme(AcmeCommand::SetAccount { issuer, .. } | AcmeCommand::Update { issuer, .. }) => {
-            *issuer == caller
-        }
+        Command::Acme(
+            AcmeCommand::SetAccount { issuer, .. }
+            | AcmeCommand::SetAuthorityError { issuer, .. }
+            | AcmeCommand::Update { issuer, .. },
+        ) => *issuer == caller,
         command => matches!(command, Command::SetUpstreamAddresses { .. }),
     }
 }

@@ -184,9 +184,15 @@ fn an_outage_of_the_authority_raises_the_alarm_and_heals_by_itself() {
     lab.set(&format!(
         "fallback = {{ directory = 'https://{FALLBACK}/directory', external_account = {account} }}"
     ));
-    fs::write(&key_file, format!("{}\r\n", EXTERNAL_ACCOUNT.1)).unwrap();
-    lab.authority.front().away = vec![PRIMARY];
     lab.run("apply meet/cluster.toml");
+    // The fallback is checked, and gets its account, while the first authority still works.
+    let missing_key = |list: &serde_json::Value| list["authority_errors"].to_string().contains("hmac.key");
+    lab.wait("certificate list", "the missing key file", missing_key);
+    assert!(lab.run("certificate list").contains(&format!("{FALLBACK}/directory is unusable")));
+    fs::write(&key_file, format!("{}\r\n", EXTERNAL_ACCOUNT.1)).unwrap();
+    lab.wait("certificate list", "a usable fallback", |list| list["authority_errors"][0].is_null());
+    assert_eq!(lab.authority.front().accounts, 2);
+    lab.authority.front().away = vec![PRIMARY];
     lab.run("certificate renew --no-wait");
     lab.wait_for_new(&second);
     lab.wait_for_entry(NAME, "the fallback's certificate", |it| it["source"].to_string().contains(FALLBACK));

@@ -68,7 +68,14 @@ impl NodeBackend {
             }
         });
         let issuer = state.acme.issuer.map(|node| node_name(state, node)).unwrap_or_default();
-        v1::ListServerCertificatesResponse { certificates: files.chain(managed).collect(), issuer }
+        let errors = state.acme.authority_errors.clone().into_iter();
+        v1::ListServerCertificatesResponse {
+            certificates: files.chain(managed).collect(),
+            issuer,
+            authority_errors: errors
+                .map(|(directory, error)| v1::AuthorityError { directory, error })
+                .collect(),
+        }
     }
 
     pub(in crate::tasks) async fn request_renewal(
