@@ -52,6 +52,6 @@ pub fn retry<T, E: Display>(
 /// # Panics
 /// If it times out.
 #[track_caller]
-pub fn wait_until(description: &str, timeout: Duration, condition: impl Fn() -> bool) {
+pub fn wait_until(description: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
     retry(description, timeout, || condition().then_some(()).ok_or("the condition is false"));
 }
