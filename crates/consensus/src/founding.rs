@@ -75,7 +75,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     }
 
     /// Asks the peers until a majority of the voters is empty. Returns `false` if any peer has a history.
-    /// The wait delays nothing, because the first election needs that majority too.
+    /// The wait adds no delay, because the first election needs that majority too.
     async fn wait_for_empty_majority<T: Transport>(
         &self,
         plan: &FoundingPlan,

@@ -255,7 +255,7 @@ impl LocalIdentity {
         let history = self.common_history(&record, theirs).ok_or(PeerConflict::OtherHistory)?;
         let known = record.disks.get(&from).copied();
         let is_replaced = header.recipient_disk.is_some_and(|disk| disk != self.number);
-        // Two unnamed histories may differ, so one peer stops only a node that has applied nothing yet.
+        // Two unnamed histories may differ, so one peer stops only a node that has applied no entry yet.
         let is_proven = self.published.applied_index().is_none()
             || (record.history != LogHistory::Unnamed && theirs == Some(record.history));
         if is_replaced && !is_proven && theirs != Some(LogHistory::Empty) {
@@ -269,7 +269,7 @@ impl LocalIdentity {
             self.stop_for_lost_disk(from);
             return Err(PeerConflict::OtherHistory);
         }
-        // An empty peer has promised nothing, so it may still get another disk.
+        // An empty peer has no vote or entry to lose, so it may still get another disk.
         let is_first_contact = known.is_none() && theirs != Some(LogHistory::Empty);
         if is_first_contact || history != record.history {
             record.disks.extend(is_first_contact.then_some((from, header.disk)));

@@ -153,7 +153,7 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
         }
     }
 
-    /// An older program names no history. A pre-vote changes nothing there, and its response shows log and term.
+    /// An older program names no history. A pre-vote has no effect there, and its response shows log and term.
     async fn ask_older_program(&self, ttl: Duration) -> FoundingAnswer {
         let vote = pb::Vote { term: 0, node: self.local.header(self.to.node).from, committed: false };
         let ballot = pb::Ballot { vote: Some(vote), last: None, transfer: false };
