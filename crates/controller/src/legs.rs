@@ -3,7 +3,7 @@
 //! Every candidate is measured all the time. Readiness, moves, alarms and the headline all read this record.
 
 use crate::reachability;
-use crate::report::{FloatingIpView, PathFault, PathView};
+use crate::report::{FaultKind, FloatingIpView, NodeReport, PathFault, PathView};
 use crate::view::View;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{DisabledRule, DisabledRules, NodeId};
@@ -160,6 +160,9 @@ fn broken_path(
     seen: &FloatingIpView,
 ) -> Option<BrokenLeg> {
     let PathView::Broken { fault, why } = &seen.path else { return None };
+    if *fault == PathFault::TargetSilent && view.fresh_report(node).is_some_and(is_exhausted) {
+        return None;
+    }
     if !fault.is_certain() {
         let differs = others(view, ip, node).any(|other| has_good_path(view, ip, other));
         if !differs || reachability::is_reached_through_router(view, ip, node) {
@@ -167,4 +170,10 @@ fn broken_path(
         }
     }
     Some(BrokenLeg { evidence: Evidence::Path(*fault), why: why.clone() })
+}
+
+/// Whether clients may have used up something that the node's own probes need.
+fn is_exhausted(report: &NodeReport) -> bool {
+    let lacks = |kind| report.faults.contains_key(&kind);
+    report.load.is_full || report.load.is_busy || lacks(FaultKind::Ports) || lacks(FaultKind::Descriptors)
 }

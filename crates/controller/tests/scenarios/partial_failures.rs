@@ -114,6 +114,18 @@ fn a_missing_route_counts_only_if_no_probe_passes_the_router() {
 }
 
 #[test]
+fn a_silent_probe_target_moves_the_address_unless_the_owner_is_busy() {
+    let mut cluster = cluster(|_| {});
+    cluster.network.far_observer = Some(GRA_1);
+    cluster.network.faults.insert(GRA_1, PathFault::TargetSilent);
+    cluster.network.busy.insert(GRA_1);
+    assert_stays(&mut cluster);
+    cluster.network.busy.clear();
+    let took = time_to_move(&mut cluster);
+    assert!((3 * SECOND..4 * SECOND).contains(&took), "{took:?}");
+}
+
+#[test]
 fn only_an_owner_without_any_client_yields_to_an_unknown_leg() {
     let mut cluster = cluster(|_| {});
     cluster.network.older.extend([GRA_2, SBG_1, SBG_2]);

@@ -53,12 +53,6 @@ pub fn is_beyond_router(address: IpAddr) -> Option<bool> {
     Some(route.hops.iter().any(|hop| hop.gateway.is_some()))
 }
 
-/// Returns the addresses on all interfaces of this host.
-pub fn local_addresses() -> io::Result<Vec<IpAddr>> {
-    let found = list_addresses(&mut NetlinkSocket::open_strict()?, AddressFamily::Unspec)?;
-    Ok(found.into_iter().map(|(address, _)| address).collect())
-}
-
 /// One reading of the host's interfaces, routing rules and gateways, which many addresses can share.
 ///
 /// It reads each of them only once, so every round of checks needs a new reading.

@@ -46,7 +46,7 @@ mod stale_sockets;
 mod tickle;
 
 pub(crate) use client_path::DISTANT_CLIENTS;
-pub use client_path::{ClientPath, NetworkReading, client_path, is_beyond_router, local_addresses};
+pub use client_path::{ClientPath, NetworkReading, client_path, is_beyond_router};
 pub use firewall::{installed_rules, remove_rules};
 pub use firewall_refresher::LIT_AT_MOST;
 pub use forwarding::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};

@@ -8,7 +8,7 @@ use crate::{SOON, V4, V6};
 use std::net::IpAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use twinsite_floating_ip::{ClientPath, client_path, is_beyond_router, local_addresses};
+use twinsite_floating_ip::{ClientPath, client_path, host_networks, is_beyond_router};
 
 /// Longest time until a silent gateway shows, with room for a busy machine.
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -173,7 +173,8 @@ fn a_host_knows_its_addresses_and_its_segment() {
     assert_eq!(path(&hosts, [127, 0, 0, 9].into(), None), ClientPath::Unknown);
 
     hosts.at("a", "ip address add 10.79.0.2 peer 10.79.0.1 dev eth0");
-    let local = hosts.inside("a", || local_addresses().unwrap());
+    let local =
+        hosts.inside("a", || host_networks().into_iter().map(|(address, _)| address).collect::<Vec<_>>());
     let has = |address: &str| local.contains(&address.parse().unwrap());
     assert_eq!(["10.77.0.2", "fd77::2", "10.79.0.2", "10.79.0.1"].map(has), [true, true, true, false]);
 }
