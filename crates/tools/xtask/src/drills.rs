@@ -25,9 +25,11 @@ const CORE: [&str; 14] = [
 /// The core drills that `cargo xtask test` runs with both stores. It runs the others with Redis only.
 const WITH_BOTH_STORES: [&str; 4] = ["owner-killed", "site-loss", "switchover", "upstream-down"];
 /// The non-core drills that `cargo xtask test` runs: one of each kind. `cargo xtask accept` runs all.
-const ALSO_IN_SAMPLE: [&str; 16] = [
+const ALSO_IN_SAMPLE: [&str; 21] = [
     "breaker-open",
+    "carrier-lost",
     "firewall-flushed",
+    "gateway-drops-owner",
     "guardian-killed",
     "host-cut",
     "host-frozen",
@@ -38,10 +40,13 @@ const ALSO_IN_SAMPLE: [&str; 16] = [
     "port-dropped",
     "provider-foreign-move",
     "provider-witness-only",
+    "resolver-silent",
     "sessions-redis-killed",
     "sessions-redis-outage",
     "sessions-site-loss",
+    "standby-no-route",
     "upstream-truncated",
+    "upstreams-unreachable",
 ];
 
 /// A scenario with one session store, as `twinsite demo` runs it.
