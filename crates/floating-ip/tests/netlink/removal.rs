@@ -51,7 +51,7 @@ fn a_removal_keeps_the_rules_of_other_addresses() {
     let hosts = hosts_or_return!("a_removal_keeps_the_rules_of_other_addresses");
     let ip = |n: u8| (format!("ip-{n}").parse::<FloatingIpName>().unwrap(), IpAddr::from([10, 77, 1, n]));
     let install = |n| {
-        hosts.inside("a", move || install_rules(&ip(n).0, ip(n).1, &eth0(), TableSharing::Allowed).unwrap())
+        hosts.inside("a", move || install_rules(&ip(n).0, ip(n).1, &eth0(), TableSharing::Allowed).unwrap());
     };
     let remove = |n, of| assert!(hosts.inside("a", move || remove_rules(&ip(n).0, ip(of).1).unwrap()));
     // 16 and 160 share a table, and one address begins with the other.
@@ -106,7 +106,7 @@ fn an_address_is_served_through_its_own_gateway() {
             gateway: gateway.parse().unwrap(),
         };
         let apply = |wanted: &[ReplyRoute], managed: &[IpAddr]| {
-            let (wanted, managed) = (wanted.to_vec(), BTreeSet::from_iter(managed.iter().copied()));
+            let (wanted, managed) = (wanted.to_vec(), managed.iter().copied().collect::<BTreeSet<_>>());
             hosts.inside("a", move || route_replies(&wanted, &managed).unwrap());
         };
         let wanted = [route.clone()];

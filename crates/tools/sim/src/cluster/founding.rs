@@ -91,6 +91,11 @@ impl FoundingRun {
             FoundingNetwork::FounderIsolated => self.isolate(&[FOUNDER]),
             FoundingNetwork::HistoryIsolated => self.isolate(&early),
         }
+        if network == FoundingNetwork::HistoryIsolated {
+            // A message that is still in flight would bring the first history to a late node.
+            let arrived = Executor::now() + 2 * self.cluster.plan.network_conditions.delay_max;
+            self.cluster.executor.run_until(arrived, |_| ());
+        }
         let empty = [&[FOUNDER], &late[..]].concat();
         self.start(&empty);
         if network == FoundingNetwork::HistoryIsolated {
