@@ -23,7 +23,7 @@ async fn drill(fence: Fence, rest: &str) -> DrillReport {
     let folder = tempfile::tempdir().unwrap();
     let mut fake = FakeCluster::start(fence, folder.path().to_owned(), &block).await;
     let api = fake.clone();
-    run(&scenario(rest), &mut fake, &api, &DrillOptions::default(), &mut |_| ()).await.unwrap()
+    Box::pin(run(&scenario(rest), &mut fake, &api, &DrillOptions::default(), &mut |_| ())).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

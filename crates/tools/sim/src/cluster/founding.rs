@@ -143,7 +143,9 @@ impl FoundingRun {
     }
 
     fn start(&mut self, nodes: &[usize]) {
-        nodes.iter().for_each(|node| self.cluster.start(*node));
+        for node in nodes {
+            self.cluster.start(*node);
+        }
     }
 
     fn isolate(&self, part: &[usize]) {
