@@ -34,7 +34,7 @@ const APPLY_MAX: Duration = Duration::from_secs(2);
 enum Message {
     Input(Input),
     Renew(Renewal, oneshot::Sender<RenewalAnswer>),
-    Operator(OperatorRequest, oneshot::Sender<Result<OperatorAnswer, OperatorRefusal>>),
+    Operator(Box<OperatorRequest>, oneshot::Sender<Result<OperatorAnswer, OperatorRefusal>>),
     View(Box<dyn FnOnce(&Controller) + Send>),
 }
 
@@ -115,7 +115,7 @@ impl ControllerHandle {
         request: OperatorRequest,
     ) -> Result<Result<OperatorAnswer, OperatorRefusal>, ControllerBusy> {
         let (answer, answered) = oneshot::channel();
-        self.messages.send(Message::Operator(request, answer)).await.map_err(|_| ControllerBusy)?;
+        self.messages.send(Message::Operator(Box::new(request), answer)).await.map_err(|_| ControllerBusy)?;
         answered.await.map_err(|_| ControllerBusy)
     }
 

@@ -77,15 +77,14 @@ impl ProbeHistory {
     }
 
     fn record(&mut self, outcome: ProbeOutcome) -> PathQuality {
+        let is_first_contact = !self.has_connected;
         self.has_connected |= outcome != ProbeOutcome::Unconnected;
         if self.recent.len() == WINDOW {
             self.recent.pop_front();
         }
         self.recent.push_back(outcome);
         let quality = self.judge();
-        let was_silent =
-            !self.recent.iter().rev().skip(1).any(|outcome| *outcome != ProbeOutcome::Unconnected);
-        if quality == PathQuality::Good && (self.quality.is_bad() || was_silent) {
+        if quality == PathQuality::Good && (self.quality.is_bad() || is_first_contact) {
             self.recent.clear();
         }
         self.quality = quality;

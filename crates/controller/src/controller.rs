@@ -343,7 +343,7 @@ impl Controller {
                 EvaluationScope::Everything
             }
             Input::Operator { call, request } => {
-                self.operator(now, wall, state, call, request, effects);
+                self.operator(now, wall, state, call, *request, effects);
                 EvaluationScope::Nothing
             }
         }

@@ -76,7 +76,7 @@ pub enum Input {
         /// ID for the response.
         call: CallId,
         /// The request.
-        request: OperatorRequest,
+        request: Box<OperatorRequest>,
     },
     /// Time has passed: [`crate::Controller::next_wake`] is due.
     Tick,

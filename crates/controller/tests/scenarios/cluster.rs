@@ -399,7 +399,7 @@ impl Cluster {
             preconditions: Vec::new(),
             action,
         };
-        self.send(Input::Operator { call, request });
+        self.send(Input::Operator { call, request: Box::new(request) });
         self.answers.remove(&call).unwrap()
     }
 

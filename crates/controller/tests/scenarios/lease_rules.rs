@@ -86,7 +86,7 @@ fn failover() -> Input {
         preconditions: Vec::new(),
         action,
     };
-    Input::Operator { call: CallId(0), request }
+    Input::Operator { call: CallId(0), request: Box::new(request) }
 }
 
 fn grant_waits_for_a_quorum_round() -> bool {

@@ -95,8 +95,8 @@ fn a_primary_that_the_owner_does_not_reach_is_replaced() {
 
 #[test]
 fn failed_probes_alone_raise_an_alarm_and_change_no_primary() {
-    let cases: [(&[(NodeId, NodeId)], bool, &str); 3] = [
-        (&[(GRA_1, SBG_1), (GRA_1, GRA_1)], true, "gra-1 does not reach it"),
+    let cases = [
+        (&[(GRA_1, SBG_1), (GRA_1, GRA_1)][..], true, "gra-1 does not reach it"),
         (&[(SBG_2, SBG_1)], true, "sbg-2 does not reach it"),
         (&[(GRA_1, SBG_1)], false, "gra-1 does not reach it"),
     ];
