@@ -85,7 +85,8 @@ fn a_missing_standby_is_explained() {
     cluster.run(Duration::from_secs(1));
     let Forecast::Impossible { rules, why } = cluster.explain().failover else { panic!("possible") };
     assert_eq!(rules, []);
-    assert_eq!(why, ["gra-2 is not heard", "sbg-1 is not heard", "sbg-2 is not heard"]);
+    assert_eq!(why[0], "without the owner, 1 of 5 voters would be left, which is no quorum");
+    assert_eq!(why[1..], ["gra-2 is not heard", "sbg-1 is not heard", "sbg-2 is not heard"]);
 }
 
 #[test]

@@ -89,7 +89,14 @@ fn an_unhealthy_site_is_left_only_for_a_better_one() {
     cluster.fail_upstreams("gra");
     cluster.run(Duration::from_secs(2));
     assert_eq!((cluster.moves_wanted(), cluster.owner_node()), (1, Some(GRA_1)), "nowhere is better");
-    assert_eq!(cluster.explain().quiet, [NoMoveReason::NoSiteBetter]);
+    let quiet = cluster.explain().quiet;
+    assert!(
+        matches!(
+            quiet[..],
+            [NoMoveReason::NoSiteBetter, NoMoveReason::OwnerBroken { has_better: false, .. }]
+        ),
+        "{quiet:?}"
+    );
     cluster.sick.remove("sbg-meet-2");
     cluster.run_until("the better site", |cluster| cluster.owner_node() == Some(SBG_1));
     assert_eq!(cluster.running().unwrap().reason, Reason::SiteUnhealthy);

@@ -132,7 +132,11 @@ impl SeededBug {
     const fn is_about_provider_calls(self) -> bool {
         matches!(
             self,
-            Self::Rule(DisabledRule::ProviderCallWithoutRecheck | DisabledRule::ProviderCallWithoutEnd)
+            Self::Rule(
+                DisabledRule::ProviderCallNotAwaited
+                    | DisabledRule::ProviderCallWithoutRecheck
+                    | DisabledRule::ProviderCallWithoutEnd
+            )
         )
     }
 

@@ -354,6 +354,13 @@ impl Plan {
                     NetworkConditions { delay_min: 8 * MS, delay_max: 11 * MS, lost: 0, doubled: 0 };
                 plan
             }
+            // A call must still be under way when its node falls silent.
+            SeededBug::Rule(DisabledRule::ProviderCallNotAwaited) => {
+                Arc::make_mut(&mut plan.spec).timing.provider_call =
+                    Some(HumanDuration(Duration::from_secs(3)));
+                (plan.behaviour.lost, plan.behaviour.connect_max) = (50, Duration::from_millis(20));
+                plan
+            }
             SeededBug::Rule(DisabledRule::UnhealthySiteNeverOwns) => {
                 plan.misfortunes = vec![ClusterFault::Upstreams, ClusterFault::SiteIsolation];
                 plan.without_random_failures()
