@@ -328,7 +328,10 @@ async fn a_missing_redis_password_is_named_and_its_file_needs_no_setting() {
     }
     let remedy = "put its password into credentials/redis.password";
     for command in [&["redis", "show"][..], &["status"]] {
-        wait_until("the cause is shown", SOON, || lab.ask(command).out.matches(remedy).count() == 2);
+        let names_cause = |line: &&str| line.contains("UNUSABLE") && line.contains(remedy);
+        wait_until("the cause is shown", SOON, || {
+            lab.ask(command).out.lines().filter(names_cause).count() == 2
+        });
     }
     let config = lab.cluster.directory().join("gra-1/node.toml");
     let check = || run(&["check", "--config", config.to_str().unwrap()]);
