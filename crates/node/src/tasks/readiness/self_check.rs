@@ -6,7 +6,7 @@ mod disk;
 mod links;
 
 use crate::tasks::shared::NodeShared;
-use clock::ClockVerdict;
+use clock::{ClockVerdict, StepDetector};
 use disk::DiskCheck;
 use std::path::Path;
 use std::time::Duration;
@@ -28,12 +28,13 @@ pub(super) async fn run(shared: &NodeShared, config: &NodeConfig) {
 async fn check_host(shared: &NodeShared, data: &Path) {
     let disk_check = DiskCheck::start(data);
     let [mut disk, mut clock, mut descriptors] = <[FaultFilter; 3]>::default();
+    let mut steps = StepDetector::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
         shared.faults.set(FaultKind::Disk, disk.update(disk_check.problem()));
         let problem = descriptors::problem();
         shared.faults.set(FaultKind::Descriptors, descriptors.update(problem));
-        let verdict = clock::check(shared);
+        let verdict = clock::check(shared, &mut steps);
         if verdict != ClockVerdict::Unknown {
             shared.faults.set(FaultKind::Clock, clock.update(verdict.problem()));
         }

@@ -20,7 +20,7 @@ pub(super) enum ClockVerdict {
     Behind(WallTime),
     /// A majority has not passed this earlier time.
     Ahead(WallTime),
-    /// The result depends on voters that do not respond. The last result stays valid.
+    /// The result depends on times that are missing or outdated. The last result stays valid.
     Unknown,
 }
 
@@ -38,9 +38,23 @@ impl ClockVerdict {
     }
 }
 
+/// Notices a step of this host's clock between two checks.
+#[derive(Debug, Default)]
+pub(super) struct StepDetector(Option<WallTime>);
+
+impl StepDetector {
+    fn has_stepped(&mut self, now: WallTime) -> bool {
+        self.0.replace(now).is_some_and(|last| now.since(last).max(last.since(now)) > OFFSET_MAX)
+    }
+}
+
 /// Compares the clocks, and keeps the time for certificates right.
-pub(super) fn check(shared: &NodeShared) -> ClockVerdict {
+pub(super) fn check(shared: &NodeShared, steps: &mut StepDetector) -> ClockVerdict {
     let now = TokioRuntime::wall_now();
+    // The voters' times may be from before the step, and their clocks may have made the same step.
+    if steps.has_stepped(now) {
+        return ClockVerdict::Unknown;
+    }
     let voters: Vec<_> = shared.raft.status().borrow().voters().collect();
     let clock = |voter| if voter == shared.me { Some(now) } else { shared.peers.clock(voter) };
     let verdict = compare(now, &voters.into_iter().map(clock).collect::<Vec<_>>());
@@ -75,6 +89,14 @@ fn compare(now: WallTime, voters: &[Option<WallTime>]) -> ClockVerdict {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_first_check_after_a_step_is_skipped() {
+        let mut steps = StepDetector::default();
+        let seconds = [1_000, 1_001, 5_000, 5_001, 100, 101];
+        let skipped = seconds.map(|second| steps.has_stepped(WallTime(second * 1_000)));
+        assert_eq!(skipped, [false, false, true, false, true, false]);
+    }
 
     fn at(offset_seconds: i64) -> WallTime {
         WallTime(1_800_000_000_000_u64.saturating_add_signed(1_000 * offset_seconds))
