@@ -357,8 +357,9 @@ impl Plan {
             // A call must still be under way when its node falls silent.
             SeededBug::Rule(DisabledRule::ProviderCallNotAwaited) => {
                 Arc::make_mut(&mut plan.spec).timing.provider_call =
-                    Some(HumanDuration(Duration::from_secs(6)));
-                let way_max = Duration::from_millis(700);
+                    Some(HumanDuration(Duration::from_secs(2)));
+                let way_max = Duration::from_millis(200);
+                plan.every = Duration::from_millis(600);
                 plan.behaviour = ProviderBehaviour { way_max, restless: 6, ..ProviderBehaviour::CALM };
                 plan.misfortunes = vec![ClusterFault::Freeze, ClusterFault::MovedByHand];
                 plan
