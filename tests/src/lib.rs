@@ -41,7 +41,7 @@ pub fn program() -> PathBuf {
     let test = std::env::current_exe().unwrap_or_default();
     let folder = test.parent().and_then(Path::parent).unwrap_or(Path::new("."));
     let program = folder.join("twinsite");
-    assert!(program.exists(), "{}: build it first: cargo build [--release]", program.display());
+    assert!(program.exists(), "{}: build it first: cargo build --profile quick", program.display());
     program
 }
 

@@ -101,7 +101,16 @@ impl Drop for Demo {
 #[test]
 fn the_commands_of_the_readme_work_as_typed() {
     let lines = twinsite_tests::shell_lines(include_str!("../../README.md"));
-    let mut commands = lines.filter_map(|line| line.strip_prefix("cargo run --release -- "));
+    let aliases: toml::Table = include_str!("../../.cargo/config.toml").parse().unwrap();
+    // Expands the aliases that run the program.
+    let arguments = |line: &str| {
+        let line = line.strip_prefix("cargo ")?;
+        let (alias, rest) = line.split_once(' ').unwrap_or((line, ""));
+        let expanded = format!("{} {rest}", aliases["alias"][alias].as_str().unwrap());
+        Some(expanded.split_once("--profile quick -- ")?.1.trim().to_owned())
+    };
+    let commands: Vec<_> = lines.filter_map(arguments).collect();
+    let mut commands = commands.iter().map(String::as_str);
     let demo = Demo::with(&commands.next().unwrap().split(' ').collect::<Vec<_>>(), "info");
     let run_line = |line: &str, temporary: &Path| {
         let mut command = Command::new(program());

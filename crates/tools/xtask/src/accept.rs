@@ -275,7 +275,7 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
             item: "3,000,000 inputs for every decoder".to_owned(),
             command: {
                 let mut command =
-                    cargo(&["test", "--release", "--workspace", "--lib", "--bins", "--", "fuzz_"]);
+                    cargo(&["test", "--profile=quick", "--workspace", "--lib", "--bins", "--", "fuzz_"]);
                 command.env("PROPTEST_CASES", "3000000");
                 command
             },
@@ -298,9 +298,7 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
 
 /// Builds in a separate directory, because `cargo xtask test` leaves unoptimised unit tests in the usual one.
 fn optimised(mut job: Job) -> Job {
-    job.command
-        .env("CARGO_TARGET_DIR", target().join("optimised"))
-        .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "2");
+    job.command.env("CARGO_TARGET_DIR", target().join("optimised")).env("CARGO_PROFILE_QUICK_OPT_LEVEL", "2");
     job
 }
 
@@ -361,12 +359,19 @@ fn numbers(mut measured: serde_json::Value) -> serde_json::Value {
 /// because a single package would be rebuilt with only its own features.
 fn tests(item: &str, targets: &[&str], filter: &str, (variable, count): (&str, &str)) -> Job {
     let mut command = if found("cargo-nextest") {
-        let mut command =
-            cargo(&["nextest", "run", "--release", "--profile", "accept", "--workspace", "--no-tests=fail"]);
+        let mut command = cargo(&[
+            "nextest",
+            "run",
+            "--cargo-profile=quick",
+            "--profile",
+            "accept",
+            "--workspace",
+            "--no-tests=fail",
+        ]);
         command.args(targets).arg(filter);
         command
     } else {
-        let mut command = cargo(&["test", "--release", "--workspace"]);
+        let mut command = cargo(&["test", "--profile=quick", "--workspace"]);
         // One cluster at a time, as .config/nextest.toml has it.
         command.args(targets).args([filter, "--", "--test-threads=1"]);
         command

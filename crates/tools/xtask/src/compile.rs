@@ -48,7 +48,7 @@ impl Build {
     }
 
     fn run() -> Result<Self, TaskError> {
-        let mut command = cargo_for_tests(&["build", "--workspace", "--release", "--bins", "--tests"]);
+        let mut command = cargo_for_tests(&["build", "--workspace", "--profile=quick", "--bins", "--tests"]);
         command.args(["--keep-going", "--message-format=json"]).stderr(Stdio::inherit());
         let program = describe(&command);
         let output =

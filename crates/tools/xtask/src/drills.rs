@@ -140,7 +140,7 @@ pub fn operator_drills() -> Result<Vec<OperatorDrill>, TaskError> {
 impl OperatorDrill {
     /// Builds `twinsite drill run NAME`, with its reports in the target folder.
     pub fn command(&self, runs: u32) -> Command {
-        let mut command = Command::new(target().join("release/twinsite"));
+        let mut command = Command::new(target().join("quick/twinsite"));
         command.args(["drill", "run", &self.name, "--runs", &runs.to_string()]);
         if !self.own_timings {
             command.args(["--profile", "lan"]);
@@ -189,7 +189,7 @@ impl fmt::Display for Drill {
 impl Drill {
     /// `twinsite demo --scenario NAME`, with this timing profile unless the scenario has its own.
     pub fn command(&self, runs: u32, profile: &str) -> Command {
-        let mut command = Command::new(target().join("release/twinsite"));
+        let mut command = Command::new(target().join("quick/twinsite"));
         command.args(["demo", "--scenario", &self.name, "--runs", &runs.to_string()]);
         if !self.own_timings {
             command.args(["--profile", profile]);

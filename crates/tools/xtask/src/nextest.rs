@@ -62,10 +62,10 @@ pub struct Nextest {
 impl Nextest {
     /// Lists the test executables.
     pub fn new(left_out: &Path, skipped: &'static [&'static str]) -> Result<Self, TaskError> {
-        let mut list = cargo_for_tests(&["nextest", "list", "--workspace", "--release"]);
+        let mut list = cargo_for_tests(&["nextest", "list", "--workspace", "--cargo-profile=quick"]);
         let binaries = output(list.args(["--list-type=binaries-only", "--message-format=json"]));
         let binaries = binaries.ok_or_else(|| {
-            TaskError::Failed("`cargo nextest list --release --workspace` fails".to_owned())
+            TaskError::Failed("`cargo nextest list --cargo-profile=quick --workspace` fails".to_owned())
         })?;
         write(&target().join(BINARIES), &binaries)?;
         Ok(Self { left_out: left_out.to_owned(), skipped })

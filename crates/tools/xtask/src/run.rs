@@ -132,10 +132,10 @@ pub fn output(command: &mut Command) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// Builds the whole workspace with the release profile. A single package would select other features of its
+/// Builds the whole workspace with the profile `quick`. A single package would select other features of its
 /// dependencies and rebuild them.
 pub fn build() -> Command {
-    cargo(&["build", "--workspace", "--release"])
+    cargo(&["build", "--workspace", "--profile=quick"])
 }
 
 /// Gives property and fuzz tests the same inputs in every run, so that a change fails only by its own fault.

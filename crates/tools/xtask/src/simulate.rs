@@ -32,7 +32,7 @@ pub fn unused_seed() -> u64 {
 
 /// Builds the command for a range of seeds. The range is in its arguments, so that the printed command repeats the run.
 pub fn sweep(seeds: u64, first: u64) -> Command {
-    let mut command = Command::new(target().join("release/twinsite"));
+    let mut command = Command::new(target().join("quick/twinsite"));
     command.args(["sim", "--seeds", &seeds.to_string(), "--first", &first.to_string()]);
     command
 }
@@ -42,7 +42,7 @@ pub fn run(arguments: &SimulateArguments) -> Result<(), TaskError> {
     run_program(&mut build())?;
     let mut command = match arguments.seed {
         Some(seed) => {
-            let mut command = Command::new(target().join("release/twinsite"));
+            let mut command = Command::new(target().join("quick/twinsite"));
             command.args(["sim", "--seed", &seed.to_string()]).args(arguments.trace.then_some("--trace"));
             command
         }

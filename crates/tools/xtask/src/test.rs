@@ -112,7 +112,7 @@ fn side_by_side<A, B: Send>(
 }
 
 fn build_program(checks: &mut Checks) -> Option<Duration> {
-    checks.check("build of the program", || run(&mut cargo(&["build", "--release"])))
+    checks.check("build of the program", || run(&mut cargo(&["build", "--profile=quick"])))
 }
 
 /// Returns whether everything was built.
@@ -229,8 +229,8 @@ fn run_drill(drill: &Drill) -> Result<PassKind, TaskError> {
 
 fn tests_without_nextest(checks: &mut Checks, left_out: &Path, skipped: &[&str]) {
     // Run cluster tests one at a time. `.config/nextest.toml` sets that for nextest, but `cargo test` needs a flag.
-    let mut units = cargo_for_tests(&["test", "--workspace", "--release", "--no-fail-fast"]);
-    let mut clusters = cargo_for_tests(&["test", "--release", "--no-fail-fast"]);
+    let mut units = cargo_for_tests(&["test", "--workspace", "--profile=quick", "--no-fail-fast"]);
+    let mut clusters = cargo_for_tests(&["test", "--profile=quick", "--no-fail-fast"]);
     for package in WITH_CLUSTERS {
         units.args(["--exclude", package]);
         clusters.args(["--package", package]);
