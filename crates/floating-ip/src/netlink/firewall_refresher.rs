@@ -50,9 +50,9 @@ enum WorkerCommand {
     Prepare(Lease, ResultSender),
     /// Unblocks the address for the duration of this lease.
     Light(Lease, ResultSender),
-    /// Blocks the address.
+    /// Blocks the address, and takes it off the interface.
     Darken(ResultSender),
-    /// Blocks and removes the address.
+    /// Does the same, and verifies that no interface has the address.
     Remove(ResultSender),
     /// Refreshes the window, because the group has returned the address.
     Refresh,
@@ -376,7 +376,8 @@ impl Worker {
             refresh_group::join(Member { firewall: self.firewall.clone(), window, on_return }).ok();
     }
 
-    /// Blocks the address with the rules. Removes the address instead if that fails or the rules are incomplete.
+    /// Blocks the address with the rules, and takes it off the interface. Nothing watches the rules from now on, so a
+    /// flush would let an address on the interface answer again.
     fn block(&mut self) -> io::Result<()> {
         if self.is_removed {
             return Ok(());
@@ -394,15 +395,12 @@ impl Worker {
         if held.is_some() {
             stale_sockets::discard_lists();
         }
+        locked(&self.presence).unguard()?;
         match darkened {
             Ok(true) => Ok(()),
-            Ok(false) => {
-                locked(&self.presence).unguard()?;
-                // Otherwise sockets closed now would send packets: an IPv6 socket does so even without its address.
-                self.firewall.rebuild()
-            }
+            // Otherwise sockets closed now would send packets: an IPv6 socket does so even without its address.
+            Ok(false) => self.firewall.rebuild(),
             Err(error) => {
-                locked(&self.presence).unguard()?;
                 tracing::warn!(ip = %self.place.address, %error, "blocking failed; the address was removed instead");
                 Ok(())
             }

@@ -13,8 +13,8 @@ use twinsite_floating_ip::TableSharing::{Allowed, Forbidden};
 use twinsite_floating_ip::{AddressProvider, ConnectionAcceptor, Netlink, boot_now, install_rules};
 use twinsite_model::{FloatingIpName, Token};
 
-/// Long enough for a whole test.
-const LEASE: Duration = Duration::from_mins(2);
+/// Long enough for a whole test, also on a busy machine.
+const LEASE: Duration = Duration::from_hours(1);
 
 /// Responds with the host's name, and keeps the connections that stay silent.
 #[derive(Default)]
@@ -114,6 +114,25 @@ fn one_address_of_many_ends_alone_and_all_survive_a_flush() {
         }
         assert_eq!(hosts.served(address(7)), None, "{damage}");
     }
+}
+
+/// Nothing restores the rules of an address without a lease, so only its absence keeps the host silent.
+#[test]
+fn an_ended_address_leaves_its_interface_before_the_release() {
+    let hosts = hosts_or_return!("an_ended_address_leaves_its_interface_before_the_release");
+    let owner = Owner::new(&hosts, 1);
+    owner.hold(0, 1);
+    assert_eq!(hosts.served_within(address(0), SOON), Some("a".to_owned()));
+    owner.addresses[0].end(Token::new(1, 1));
+    // The kernel would remove it only after ten seconds.
+    let deadline = Instant::now() + SOON;
+    while hosts.at("a", "ip address show dev eth0").contains(&address(0).to_string()) {
+        assert!(Instant::now() < deadline, "the ended address is still on its interface");
+    }
+    hosts.at("a", "nft flush ruleset");
+    assert_eq!(hosts.served(address(0)), None);
+    owner.hold(0, 2);
+    assert_eq!(hosts.served_within(address(0), SOON), Some("a".to_owned()));
 }
 
 #[test]
