@@ -305,16 +305,27 @@ pub(super) fn duration(text: &str) -> Result<HumanDuration, String> {
 #[command(after_help = "Examples:
   twinsite sim
   twinsite sim --seeds 20000
+  twinsite sim --for 10m
   twinsite sim --seed 4711 --trace
   twinsite sim --seed 4711 --shrink
 
 The real consensus, controller and agents run on simulated clocks, network, disks and kernels. Each seed is
 a deterministic run: 20 seconds of faults, then 10 seconds in which the cluster must recover. The exit code
-is 1 if a rule was broken.")]
+is 1 if a rule was broken, or if a seed did not end.")]
 pub struct SimArguments {
-    /// Number of seeds to run
-    #[arg(long, default_value_t = 1_000)]
+    /// Number of seeds to run; unlimited by default with --for
+    #[arg(
+        long,
+        default_value_t = 1_000,
+        default_value_if("budget", clap::builder::ArgPredicate::IsPresent, "18446744073709551615")
+    )]
     pub seeds: u64,
+    /// Start no further seed after this time, such as 10m
+    #[arg(long = "for", value_name = "DURATION", value_parser = duration, conflicts_with = "seed")]
+    pub budget: Option<HumanDuration>,
+    /// Stop and name the seed if one run takes longer than this
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "2m")]
+    pub seed_timeout: HumanDuration,
     /// First seed to run
     #[arg(long, default_value_t = 1)]
     pub first: u64,

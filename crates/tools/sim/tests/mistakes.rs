@@ -1,17 +1,19 @@
 //! Shows that every rule is needed: the simulation detects the removal of any one from the real controller or lease client.
 //!
-//! `mistakes.json` stores a seed that exposed each seeded bug, and that seed is tried first. If it no longer
-//! works after a change of the simulation, the seeds from 1 on are tried. The printed line gives the seed to
-//! store.
+//! `mistakes.json` stores a seed that exposes each seeded bug. A change of the simulation can make a seed stale. The test
+//! then fails, and `cargo xtask mistakes` runs it with a search that rewrites the file.
 #![cfg(seeded_faults)]
 
 use std::collections::BTreeMap;
+use std::fs;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use twinsite_model::DisabledRule;
 use twinsite_sim::cluster::{Run, SeededBug};
 
 /// Maximum number of seeds within which each bug must be detected.
 const WITHIN_CLUSTERS: u64 = 1_000;
+const SEEDS_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mistakes.json");
 
 /// The lease rules have their own tests in the controller. `TWINSITE_MISTAKE` selects seeded bugs by a part of their name.
 #[test]
@@ -25,17 +27,29 @@ fn every_seeded_bug_is_detected() {
     let mut mistakes = SeededBug::all();
     mistakes.retain(|mistake| !shown.contains(mistake) && format!("{mistake:?}").contains(&filter));
     assert_ne!(mistakes, [], "there is no {filter}");
-    let remembered: BTreeMap<String, u64> = serde_json::from_str(include_str!("mistakes.json")).unwrap();
-    let next = AtomicUsize::new(0);
-    let missed = std::sync::Mutex::new(Vec::new());
+    let searched = if std::env::var_os("TWINSITE_UPDATE_SEEDS").is_some() { WITHIN_CLUSTERS } else { 0 };
+    let mut stored: BTreeMap<String, u64> = serde_json::from_slice(&fs::read(SEEDS_FILE).unwrap()).unwrap();
+    stored.retain(|name, _| SeededBug::all().iter().any(|mistake| format!("{mistake:?}") == *name));
+    let (stored, missed, next) = (Mutex::new(stored), Mutex::new(Vec::new()), AtomicUsize::new(0));
     let work = || {
         while let Some(mistake) = mistakes.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let known = remembered.get(&format!("{mistake:?}")).copied();
+            let name = format!("{mistake:?}");
+            let known = stored.lock().unwrap().get(&name).copied();
             let violated = |seed| Some((seed, Run::of(seed).with(*mistake).execute().violation?.rule));
-            let found = known.into_iter().chain(1..=WITHIN_CLUSTERS).find_map(violated);
-            println!("{mistake:?}: {found:?}");
-            if found.is_none() {
+            let others = (1..=searched).inspect(|seed| {
+                if seed % 25 == 1 {
+                    println!("{name}: searching from seed {seed}");
+                }
+            });
+            let Some((seed, rule)) = known.into_iter().chain(others).find_map(violated) else {
                 missed.lock().unwrap().push(*mistake);
+                continue;
+            };
+            println!("{name}: seed {seed} breaks {rule:?}");
+            // Each new seed is written at once, so that an interrupted search keeps it.
+            let mut stored = stored.lock().unwrap();
+            if stored.insert(name, seed) != Some(seed) {
+                fs::write(SEEDS_FILE, serde_json::to_string_pretty(&*stored).unwrap() + "\n").unwrap();
             }
         }
     };
@@ -49,5 +63,10 @@ fn every_seeded_bug_is_detected() {
     });
     std::panic::set_hook(loud);
     let missed = missed.into_inner().unwrap();
-    assert!(missed.is_empty(), "not noticed within {WITHIN_CLUSTERS} seeds: {missed:?}");
+    let problem = if searched == 0 {
+        "the stored seeds are stale; run `cargo xtask mistakes`".to_owned()
+    } else {
+        format!("not detected within {searched} seeds")
+    };
+    assert!(missed.is_empty(), "{missed:?}: {problem}");
 }

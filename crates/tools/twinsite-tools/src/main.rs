@@ -5,6 +5,7 @@
 mod compare;
 mod comparison;
 mod sim;
+mod sweep;
 
 use std::process::ExitCode;
 use twinsite_cli::commands::tree::CliCommand;

@@ -1,12 +1,17 @@
 //! `twinsite sim`: simulates whole clusters under seeded faults.
 
+use crate::sweep::{Sweep, SweepReport};
 use serde_json::json;
 use std::io::IsTerminal;
-use std::time::Instant;
+use std::sync::mpsc::channel;
+use std::time::{Duration, Instant};
 use twinsite_cli::commands::arguments::SimArguments;
 use twinsite_cli::error::{CliError, Exit};
 use twinsite_cli::output;
-use twinsite_sim::cluster::{Run, SweepReport, shrink, sweep};
+use twinsite_sim::cluster::{Run, SeedReport, shrink};
+
+/// Interval between the lines about a sweep's progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 
 /// `twinsite sim`.
 pub fn run(arguments: &SimArguments) -> Result<Exit, CliError> {
@@ -22,12 +27,15 @@ fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
     let only = arguments.only.as_ref().map(|only| only.iter().copied().collect());
     let mut run = Run { seed, only, timeline: arguments.trace, mistake: None };
     if arguments.shrink {
-        let progress = |left| {
-            if std::io::stderr().is_terminal() {
-                anstream::eprint!("\r{left} left ");
-            }
+        let shorten = move |on_progress: &dyn Fn()| {
+            shrink(&run, |left| {
+                on_progress();
+                if std::io::stderr().is_terminal() {
+                    anstream::eprint!("\r{left} left ");
+                }
+            })
         };
-        let Some(short) = shrink(&run, progress) else {
+        let Some(short) = watch(seed, arguments, shorten)? else {
             output::line(&format!("seed {seed}: no rule is broken"))?;
             return Ok(Exit::Done);
         };
@@ -37,7 +45,7 @@ fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
             command(&run)
         ))?;
     }
-    let report = run.execute();
+    let report = watch(seed, arguments, move |_| run.execute())?;
     for line in &report.timeline {
         output::line(line)?;
     }
@@ -55,6 +63,29 @@ fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
     Ok(if broken.is_none() { Exit::Done } else { Exit::Refused })
 }
 
+/// Does the work for one seed on another thread. Fails if that neither ends nor calls its argument within the timeout.
+fn watch<T: Send + 'static>(
+    seed: u64,
+    arguments: &SimArguments,
+    work: impl FnOnce(&dyn Fn()) -> T + Send + 'static,
+) -> Result<T, CliError> {
+    let (sender, results) = channel();
+    std::thread::spawn(move || sender.send(Some(work(&|| drop(sender.send(None))))).ok());
+    loop {
+        let result = results.recv_timeout(arguments.seed_timeout.0);
+        if let Some(result) = result.map_err(|_| CliError::Refused(unfinished(seed, arguments)))? {
+            return Ok(result);
+        }
+    }
+}
+
+fn unfinished(seed: u64, arguments: &SimArguments) -> String {
+    format!(
+        "seed {seed}: DID NOT END within {}; on a busy machine, raise --seed-timeout",
+        arguments.seed_timeout
+    )
+}
+
 fn command(run: &Run) -> String {
     let only = run.only.iter().flatten().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let only = if run.only.is_some() { format!(" --only {only}") } else { String::new() };
@@ -64,25 +95,37 @@ fn command(run: &Run) -> String {
 fn many(arguments: &SimArguments) -> Result<Exit, CliError> {
     let began = Instant::now();
     let cores = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let every = (arguments.seeds / 20).max(1);
-    let progress = |over: u64| {
-        if over.is_multiple_of(every) {
-            let rate = over as f64 / began.elapsed().as_secs_f64().max(1e-9);
-            anstream::eprintln!("{over} of {} seeds, {rate:.1} seeds/s", arguments.seeds);
+    let sweep = Sweep {
+        seeds: arguments.first..arguments.first.saturating_add(arguments.seeds),
+        threads: arguments.threads.unwrap_or_else(cores),
+        budget: arguments.budget.map_or(Duration::MAX, |budget| budget.0),
+        seed_timeout: arguments.seed_timeout.0,
+    };
+    let (mut ended, mut printed) = (0_u64, began);
+    let on_result = |seed, report: Option<&SeedReport>| {
+        match report.map(|report| &report.violation) {
+            None => anstream::eprintln!("{}", unfinished(seed, arguments)),
+            Some(Some(violation)) => anstream::eprintln!("seed {seed}: VIOLATION of {violation}"),
+            Some(None) => {}
+        }
+        ended += 1;
+        if printed.elapsed() >= PROGRESS_INTERVAL {
+            printed = Instant::now();
+            let rate = ended as f64 / began.elapsed().as_secs_f64();
+            anstream::eprintln!("{ended} seeds so far, {rate:.1} seeds/s; the last was {seed}");
         }
     };
-    let seeds = arguments.first..arguments.first.saturating_add(arguments.seeds);
-    let found = sweep(seeds, arguments.threads.unwrap_or_else(cores), &progress);
-    let missing = found.missing();
+    let found = sweep.run(|seed| Run::of(seed).execute(), on_result);
     if arguments.json {
-        output::json(&as_json(&found, began.elapsed().as_secs_f64()))?;
+        output::json(&as_json(&found, arguments.first, began.elapsed().as_secs_f64()))?;
     } else {
-        print(&found, began.elapsed().as_secs_f64())?;
+        print(&found, arguments, began.elapsed().as_secs_f64())?;
     }
-    Ok(if found.violations.is_empty() && missing.is_empty() { Exit::Done } else { Exit::Refused })
+    let has_passed = found.violations.is_empty() && found.unfinished.is_empty() && found.missing().is_empty();
+    Ok(if has_passed { Exit::Done } else { Exit::Refused })
 }
 
-fn as_json(found: &SweepReport, seconds: f64) -> serde_json::Value {
+fn as_json(found: &SweepReport, first: u64, seconds: f64) -> serde_json::Value {
     let violations: Vec<_> = found
         .violations
         .iter()
@@ -90,6 +133,8 @@ fn as_json(found: &SweepReport, seconds: f64) -> serde_json::Value {
         .collect();
     json!({
         "seeds": found.seeds,
+        "first": first,
+        "unfinished": found.unfinished,
         "seconds": seconds,
         "trace": format!("{:016x}", found.hash),
         "counts": found.counts,
@@ -98,7 +143,7 @@ fn as_json(found: &SweepReport, seconds: f64) -> serde_json::Value {
     })
 }
 
-fn print(found: &SweepReport, seconds: f64) -> Result<(), CliError> {
+fn print(found: &SweepReport, arguments: &SimArguments, seconds: f64) -> Result<(), CliError> {
     output::line(&format!("{} seeds in {seconds:.1} s, all traces {:016x}", found.seeds, found.hash))?;
     for (what, count) in &found.counts {
         output::line(&format!("{count:>12} {what}"))?;
@@ -110,6 +155,13 @@ fn print(found: &SweepReport, seconds: f64) -> Result<(), CliError> {
     }
     for what in found.missing() {
         output::line(&format!("NEVER came up in {} seeds: {what}", found.seeds))?;
+    }
+    for seed in &found.unfinished {
+        output::line(&unfinished(*seed, arguments))?;
+    }
+    if let Some(further) = found.seeds.checked_sub(1) {
+        let (first, broken) = (arguments.first, found.violations.len());
+        output::line(&format!("ran seeds {first} to {}; {broken} broke a rule", first + further))?;
     }
     Ok(())
 }

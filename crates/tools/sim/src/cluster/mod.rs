@@ -47,14 +47,12 @@ mod rooms_check;
 mod run;
 mod run_seed;
 mod shrink;
-mod sweep;
 mod watch;
 mod year;
 
 pub use edges::{EdgeTimes, simulate_edges};
 pub use run::{Run, SeedReport};
 pub use shrink::shrink;
-pub use sweep::{SweepReport, sweep};
 use twinsite_model::{DisabledRule, DisabledRules};
 pub use year::{YearEvent, YearSample, simulate_year};
 

@@ -211,7 +211,13 @@ async fn run_system(
     for cause in &options.causes {
         on_progress(&format!("{now}: {}", cause.as_str()));
         match trial::perform(*cause, system_under_test.as_mut(), lab).await {
-            Ok(trial) => trials.entry((system, *cause)).or_default().push(trial),
+            Ok(trial) => {
+                on_progress(&format!(
+                    "  gap {} ms, at the repair {} ms, two hosts {} ms, {} failed requests",
+                    trial.gap_ms, trial.return_gap_ms, trial.two_hosts_ms, trial.failed_requests
+                ));
+                trials.entry((system, *cause)).or_default().push(trial);
+            }
             Err(error) => {
                 outcome = Err(error);
                 break;
