@@ -1,11 +1,14 @@
 //! The benchmark cases that every proxy runs.
 
 use crate::accounting::{cpu_time, memory};
+use crate::deadline::MARGIN;
 use crate::error::BenchError;
 use crate::load::{ClientProtocol, LoadResult, Requests, as_fast_as_possible, at_a_rate};
 use crate::proxies::{ListenAddresses, OTHER_PROCESSOR, ProxyKind, ProxyProcess};
 use crate::sockets::{EchoResult, KeyExchange};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
+use std::fmt;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -139,6 +142,17 @@ pub(crate) struct ProxyMeasurement {
     pub(crate) memory: Option<u64>,
 }
 
+impl fmt::Display for ProxyMeasurement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.1} us of processor time", self.cpu_us)?;
+        match self.memory {
+            Some(bytes) => write!(f, ", {bytes} bytes for a connection")?,
+            None => write!(f, ", {:.0} a second", self.per_second)?,
+        }
+        self.p99_us.map_or(Ok(()), |p99| write!(f, ", p99 {p99} us"))
+    }
+}
+
 /// Starts a proxy and measures one case.
 pub(crate) fn measure(
     case: Case,
@@ -187,7 +201,7 @@ pub(crate) fn measure(
             let mut arguments = vec![lasts.as_secs().to_string()];
             arguments.extend((key_exchange == KeyExchange::X25519).then(|| "--x25519".to_owned()));
             let mut generator = Generator::start("handshakes", places, &arguments)?;
-            let shaken: EchoResult = generator.line()?;
+            let shaken: EchoResult = generator.line(lasts)?;
             let cpu_us = per(shaken.good);
             check(shaken.lost, shaken.good)?;
             let per_second = shaken.good as f64 / shaken.seconds;
@@ -199,7 +213,7 @@ pub(crate) fn measure(
                 [connections, bytes, lasts.as_secs() as usize].map(|number| number.to_string()).to_vec();
             arguments.extend(tls.then(|| "--tls".to_owned()));
             let mut generator = Generator::start("echo", places, &arguments)?;
-            let echoed: EchoResult = generator.line()?;
+            let echoed: EchoResult = generator.line(lasts)?;
             let cpu_us = per(echoed.good);
             check(echoed.lost, echoed.good)?;
             let per_second = echoed.good as f64 / echoed.seconds;
@@ -211,7 +225,7 @@ pub(crate) fn measure(
             let mut arguments = vec![connections.to_string()];
             arguments.extend(tls.then(|| "--tls".to_owned()));
             let mut generator = Generator::start("idle", places, &arguments)?;
-            let open: usize = generator.line()?;
+            let open: usize = generator.line(lasts)?;
             let cpu_us = per(open as u64);
             // Let the proxy free the memory that only the handshakes needed.
             std::thread::sleep(Duration::from_secs(1));
@@ -249,10 +263,15 @@ impl Generator {
         Ok(Self(command.spawn().map_err(start)?))
     }
 
-    /// Reads one line of JSON from the child.
-    fn line<T: serde::de::DeserializeOwned>(&mut self) -> Result<T, BenchError> {
+    /// Reads one line of JSON from a child that works for this long.
+    fn line<T: serde::de::DeserializeOwned>(&mut self, lasts: Duration) -> Result<T, BenchError> {
         let mut line = String::new();
         if let Some(out) = self.0.stdout.as_mut() {
+            // The child's own deadlines come first, because it can name the cause.
+            let limit = Timespec::try_from(lasts + 4 * MARGIN).ok();
+            if poll(&mut [PollFd::new(out, PollFlags::IN)], limit.as_ref()) == Ok(0) {
+                return Err(BenchError::TimedOut("the result of a load generator".to_owned()));
+            }
             BufReader::new(out).read_line(&mut line).map_err(BenchError::io("generator"))?;
         }
         serde_json::from_str(&line).map_err(|_| {

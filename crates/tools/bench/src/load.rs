@@ -1,5 +1,6 @@
 //! HTTP load generation with `h2load`.
 
+use crate::deadline;
 use crate::error::BenchError;
 use crate::proxies::{ListenAddresses, OTHER_PROCESSOR};
 use std::path::Path;
@@ -90,8 +91,7 @@ fn run(
     command.arg(format!("--duration={}", lasts.as_secs().max(1)));
     command.arg(format!("{scheme}://{at}{}", requests.path));
     let failed = |why: String| BenchError::Load { program: "h2load".to_owned(), why };
-    let output =
-        command.output().map_err(|source| BenchError::Start { program: "h2load".to_owned(), source })?;
+    let output = deadline::output("h2load", &command, lasts + deadline::MARGIN)?;
     let text = String::from_utf8_lossy(&output.stdout);
     if !output.status.success() {
         return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));

@@ -2,6 +2,7 @@
 
 mod accounting;
 mod cases;
+mod deadline;
 mod error;
 mod load;
 mod plot;
@@ -17,11 +18,12 @@ mod upstream;
 mod usage;
 mod year;
 
-use cases::{CASES, Generator, Programs, measure};
+use cases::{CASES, Case, Generator, Programs, measure};
 use clap::{Parser, Subcommand};
 use error::BenchError;
 use proxies::{ListenAddresses, ProxyKind};
 use report::Report;
+use results::ResultFolder;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -30,6 +32,9 @@ use std::time::Duration;
 #[derive(Parser)]
 #[command(about = "Benchmarks of twinsite on this machine")]
 struct Arguments {
+    /// Only print the expected duration, in seconds
+    #[arg(long)]
+    estimate: bool,
     #[command(subcommand)]
     command: Command,
 }
@@ -105,8 +110,58 @@ struct Comparison {
     machine: Option<String>,
 }
 
+impl Command {
+    /// Returns the duration of a benchmark on two cores; `None` for one of its child processes.
+    fn expected_duration(&self) -> Option<Duration> {
+        match self {
+            Self::Proxy(comparison) => {
+                // Starting and stopping a proxy adds a second.
+                let each = Duration::from_secs(comparison.seconds + 1);
+                Some(each * comparison.rounds * comparison.selection().count() as u32)
+            }
+            Self::Redis(comparison) => Some(comparison.expected_duration()),
+            Self::Scale(options) => Some(options.expected_duration()),
+            Self::Soak(options) => Some(options.expected_duration()),
+            Self::Year(_) => Some(year::EXPECTED_DURATION),
+            Self::Upstream { .. } | Self::Echo { .. } | Self::Handshakes { .. } | Self::Idle { .. } => None,
+        }
+    }
+}
+
+impl Comparison {
+    /// Returns the measurements of one round.
+    fn selection(&self) -> impl Iterator<Item = (Case, ProxyKind)> {
+        let cases = CASES.into_iter();
+        cases
+            .filter(|case| self.case.is_empty() || self.case.iter().any(|name| name == case.name))
+            .flat_map(|case| ProxyKind::ALL.map(|peer| (case, peer)))
+            .filter(|(_, peer)| self.proxy.is_empty() || self.proxy.contains(peer))
+    }
+
+    /// Writes the results so far, if a folder is given. Returns them as JSON.
+    fn save(&self, report: &Report) -> Result<String, BenchError> {
+        let json = serde_json::to_string_pretty(report)
+            .map_err(|error| BenchError::io("the report")(error.into()))?;
+        if let (Some(folder), Some(machine)) = (&self.keep, &self.machine) {
+            let command =
+                format!("cargo xtask bench proxy -- --rounds {} --seconds {}", self.rounds, self.seconds);
+            ResultFolder::new(Some(folder), "proxy")
+                .write(&[("json", &json), ("md", &report.summary(&command, machine))])?;
+        }
+        Ok(json)
+    }
+}
+
 fn main() -> ExitCode {
-    let ended = match Arguments::parse().command {
+    let Arguments { estimate, command } = Arguments::parse();
+    if let Some(expected) = command.expected_duration() {
+        if estimate {
+            anstream::println!("{}", expected.as_secs());
+            return ExitCode::SUCCESS;
+        }
+        anstream::eprintln!("expected duration: about {} min", expected.as_secs().div_ceil(60));
+    }
+    let ended = match command {
         Command::Proxy(comparison) => compare(&comparison),
         Command::Redis(comparison) => redis::compare(&comparison),
         Command::Scale(options) => scale::run(&options),
@@ -143,39 +198,22 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     let _upstreams = Generator::start("upstream", &places, &[])?;
     let (mut report, mut failed) = (Report::default(), 0);
     for round in 1..=comparison.rounds {
-        for case in CASES {
-            if !comparison.case.is_empty() && !comparison.case.iter().any(|name| name == case.name) {
-                continue;
-            }
-            for peer in ProxyKind::ALL {
-                if !comparison.proxy.is_empty() && !comparison.proxy.contains(&peer) {
-                    continue;
+        for (case, peer) in comparison.selection() {
+            anstream::eprint!("round {round}/{}: {} {peer}: ", comparison.rounds, case.name);
+            match measure(case, peer, &programs, &places, Duration::from_secs(comparison.seconds)) {
+                Ok(measured) => {
+                    anstream::eprintln!("{measured}");
+                    report.note(case.name, peer, measured);
+                    comparison.save(&report)?;
                 }
-                anstream::eprintln!("round {round}/{}: {} {peer}", comparison.rounds, case.name);
-                let lasts = Duration::from_secs(comparison.seconds);
-                match measure(case, peer, &programs, &places, lasts) {
-                    Ok(measured) => report.note(case.name, peer, measured),
-                    Err(error) => {
-                        anstream::eprintln!("  {error}");
-                        failed += 1;
-                    }
+                Err(error) => {
+                    anstream::eprintln!("{error}");
+                    failed += 1;
                 }
             }
         }
     }
-    let json =
-        serde_json::to_string_pretty(&report).map_err(|error| BenchError::io("the report")(error.into()))?;
-    if let (Some(folder), Some(machine)) = (&comparison.keep, &comparison.machine) {
-        let command = format!(
-            "cargo xtask bench proxy -- --rounds {} --seconds {}",
-            comparison.rounds, comparison.seconds
-        );
-        std::fs::create_dir_all(folder).map_err(BenchError::io(folder.display().to_string()))?;
-        for (name, text) in [("proxy.json", &json), ("proxy.md", &report.summary(&command, machine))] {
-            let path = folder.join(name);
-            std::fs::write(&path, text).map_err(BenchError::io(path.display().to_string()))?;
-        }
-    }
+    let json = comparison.save(&report)?;
     if comparison.json {
         anstream::println!("{json}");
     } else {

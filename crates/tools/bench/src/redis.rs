@@ -6,8 +6,10 @@
 //! kernel's `SCHED_DEADLINE`). The second models a slower host with one processor per process.
 
 use crate::accounting::{cpu_time, ended_children};
+use crate::deadline;
 use crate::error::BenchError;
 use crate::proxies::end;
+use crate::results::ResultFolder;
 use serde::Serialize;
 use std::array::from_fn;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +38,10 @@ const SOCKET: &str = "redis.sock";
 const CHRT: &str = "chrt";
 /// Timeout for a process to start listening.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Usual duration of a measurement for each of `--requests`, as a mean over all cases.
+const REQUEST_TIME: Duration = Duration::from_micros(15);
+/// Time for one command beyond which a measurement counts as hanging.
+const REQUEST_TIME_MAX: Duration = Duration::from_millis(1);
 
 /// `twinsite-bench redis`.
 #[derive(clap::Args)]
@@ -61,6 +67,12 @@ pub(crate) struct Comparison {
     /// Description of this machine, for the results
     #[arg(long, value_name = "TEXT")]
     machine: Option<String>,
+}
+
+impl Comparison {
+    pub(crate) fn expected_duration(&self) -> Duration {
+        REQUEST_TIME * self.requests * self.rounds * (Case::all().len() * AccessPath::ALL.len()) as u32
+    }
 }
 
 /// An access path to the server.
@@ -162,7 +174,7 @@ fn start(mut command: Command, at: SocketAddr) -> Result<Process, BenchError> {
     let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     let mut process = Process(child.map_err(|source| BenchError::Start { program: name.clone(), source })?);
     let begun = Instant::now();
-    while TcpStream::connect(at).is_err() {
+    while TcpStream::connect_timeout(&at, READY_TIMEOUT).is_err() {
         let why = match process.0.try_wait() {
             Ok(Some(status)) if name == CHRT => {
                 format!("it exited ({status}); only root can reserve a CPU share for a process")
@@ -241,7 +253,7 @@ impl RedisSetup {
 pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     let free = RedisSetup::start(comparison, false)?;
     let with_shares = (!comparison.endpoint_only).then(|| RedisSetup::start(comparison, true)).transpose()?;
-    let mut measured = Results::new();
+    let (mut measured, folder) = (Results::new(), ResultFolder::new(comparison.keep.as_deref(), "redis"));
     for round in 1..=comparison.rounds {
         for case in Case::all() {
             let ways = if case.question == RedisMetric::Shares { with_shares.as_ref() } else { Some(&free) };
@@ -252,12 +264,14 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
                 }
                 let Case { question, command, depth } = case;
                 let rounds = comparison.rounds;
-                anstream::eprintln!(
-                    "round {round}/{rounds}: {question:?}, {command} at depth {depth}, {way:?}"
+                anstream::eprint!(
+                    "round {round}/{rounds}: {question:?}, {command} at depth {depth}, {way:?}: "
                 );
                 let on_processor = || ways.cpu_time(way);
                 let result = measure(case, at, comparison.requests, on_processor)?;
+                anstream::eprintln!("{:.0} a second, p99 {} ms", result.per_second, result.p99_ms);
                 measured.entry((case, way)).or_default().push(result);
+                folder.write(&[("json", &to_json(&measured))])?;
             }
         }
     }
@@ -265,25 +279,23 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
         return Ok(());
     }
     let tables = tables(&measured);
-    let all: Vec<_> = measured
-        .iter()
-        .map(|((case, way), rounds)| serde_json::json!({ "case": case, "way": way, "rounds": rounds }))
-        .collect();
-    let json = format!("{:#}", serde_json::Value::from(all));
-    if let (Some(folder), Some(machine)) = (&comparison.keep, &comparison.machine) {
+    if let Some(machine) = &comparison.machine {
         let (rounds, requests) = (comparison.rounds, comparison.requests);
         let command = format!("cargo xtask bench redis -- --rounds {rounds} --requests {requests}");
         let text = format!(
             "# Redis through the endpoint\n\nMedians of {rounds} rounds on {machine}: `{command}`. Values of {SESSION_BYTES} bytes. Each comparison uses results of the same round.\n\n{tables}"
         );
-        fs::create_dir_all(folder).map_err(BenchError::io(folder.display().to_string()))?;
-        for (name, text) in [("redis.json", &json), ("redis.md", &text)] {
-            let path = folder.join(name);
-            fs::write(&path, text).map_err(BenchError::io(path.display().to_string()))?;
-        }
+        folder.write(&[("md", &text)])?;
     }
-    anstream::println!("{}", if comparison.json { json } else { tables });
+    anstream::println!("{}", if comparison.json { to_json(&measured) } else { tables });
     Ok(())
+}
+
+fn to_json(measured: &Results) -> String {
+    let all = measured
+        .iter()
+        .map(|((case, way), rounds)| serde_json::json!({ "case": case, "way": way, "rounds": rounds }));
+    format!("{:#}", all.collect::<serde_json::Value>())
 }
 
 fn behind_haproxy(
@@ -345,10 +357,9 @@ fn measure(
         RedisAddress::Socket(path) => command.arg("-s").arg(path),
     };
     let before = on_processor()?;
-    let output = command
-        .args(["-t", &name.to_lowercase(), "--csv"])
-        .output()
-        .map_err(|source| BenchError::Start { program: "redis-benchmark".to_owned(), source })?;
+    command.args(["-t", &name.to_lowercase(), "--csv"]);
+    let output =
+        deadline::output("redis-benchmark", &command, REQUEST_TIME_MAX * requests + deadline::MARGIN)?;
     let after = on_processor()?;
     let processor_us =
         from_fn(|part| after[part].saturating_sub(before[part]).as_secs_f64() * 1e6 / f64::from(requests));

@@ -27,10 +27,15 @@ impl ResultFolder {
         table: &str,
         charts: &[Vec<Chart>],
     ) -> Result<(), BenchError> {
-        let Some(stem) = &self.0 else { return Ok(()) };
         let json = serde_json::to_string_pretty(figures)
             .map_err(|error| BenchError::io("the report")(error.into()))?;
-        for (extension, text) in [("json", &*json), ("md", table), ("svg", &plot::svg(charts))] {
+        self.write(&[("json", &json), ("md", table), ("svg", &plot::svg(charts))])
+    }
+
+    /// Writes texts, each under its file extension.
+    pub(crate) fn write(&self, files: &[(&str, &str)]) -> Result<(), BenchError> {
+        let Some(stem) = &self.0 else { return Ok(()) };
+        for (extension, text) in files {
             let path = stem.with_extension(extension);
             let written =
                 path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, text));

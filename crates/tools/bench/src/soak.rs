@@ -42,6 +42,13 @@ pub(crate) struct SoakOptions {
     keep: Option<PathBuf>,
 }
 
+impl SoakOptions {
+    /// A move of the warm-up takes about a second.
+    pub(crate) fn expected_duration(&self) -> Duration {
+        Duration::from_mins(self.minutes.into()) + Duration::from_secs(self.warm_up as u64)
+    }
+}
+
 /// Runs the test. Fails if the cluster does not recover from a fault, or if a resource has grown.
 pub(crate) fn run(options: &SoakOptions) -> Result<(), BenchError> {
     with_rig(&options.twinsite, NetworkMode::Lab, &ClusterShape::default(), async |rig| {
@@ -81,7 +88,9 @@ async fn soak(rig: &mut Rig, options: &SoakOptions, requests: &Cell<(u64, u64)>)
         folder.save(&history, &table, &[history.charts("minutes")])?;
         if minute < options.minutes {
             let fault = SoakFault::ALL[minute as usize % SoakFault::ALL.len()];
-            anstream::eprintln!("minute {minute}: {fault:?}");
+            anstream::eprintln!(
+                "minute {minute}: {served} requests served, {failed} failed; next fault: {fault:?}"
+            );
             fault.inject(rig, minute as usize).await?;
             sleep(FAULT_LASTS).await;
             faults::repair(rig).await?;

@@ -1,5 +1,6 @@
 //! WebSocket load generators: echo clients and idle clients.
 
+use crate::deadline::MARGIN;
 use crate::proxies::HOST;
 use crate::upstream::ECHO;
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -41,7 +43,7 @@ pub(crate) enum KeyExchange {
 pub(crate) struct EchoResult {
     /// Number of messages echoed completely.
     pub(crate) good: u64,
-    /// Number of connections that closed early.
+    /// Number of connections that closed early or got no response.
     pub(crate) lost: u64,
     pub(crate) seconds: f64,
     pub(crate) p50_us: u64,
@@ -59,15 +61,13 @@ pub(crate) fn echo(
     let echoed = block_on(async {
         let sockets = open(at, tls, connections).await?;
         let times = Rc::new(RefCell::new(Vec::new()));
-        let (began, mut lost) = (Instant::now(), 0);
+        let began = Instant::now();
         let until = began + lasts;
         let mut all = JoinSet::new();
         for socket in sockets {
             all.spawn_local(ping_pong(socket, Bytes::from(vec![b'm'; bytes]), until, Rc::clone(&times)));
         }
-        while let Some(ended) = all.join_next().await {
-            lost += u64::from(!ended.is_ok_and(|whole| whole));
-        }
+        let lost = count_lost(all, lasts + MARGIN, |is_complete| is_complete).await;
         let seconds = began.elapsed().as_secs_f64();
         let mut times = times.take();
         times.sort_unstable();
@@ -75,6 +75,19 @@ pub(crate) fn echo(
         Ok(EchoResult { good: times.len() as u64, lost, seconds, p50_us: at(50), p99_us: at(99) })
     })?;
     println_json(&echoed)
+}
+
+/// Returns the number of clients that fail, or that do not end within `limit`. One timer serves all of them, so a
+/// message has no additional cost.
+async fn count_lost<T: 'static>(mut clients: JoinSet<T>, limit: Duration, is_good: fn(T) -> bool) -> u64 {
+    let mut lost = clients.len() as u64;
+    let all_ended = async {
+        while let Some(ended) = clients.join_next().await {
+            lost -= u64::from(ended.is_ok_and(is_good));
+        }
+    };
+    timeout(limit, all_ended).await.ok();
+    lost
 }
 
 async fn ping_pong(mut socket: Socket, text: Bytes, until: Instant, times: Rc<RefCell<Vec<u64>>>) -> bool {
@@ -109,7 +122,7 @@ pub(crate) fn handshakes(at: SocketAddr, key_exchange: KeyExchange, lasts: Durat
     let shaken = block_on(async {
         let connector = connector(key_exchange)?;
         let times = Rc::new(RefCell::new(Vec::new()));
-        let (began, mut lost) = (Instant::now(), 0);
+        let began = Instant::now();
         let mut all = JoinSet::new();
         for _ in 0..8 {
             let (connector, times) = (connector.clone(), Rc::clone(&times));
@@ -122,9 +135,7 @@ pub(crate) fn handshakes(at: SocketAddr, key_exchange: KeyExchange, lasts: Durat
                 io::Result::Ok(())
             });
         }
-        while let Some(ended) = all.join_next().await {
-            lost += u64::from(!ended.is_ok_and(|ended| ended.is_ok()));
-        }
+        let lost = count_lost(all, lasts + MARGIN, |ended| ended.is_ok()).await;
         let seconds = began.elapsed().as_secs_f64();
         let mut times = times.take();
         times.sort_unstable();
@@ -186,7 +197,7 @@ async fn open(at: SocketAddr, tls: bool, connections: usize) -> io::Result<Vec<S
                 opened.map(|(socket, _)| socket).map_err(io::Error::other)
             });
         }
-        while let Some(opened) = begun.join_next().await {
+        while let Some(opened) = timeout(MARGIN, begun.join_next()).await? {
             open.push(opened.map_err(io::Error::other)??);
         }
     }
@@ -204,4 +215,18 @@ fn println_json(value: &impl Serialize) -> io::Result<()> {
     serde_json::to_writer(&mut out, value)?;
     out.write_all(b"\n")?;
     out.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_without_a_response_counts_as_lost() {
+        let mut clients = JoinSet::new();
+        clients.spawn(async { true });
+        clients.spawn(async { false });
+        clients.spawn(std::future::pending());
+        assert_eq!(count_lost(clients, Duration::from_millis(50), |is_good| is_good).await, 2);
+    }
 }

@@ -10,6 +10,8 @@ use twinsite_sim::cluster::simulate_year;
 
 /// Simulated time in which the stores fill. Rooms stay for an hour, and the certificates are all issued after four.
 const WARM_UP: Duration = Duration::from_hours(8);
+/// Duration of the run on one core.
+pub(crate) const EXPECTED_DURATION: Duration = Duration::from_mins(20);
 
 /// Options of the simulation.
 #[derive(clap::Args)]
@@ -29,6 +31,12 @@ pub(crate) fn run(options: &YearOptions) -> Result<(), BenchError> {
             disk_mb: sample.disk_bytes as f64 / 1e6,
             handles: sample.tasks as f64,
         };
+        anstream::eprintln!(
+            "hour {:.1}: {:.1} MB of memory, {:.1} MB of disk",
+            usage.at,
+            usage.memory_mb,
+            usage.disk_mb
+        );
         history.add("three nodes", usage);
         last = Some(sample.clone());
     });

@@ -1,19 +1,23 @@
 //! `cargo xtask accept`: runs the long checks with their full counts, which takes an hour or more. Each part
 //! keeps its report under `target/reports`. An interrupted part resumes, as long as the revision is the same.
 
-use crate::drills;
+use crate::child::capture;
+use crate::drills::{self, RUN_TIME};
 use crate::evaluation::CODE_DISTURBED;
 use crate::prerequisites::{for_clusters, lab};
 use crate::results::{self, reports};
-use crate::run::{TaskError, build, cargo, found, output, root, run, settle_disk, target};
-use crate::simulate::{sweep, unused_seed};
+use crate::run::{
+    TaskError, about, build, cargo, describe, found, output, root, run, run_within, settle_disk, target,
+    time_limit,
+};
+use crate::simulate::{timed_sweep, unused_seed};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
-use std::time::Instant;
+use std::process::{Command, ExitStatus};
+use std::time::{Duration, Instant};
 use twinsite_machine::CpuIdleInhibitor;
 
 /// Arguments of `cargo xtask accept`.
@@ -65,8 +69,10 @@ const LOSSY: &str = "light-loss-everywhere";
 /// Selects the end-to-end tests.
 const E2E: &[&str] = &["--test", "e2e"];
 
-/// Maximum number of retries of a drill after the machine stalled.
-const DISTURBED_MAX: u32 = 10;
+/// Time that the part `simulation` gives to new seeds.
+const SIMULATION_TIME: Duration = Duration::from_hours(1);
+/// Expected duration of the separate build for the parts `fuzz` and `flips`.
+const OPTIMISED_BUILD_TIME: Duration = Duration::from_mins(45);
 
 /// The report of one part.
 #[derive(Default, Serialize, Deserialize)]
@@ -108,8 +114,17 @@ impl Item {
 struct Job {
     item: String,
     command: Command,
-    /// Whether standard output is a JSON report to be kept.
-    json: bool,
+    kind: JobKind,
+    /// Its duration on two cores, from which its deadline follows.
+    expected: Duration,
+}
+
+#[derive(PartialEq, Eq)]
+enum JobKind {
+    /// A drill, whose standard output is a JSON report to be kept.
+    Drill,
+    Tests,
+    Simulation,
 }
 
 /// Runs the parts.
@@ -140,24 +155,35 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         None => parts.to_vec(),
     };
     for_clusters();
+    let mut planned = Vec::new();
+    for part in wanted {
+        let (report, mut jobs) = (Report::open(part, arguments.again), jobs(part, arguments.freezes)?);
+        let all = jobs.len();
+        jobs.retain(|job| !report.items.get(&job.item).is_some_and(Item::is_done));
+        let expected = jobs.iter().map(|job| job.expected).sum();
+        anstream::println!("{part}: {} of {all} items are left, {}", jobs.len(), about(expected));
+        planned.push((part, report, jobs));
+    }
+    let expected = planned.iter().flat_map(|(_, _, jobs)| jobs).map(|job| job.expected).sum();
+    anstream::println!("expected duration after the build: {}", about(expected));
     run(&mut build())?;
+    if planned.iter().flat_map(|(_, _, jobs)| jobs).any(|job| job.kind == JobKind::Tests) {
+        // The deadline of an item does not include a build.
+        run(build().args(["--test", "e2e", "--test", "netlink"]))?;
+    }
     settle_disk()?;
     let _awake = CpuIdleInhibitor::keep();
     let mut failed = 0;
-    for part in wanted {
-        failed += run_part(part, arguments)?;
+    for (part, report, jobs) in planned {
+        failed += run_part(part, report, jobs)?;
     }
     if failed == 0 { Ok(()) } else { Err(TaskError::Failed(format!("{failed} items failed"))) }
 }
 
-fn run_part(part: &str, arguments: &AcceptArguments) -> Result<usize, TaskError> {
-    let mut report = Report::open(part, arguments.again);
-    for mut job in jobs(part, arguments.freezes)? {
-        if report.items.get(&job.item).is_some_and(Item::is_done) {
-            anstream::println!("{part}: {}: passed before", job.item);
-            continue;
-        }
-        anstream::println!("{part}: {}: {} ...", job.item, crate::run::describe(&job.command));
+fn run_part(part: &str, mut report: Report, jobs: Vec<Job>) -> Result<usize, TaskError> {
+    for mut job in jobs {
+        let (command, limit) = (describe(&job.command), time_limit(job.expected));
+        anstream::println!("{part}: {}: {command} ({}) ...", job.item, about(job.expected));
         let began = Instant::now();
         let left_out = target().join("left-out.txt");
         // Remove the previous item's list. A missing file is not an error.
@@ -167,21 +193,21 @@ fn run_part(part: &str, arguments: &AcceptArguments) -> Result<usize, TaskError>
         fs::remove_file(&times).ok();
         job.command.env("TWINSITE_MEASURED", &times);
         let mut disturbed = 0;
-        let (passed, measured) = if job.json {
-            let (printed, before) = undisturbed(&mut job.command)?;
-            disturbed = before;
-            if !printed.status.success() {
-                anstream::println!("{part}: {}: ended with {}", job.item, printed.status);
-                anstream::print!("{}", String::from_utf8_lossy(&printed.stderr));
+        let (ended, measured) = if job.kind == JobKind::Drill {
+            match run_drill(&mut job.command, limit, &mut disturbed) {
+                Ok((status, printed)) => (
+                    status
+                        .success()
+                        .then_some(())
+                        .ok_or(TaskError::Ended { program: command.clone(), status }),
+                    serde_json::from_slice(&printed).ok().map(numbers),
+                ),
+                Err(error) => (Err(error), None),
             }
-            (printed.status.success(), serde_json::from_slice(&printed.stdout).ok().map(numbers))
         } else {
-            let ended = run(&mut job.command);
-            if let Err(error) = &ended {
-                anstream::println!("{part}: {}: {error}", job.item);
-            }
-            (ended.is_ok(), measured_by_tests(&times))
+            (run_within(&mut job.command, limit).map(drop), measured_by_tests(&times))
         };
+        let passed = ended.inspect_err(|error| anstream::println!("{part}: {}: {error}", job.item)).is_ok();
         let seconds = began.elapsed().as_secs_f64();
         let word = if passed { "passed" } else { "FAILED" };
         anstream::println!("{part}: {}: {word} in {seconds:.1} s", job.item);
@@ -190,7 +216,6 @@ fn run_part(part: &str, arguments: &AcceptArguments) -> Result<usize, TaskError>
         for line in &left_out {
             anstream::println!("{part}: {}: left out: {line}", job.item);
         }
-        let command = crate::run::describe(&job.command);
         report.items.insert(job.item, Item { passed, seconds, command, left_out, disturbed, measured });
         report.save(part)?;
     }
@@ -199,20 +224,19 @@ fn run_part(part: &str, arguments: &AcceptArguments) -> Result<usize, TaskError>
     Ok(report.items.values().filter(|item| !item.passed).count())
 }
 
-/// Runs a drill, and restarts it from its first run if the machine stalled, because that result is
-/// inconclusive. Also returns the number of restarts.
-fn undisturbed(command: &mut Command) -> Result<(Output, u32), TaskError> {
-    let mut disturbed = 0;
-    loop {
-        let printed = command
-            .output()
-            .map_err(|source| TaskError::Start { program: crate::run::describe(command), source })?;
-        if printed.status.code() != Some(CODE_DISTURBED) || disturbed == DISTURBED_MAX {
-            return Ok((printed, disturbed));
-        }
-        disturbed += 1;
-        anstream::println!("this machine stalled during the run; retrying");
+/// Runs a drill. Repeats it once if the machine stalled, because that result is inconclusive.
+fn run_drill(
+    command: &mut Command,
+    limit: Duration,
+    disturbed: &mut u32,
+) -> Result<(ExitStatus, Vec<u8>), TaskError> {
+    let (status, printed) = capture(command, limit)?;
+    if status.code() != Some(CODE_DISTURBED) {
+        return Ok((status, printed));
     }
+    *disturbed += 1;
+    anstream::println!("this machine stalled during the drill; repeating it once");
+    capture(command, limit)
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
@@ -233,7 +257,7 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
         "scenarios" => scenarios(DRILL_RUNS, |_| true)?,
         "availability" => {
             let mut jobs = scenarios(CORE_RUNS, |name| AVAILABILITY.contains(&name) || name == LOSSY)?;
-            jobs.push(tests("900 days, 20 times", E2E, "day_900", ("TWINSITE_ROUNDS", "20")));
+            jobs.push(tests("900 days, 20 times", E2E, "day_900", ("TWINSITE_ROUNDS", "20"), 20));
             jobs
         }
         "stress" => vec![tests(
@@ -241,18 +265,19 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
             E2E,
             "busy_host::",
             ("TWINSITE_STRESS_SECONDS", "600"),
+            22,
         )],
         "provider" => {
             let mut all = scenarios(PROVIDER_RUNS, |name| WITH_A_PROVIDER.contains(&name))?;
             all.extend(scenarios(HETZNER_RUNS, |name| name.starts_with("provider-hetzner"))?);
             all
         }
-        "rooms" => vec![tests("rooms, 20", E2E, "rooms::", ("TWINSITE_ROUNDS", "20"))],
+        "rooms" => vec![tests("rooms, 20", E2E, "rooms::", ("TWINSITE_ROUNDS", "20"), 10)],
         "logins" => {
             let rounds = ("TWINSITE_ROUNDS", "50");
             vec![
-                tests("everything that happens to a Redis, 50 times", E2E, "logins::", rounds),
-                tests("writes on every host, 50 times", E2E, "managed_redis::", rounds),
+                tests("everything that happens to a Redis, 50 times", E2E, "logins::", rounds, 15),
+                tests("writes on every host, 50 times", E2E, "managed_redis::", rounds, 15),
             ]
         }
         "meetings" => vec![tests(
@@ -260,16 +285,18 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
             E2E,
             "meetings::",
             ("TWINSITE_ROUNDS", "20"),
+            45,
         )],
         "https" => {
-            vec![tests("renewals with takeovers, 21", E2E, "founding::acme::", ("TWINSITE_ROUNDS", "21"))]
+            vec![tests("renewals with takeovers, 21", E2E, "founding::acme::", ("TWINSITE_ROUNDS", "21"), 20)]
         }
-        "kills" => vec![tests("kills, 200", E2E, "kills::", ("TWINSITE_KILLS", "200"))],
+        "kills" => vec![tests("kills, 200", E2E, "kills::", ("TWINSITE_KILLS", "200"), 3)],
         "overload" => vec![tests(
             "10 times as many clients as there is room for, for 60 s",
             E2E,
             "overload::",
             ("TWINSITE_OVERLOAD_SECONDS", "60"),
+            2,
         )],
         "fuzz" => vec![optimised(Job {
             item: "3,000,000 inputs for every decoder".to_owned(),
@@ -279,19 +306,27 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
                 command.env("PROPTEST_CASES", "3000000");
                 command
             },
-            json: false,
+            kind: JobKind::Tests,
+            expected: Duration::from_mins(5),
         })],
         "freezes" => {
             let count = freezes.to_string();
             let item =
                 format!("{count} frozen holders of an address of each kind, with each layer of the dead-man");
-            vec![tests(&item, &["--test", "netlink"], "frozen", ("TWINSITE_FREEZES", &count))]
+            vec![tests(
+                &item,
+                &["--test", "netlink"],
+                "frozen",
+                ("TWINSITE_FREEZES", &count),
+                freezes.div_ceil(5).into(),
+            )]
         }
-        "flips" => vec![optimised(tests("every byte", &["--lib"], "flip", ("TWINSITE_FLIPS", "all")))],
+        "flips" => vec![optimised(tests("every byte", &["--lib"], "flip", ("TWINSITE_FLIPS", "all"), 15))],
         _ => vec![Job {
-            item: "20,000 new seeds".to_owned(),
-            command: sweep(20_000, unused_seed()),
-            json: false,
+            item: "new seeds for an hour".to_owned(),
+            command: timed_sweep(SIMULATION_TIME, unused_seed()),
+            kind: JobKind::Simulation,
+            expected: SIMULATION_TIME,
         }],
     })
 }
@@ -299,6 +334,7 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
 /// Builds in a separate directory, because `cargo xtask test` leaves unoptimised unit tests in the usual one.
 fn optimised(mut job: Job) -> Job {
     job.command.env("CARGO_TARGET_DIR", target().join("optimised")).env("CARGO_PROFILE_QUICK_OPT_LEVEL", "2");
+    job.expected += OPTIMISED_BUILD_TIME;
     job
 }
 
@@ -319,7 +355,12 @@ fn demo_drills() -> Result<Vec<Job>, TaskError> {
         };
         let mut command = drill.command(runs, "lan");
         command.arg("--json");
-        Job { item: format!("{}, {}", drill.name, drill.store), command, json: true }
+        Job {
+            item: format!("{}, {}", drill.name, drill.store),
+            command,
+            kind: JobKind::Drill,
+            expected: RUN_TIME * runs,
+        }
     });
     Ok(jobs.collect())
 }
@@ -338,7 +379,7 @@ fn scenarios(runs: u32, wanted: impl Fn(&str) -> bool) -> Result<Vec<Job>, TaskE
     let jobs = drills.map(|drill| {
         let mut command = drill.command(runs);
         command.arg("--json");
-        Job { item: drill.name, command, json: true }
+        Job { item: drill.name, command, kind: JobKind::Drill, expected: RUN_TIME * runs }
     });
     Ok(jobs.collect())
 }
@@ -357,7 +398,7 @@ fn numbers(mut measured: serde_json::Value) -> serde_json::Value {
 
 /// Builds a job that runs tests with their full count instead of a sample. It selects the whole workspace,
 /// because a single package would be rebuilt with only its own features.
-fn tests(item: &str, targets: &[&str], filter: &str, (variable, count): (&str, &str)) -> Job {
+fn tests(item: &str, targets: &[&str], filter: &str, (variable, count): (&str, &str), minutes: u64) -> Job {
     let mut command = if found("cargo-nextest") {
         let mut command = cargo(&[
             "nextest",
@@ -377,7 +418,7 @@ fn tests(item: &str, targets: &[&str], filter: &str, (variable, count): (&str, &
         command
     };
     command.env(variable, count);
-    Job { item: item.to_owned(), command, json: false }
+    Job { item: item.to_owned(), command, kind: JobKind::Tests, expected: Duration::from_mins(minutes) }
 }
 
 impl Report {
@@ -430,4 +471,20 @@ pub fn machine() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let kernel = output(Command::new("uname").arg("-sr")).unwrap_or_default();
     format!("{cores} cores, {kernel}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_disturbed_drill_is_repeated_and_only_once() {
+        for (code, runs) in [(0, 1), (1, 1), (CODE_DISTURBED, 2)] {
+            let log = tempfile::NamedTempFile::new().unwrap();
+            let mut drill = Command::new("sh");
+            drill.args(["-c", &format!("echo >> \"$0\"; exit {code}")]).arg(log.path());
+            let (status, _) = run_drill(&mut drill, RUN_TIME, &mut 0).unwrap();
+            assert_eq!((status.code(), fs::read(log.path()).unwrap().len()), (Some(code), runs));
+        }
+    }
 }

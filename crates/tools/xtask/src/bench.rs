@@ -1,17 +1,72 @@
 //! `cargo xtask bench`: measures twinsite. A comparison runs the other programs in the same run on the same machine.
 
 use crate::accept::{machine, revision};
+use crate::child::capture;
 use crate::dist::{build_program, build_tool};
 use crate::prerequisites::{ensure, lab};
 use crate::results::{publish_plots, publish_table, reports};
-use crate::run::{TaskError, describe, make_folder, output, run, settle_disk, write};
-use clap::{Args, Subcommand};
+use crate::run::{
+    TaskError, about, cargo, describe, make_folder, output, run, run_within, settle_disk, target, time_limit,
+    write,
+};
+use clap::{Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+/// Duration of one trial of `bench failover`, with its share of the systems' starts.
+const TRIAL_TIME: Duration = Duration::from_secs(12);
+
+/// Arguments of `cargo xtask bench`.
+#[derive(Args)]
+pub struct BenchArguments {
+    /// The build to measure
+    #[arg(long, value_enum, default_value = "release")]
+    profile: BuildProfile,
+    #[command(subcommand)]
+    benchmark: Benchmark,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum BuildProfile {
+    /// The ordinary optimised build
+    Release,
+    /// The published program, whose complete results replace those in docs/benchmarks
+    Dist,
+}
+
+impl BuildProfile {
+    /// Builds the program and its tools. Returns their folder.
+    fn build(self) -> Result<PathBuf, TaskError> {
+        if self == Self::Release {
+            anstream::eprintln!("building with `release`; a first build takes about 25 min on two cores");
+            run(&mut cargo(&["build", "--release", "--workspace"]))?;
+            return Ok(target().join("release"));
+        }
+        anstream::eprintln!("building with `dist`; with its training, that takes about an hour on two cores");
+        build_tool("twinsite-tools")?;
+        build_tool("twinsite-bench")?;
+        build_program(&[]).map(|_| target().join("dist"))
+    }
+
+    /// Builds the programs, and returns the command for one benchmark of `twinsite-bench`.
+    fn command(self, name: &str, options: &[String]) -> Result<Command, TaskError> {
+        let folder = self.build()?;
+        let mut command = Command::new(folder.join("twinsite-bench"));
+        command.args([name, "--twinsite"]).arg(folder.join("twinsite")).args(options);
+        Ok(command)
+    }
+
+    /// Updates the manual, which has figures only of the published program.
+    fn publish(self, update: impl FnOnce() -> Result<(), TaskError>) -> Result<(), TaskError> {
+        if self == Self::Dist { update() } else { Ok(()) }
+    }
+}
 
 /// The available benchmarks.
 #[derive(Subcommand)]
-pub enum Benchmark {
+enum Benchmark {
     /// Compare failover with keepalived in a lab: how long clients wait, and how long two hosts answer. Needs
     /// root; each run of all systems takes about three minutes
     Failover(Failover),
@@ -46,7 +101,7 @@ pub enum Benchmark {
 
 /// `bench failover`.
 #[derive(Args)]
-pub struct Failover {
+struct Failover {
     /// Number of trials per system and cause
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
@@ -102,37 +157,46 @@ struct Numbers {
 }
 
 /// Runs a benchmark, and saves and prints the results.
-pub fn measure(benchmark: &Benchmark) -> Result<(), TaskError> {
+pub fn measure(arguments: &BenchArguments) -> Result<(), TaskError> {
     make_folder(&reports())?;
-    match benchmark {
-        Benchmark::Failover(arguments) => failover(arguments),
-        Benchmark::Proxy { options } => proxy(options),
-        Benchmark::Redis { options } => redis(options),
-        Benchmark::Scale { options } => clusters("scale", "Clusters of growing size", options),
-        Benchmark::Soak { options } => clusters("soak", "Two hours with a fault each minute", options),
+    let profile = arguments.profile;
+    match &arguments.benchmark {
+        Benchmark::Failover(arguments) => failover(profile, arguments),
+        Benchmark::Proxy { options } => proxy(profile, options),
+        Benchmark::Redis { options } => redis(profile, options),
+        Benchmark::Scale { options } => clusters(profile, "scale", "Clusters of growing size", options),
+        Benchmark::Soak { options } => {
+            clusters(profile, "soak", "Two hours with a fault each minute", options)
+        }
         Benchmark::Year => {
-            run(Command::new(build_tool("twinsite-bench")?).args(["year", "--keep"]).arg(reports()))?;
-            publish_plots("year", "A year's events", &machine())
+            let mut command = Command::new(profile.build()?.join("twinsite-bench"));
+            run_benchmark(command.args(["year", "--keep"]).arg(reports()))?;
+            profile.publish(|| publish_plots("year", "A year's events", &machine()))
         }
     }
 }
 
+/// Runs `twinsite-bench` with a deadline that follows from its own estimate for these options.
+fn run_benchmark(command: &mut Command) -> Result<(), TaskError> {
+    let estimate = output(Command::new(command.get_program()).arg("--estimate").args(command.get_args()));
+    // Without an estimate the options are wrong, and the run prints the reason.
+    let seconds = estimate.and_then(|seconds| seconds.parse().ok()).unwrap_or_default();
+    run_within(command, time_limit(Duration::from_secs(seconds))).map(drop)
+}
+
 /// Runs a benchmark that starts real clusters. Only a run without options goes into the manual.
-fn clusters(name: &str, title: &str, options: &[String]) -> Result<(), TaskError> {
+fn clusters(profile: BuildProfile, name: &str, title: &str, options: &[String]) -> Result<(), TaskError> {
     if !ensure("redis-server", "redis-server") {
         return Err(TaskError::Failed(format!("bench {name} needs redis-server, which is missing")));
     }
     if options.is_empty() {
         lab().map_err(|why| TaskError::Failed(format!("bench {name}: {why}")))?;
     }
-    build_tool("twinsite-tools")?;
-    let twinsite = build_program(&[])?;
-    let mut command = Command::new(build_tool("twinsite-bench")?);
-    run(command.args([name, "--twinsite"]).arg(twinsite).args(options).arg("--keep").arg(reports()))?;
-    if options.is_empty() { publish_plots(name, title, &machine()) } else { Ok(()) }
+    run_benchmark(profile.command(name, options)?.arg("--keep").arg(reports()))?;
+    if options.is_empty() { profile.publish(|| publish_plots(name, title, &machine())) } else { Ok(()) }
 }
 
-fn proxy(options: &[String]) -> Result<(), TaskError> {
+fn proxy(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
     let packages = [
         ("h2load", "nghttp2-client"),
         ("nginx", "nginx"),
@@ -145,19 +209,16 @@ fn proxy(options: &[String]) -> Result<(), TaskError> {
             return Err(TaskError::Failed(format!("bench proxy needs {program}, which is missing")));
         }
     }
-    // Use the optimised build, because the other proxies' packages are optimised too.
-    let twinsite = build_program(&[])?;
-    let mut command = Command::new(build_tool("twinsite-bench")?);
-    command.args(["proxy", "--twinsite"]).arg(twinsite).args(options);
+    let mut command = profile.command("proxy", options)?;
     // A partial run is only printed, not saved.
     if options.iter().any(|option| ["--case", "--proxy"].iter().any(|part| option.starts_with(part))) {
-        return run(&mut command).map(drop);
+        return run_benchmark(&mut command);
     }
-    run(command.arg("--keep").arg(reports()).args(["--machine", &machine()]))?;
-    publish_table("proxy")
+    run_benchmark(command.arg("--keep").arg(reports()).args(["--machine", &machine()]))?;
+    profile.publish(|| publish_table("proxy"))
 }
 
-fn redis(options: &[String]) -> Result<(), TaskError> {
+fn redis(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
     for (program, package) in
         [("redis-server", "redis-server"), ("redis-benchmark", "redis-tools"), ("haproxy", "haproxy")]
     {
@@ -165,23 +226,24 @@ fn redis(options: &[String]) -> Result<(), TaskError> {
             return Err(TaskError::Failed(format!("bench redis needs {program}, which is missing")));
         }
     }
-    let twinsite = build_program(&[])?;
-    let mut command = Command::new(build_tool("twinsite-bench")?);
-    command.args(["redis", "--twinsite"]).arg(twinsite).args(options);
+    let mut command = profile.command("redis", options)?;
     command.arg("--keep").arg(reports()).args(["--machine", &machine()]);
-    run(&mut command)?;
-    publish_table("redis")
+    run_benchmark(&mut command)?;
+    profile.publish(|| publish_table("redis"))
 }
 
-fn failover(arguments: &Failover) -> Result<(), TaskError> {
+fn failover(profile: BuildProfile, arguments: &Failover) -> Result<(), TaskError> {
     lab().map_err(|why| TaskError::Failed(format!("bench failover: {why}")))?;
     for (program, package) in [("keepalived", "keepalived"), ("nft", "nftables")] {
         if !ensure(program, package) {
             return Err(TaskError::Failed(format!("bench failover needs {program}, which is missing")));
         }
     }
-    build_tool("twinsite-tools")?;
-    let twinsite = build_program(&[])?;
+    // There are four systems and four causes.
+    let count = |names: &[String]| if names.is_empty() { 4 } else { names.len() as u32 };
+    let expected = TRIAL_TIME * arguments.runs * count(&arguments.system) * count(&arguments.cause);
+    anstream::eprintln!("expected duration after the build: {}", about(expected));
+    let twinsite = profile.build()?.join("twinsite");
     settle_disk()?;
     let mut command = Command::new(twinsite);
     command.args(["compare-failover", "--runs", &arguments.runs.to_string()]);
@@ -189,10 +251,9 @@ fn failover(arguments: &Failover) -> Result<(), TaskError> {
         command.args(names.iter().flat_map(|name| [option, name]));
     }
     let program = describe(&command);
-    let start = |source| TaskError::Start { program: program.clone(), source };
-    let ended = command.stdin(Stdio::null()).stderr(Stdio::inherit()).output().map_err(start)?;
-    let unreadable = || TaskError::Ended { program: program.clone(), status: ended.status };
-    let measured: serde_json::Value = serde_json::from_slice(&ended.stdout).map_err(|_| unreadable())?;
+    let (status, printed) = capture(&mut command, time_limit(expected))?;
+    let unreadable = || TaskError::Ended { program: program.clone(), status };
+    let measured: serde_json::Value = serde_json::from_slice(&printed).map_err(|_| unreadable())?;
     let comparison = Comparison::deserialize(&measured).map_err(|_| unreadable())?;
 
     let keepalived = keepalived_version();
@@ -209,10 +270,10 @@ fn failover(arguments: &Failover) -> Result<(), TaskError> {
     write(&reports().join("failover.json"), &json)?;
     write(&reports().join("failover.md"), &table)?;
     if arguments.system.is_empty() && arguments.cause.is_empty() {
-        publish_table("failover")?;
+        profile.publish(|| publish_table("failover"))?;
     }
     anstream::println!("{}", if arguments.json { &json } else { &table });
-    if ended.status.success() {
+    if status.success() {
         return Ok(());
     }
     let why = comparison.failed.join("; ");

@@ -58,11 +58,11 @@ impl Checks {
         self.slow.extend(tests.map(|test| (test, "failed at the first try".to_owned())));
     }
 
-    /// Retries a drill on an idle machine. It is left out if the machine stalls each time, and fails if it is late each time.
+    /// Repeats a drill on an idle machine. It is left out if the machine stalls again, and fails if it is late each time.
     pub fn retry_drill(&mut self, name: &str, drill: impl Fn() -> Result<PassKind, TaskError>) {
         let mut result = attempt(name, &drill).0;
         for _ in 1..TRIES {
-            if matches!(result, Err(TaskError::Disturbed(_) | TaskError::Late(_))) {
+            if matches!(result, Err(TaskError::Late(_))) {
                 result = attempt(name, &drill).0;
             }
         }
@@ -70,7 +70,7 @@ impl Checks {
             Ok(PassKind::Whole) => self.slow.push((name.to_owned(), "late at the first try".to_owned())),
             Ok(PassKind::Slowly(limits)) => self.slow.push((name.to_owned(), limits)),
             Err(TaskError::Disturbed(_)) => {
-                self.leave_out(name, &format!("this machine stalled each of the {TRIES} times"));
+                self.leave_out(name, "this machine stalled during its repetition");
             }
             Err(error) => self.failed.push((name.to_owned(), error.to_string())),
         }

@@ -3,10 +3,10 @@
 //! `.cargo/rustc-for-tests` compiles test executables with clippy. They contain all code of the workspace, so no separate
 //! `cargo clippy` has to check the dependencies again.
 
-use crate::run::{TaskError, cargo_for_tests, describe, read};
+use crate::child::capture;
+use crate::run::{TIME_LIMIT, TaskError, cargo_for_tests, describe, read};
 use serde::Deserialize;
 use std::path::PathBuf;
-use std::process::Stdio;
 
 /// The lines of cargo's JSON output that matter here.
 #[derive(Deserialize)]
@@ -49,17 +49,12 @@ impl Build {
 
     fn run() -> Result<Self, TaskError> {
         let mut command = cargo_for_tests(&["build", "--workspace", "--profile=quick", "--bins", "--tests"]);
-        command.args(["--keep-going", "--message-format=json"]).stderr(Stdio::inherit());
+        command.args(["--keep-going", "--message-format=json"]);
         let program = describe(&command);
-        let output =
-            command.output().map_err(|source| TaskError::Start { program: program.clone(), source })?;
-        let build = Self::parse(&String::from_utf8_lossy(&output.stdout));
+        let (status, printed) = capture(&mut command, TIME_LIMIT)?;
+        let build = Self::parse(&String::from_utf8_lossy(&printed));
         anstream::eprint!("{}", build.diagnostics.concat());
-        if output.status.success() {
-            Ok(build)
-        } else {
-            Err(TaskError::Ended { program, status: output.status })
-        }
+        if status.success() { Ok(build) } else { Err(TaskError::Ended { program, status }) }
     }
 }
 

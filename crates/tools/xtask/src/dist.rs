@@ -1,4 +1,4 @@
-//! Builds in the profile `dist`, with profile-guided optimisation (PGO). Releases and benchmarks use the same program.
+//! Builds in the profile `dist`, with profile-guided optimisation (PGO).
 //!
 //! An instrumented build runs the benchmarks, and its counts guide the real build. Both need the same settings, because the
 //! counts refer to functions by their symbol names.
@@ -32,9 +32,6 @@ fn cargo_dist(arguments: &[&str], pgo_flag: String) -> Command {
         // aws-lc copies its AES-GCM context for each TLS record. With GCC's default, `rep movsq`, that was 1 % of a profile.
         c_flags.push("-mstringop-strategy=libcall".to_owned());
     }
-    // The proxy compresses at zstd's level 3. The algorithms of higher levels have 270 kB.
-    let unused = ["GREEDY", "LAZY", "LAZY2", "BTLAZY2", "BTOPT", "BTULTRA"];
-    c_flags.extend(unused.map(|algorithm| format!("-DZSTD_EXCLUDE_{algorithm}_BLOCK_COMPRESSOR")));
     let mut command = cargo(arguments);
     command.args(["--locked", "--profile", "dist"]).env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     command.env("CFLAGS", c_flags.join(" ")).env("CC_SHELL_ESCAPED_FLAGS", "1");
@@ -48,12 +45,8 @@ fn cargo_optimised(arguments: &[&str]) -> Result<Command, TaskError> {
 /// Builds the program with additional flags for its last crate. Returns its path.
 pub fn build_program(flags: &[&str]) -> Result<PathBuf, TaskError> {
     let mut command = cargo_optimised(&["rustc", "-p", "twinsite"])?;
-    // Only the program has a size limit, so only it pays for the slower kind of link-time optimisation.
+    // Only the program serves clients, so only it gets the slower kind of link-time optimisation.
     command.args(["--", "-Clto=fat"]).args(flags);
-    if cfg!(target_arch = "x86_64") {
-        // Rust links with lld there. Folding identical functions and packing relocations (glibc 2.36) shrink the program.
-        command.arg("-Clink-arg=-Wl,--icf=all,-z,pack-relative-relocs");
-    }
     run(&mut command)?;
     Ok(target().join("dist/twinsite"))
 }

@@ -3,7 +3,11 @@
 use crate::run::{TaskError, root, target};
 use serde::Deserialize;
 use std::process::Command;
+use std::time::Duration;
 use std::{fmt, fs};
+
+/// Usual duration of one run of a drill, with its return to a healthy cluster.
+pub const RUN_TIME: Duration = Duration::from_secs(30);
 
 /// The core drills, which cover the failures that most users have seen. They run with every store, and most often.
 const CORE: [&str; 14] = [

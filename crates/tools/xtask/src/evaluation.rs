@@ -7,9 +7,11 @@
 //! Gaps are judged by `cargo xtask accept`, from the median of many runs on an idle machine. A limit exceeded
 //! here by a factor of at most [`SLOW_MAX`] is reported but does not fail.
 
-use crate::run::{TaskError, describe};
+use crate::child::capture;
+use crate::drills::RUN_TIME;
+use crate::run::{TaskError, describe, time_limit};
 use serde::Deserialize;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 /// Exceeding a limit by more than this factor fails even on a busy machine.
 const SLOW_MAX: u64 = 3;
@@ -57,13 +59,12 @@ struct Audit {
 /// Runs a drill that prints its report as JSON.
 pub fn run_judging(command: &mut Command) -> Result<PassKind, TaskError> {
     let program = describe(command);
-    let start = |source| TaskError::Start { program: program.clone(), source };
-    let ended = command.stdin(Stdio::null()).stderr(Stdio::inherit()).output().map_err(start)?;
-    let report: Option<Report> = serde_json::from_slice(&ended.stdout).ok();
-    if ended.status.success() {
+    let (status, printed) = capture(command, time_limit(RUN_TIME))?;
+    let report: Option<Report> = serde_json::from_slice(&printed).ok();
+    if status.success() {
         return Ok(PassKind::Whole);
     }
-    let mut message = format!("`{program}` ended with {}", ended.status);
+    let mut message = format!("`{program}` ended with {status}");
     if let Some(report) = &report {
         let evidence = report.audit.evidence.iter().take(EVIDENCE_MAX);
         for line in report.broken.iter().chain(evidence) {
@@ -72,13 +73,13 @@ pub fn run_judging(command: &mut Command) -> Result<PassKind, TaskError> {
         }
     }
     match report {
-        _ if ended.status.code() == Some(CODE_DISTURBED) => Err(TaskError::Disturbed(message)),
+        _ if status.code() == Some(CODE_DISTURBED) => Err(TaskError::Disturbed(message)),
         Some(report) if report.audit.is_safe() => match report.slowly() {
             Some(limits) => Ok(PassKind::Slowly(limits)),
             None => Err(TaskError::Late(message)),
         },
         // The drill did not begin, as when its cluster does not become healthy in time.
-        None if ended.status.code() == Some(1) => Err(TaskError::Late(message)),
+        None if status.code() == Some(1) => Err(TaskError::Late(message)),
         _ => Err(TaskError::Failed(message)),
     }
 }

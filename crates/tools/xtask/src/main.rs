@@ -5,6 +5,7 @@
 mod accept;
 mod bench;
 mod checks;
+mod child;
 mod compile;
 mod dist;
 mod drills;
@@ -26,7 +27,7 @@ use std::process::ExitCode;
 #[command(
     name = "cargo xtask",
     about = "Test and package this project",
-    after_help = "Examples:\n  cargo xtask test\n  cargo xtask accept exercises\n  cargo xtask sim --seeds 20000\n  cargo xtask bench failover\n  cargo xtask package"
+    after_help = "Examples:\n  cargo xtask test\n  cargo xtask accept exercises\n  cargo xtask sim --for 10m\n  cargo xtask bench failover\n  cargo xtask package"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -40,8 +41,7 @@ enum Task {
     /// Run the long checks in full; resumes an earlier run of the same revision; reports in target/reports
     Accept(accept::AcceptArguments),
     /// Compare with other programs, in the same run; reports in target/reports
-    #[command(subcommand)]
-    Bench(bench::Benchmark),
+    Bench(bench::BenchArguments),
     /// Build the program as a release does, in target/dist
     Dist,
     /// Build the Debian packages twinsite and twinsite-tools
@@ -50,17 +50,23 @@ enum Task {
     Release,
     /// Run the seeded simulation of whole clusters
     Sim(simulate::SimulateArguments),
+    /// Find a seed for each seeded bug of the simulation that has lost its own, and store it in mistakes.json
+    Mistakes {
+        /// Only the seeded bugs with this text in their name
+        name: Option<String>,
+    },
 }
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().task {
         Task::Test(arguments) => test::run_all(arguments),
         Task::Accept(arguments) => accept::run_parts(&arguments),
-        Task::Bench(benchmark) => bench::measure(&benchmark),
+        Task::Bench(arguments) => bench::measure(&arguments),
         Task::Dist => dist::build_program(&[]).map(|program| anstream::println!("{}", program.display())),
         Task::Package(arguments) => package::build(&arguments),
         Task::Release => release::build(),
         Task::Sim(arguments) => simulate::run(&arguments),
+        Task::Mistakes { name } => simulate::find_seeds(name.as_deref()),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

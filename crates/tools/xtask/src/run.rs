@@ -1,5 +1,6 @@
 //! Helpers that run other programs and report their failures.
 
+use crate::child;
 use rustix::fs::StatVfsMountFlags;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -7,6 +8,9 @@ use std::time::{Duration, Instant};
 
 /// Number of attempts for a check that a stalled or busy machine can disturb.
 pub const TRIES: u32 = 3;
+
+/// Deadline of a program without a closer one. An optimised build on a slow machine takes half of it.
+pub const TIME_LIMIT: Duration = Duration::from_hours(2);
 
 /// Why a task failed.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +30,14 @@ pub enum TaskError {
         program: String,
         /// The exit status.
         status: ExitStatus,
+    },
+    /// A program did not exit in time.
+    #[error("`{program}` did not end within {} and was stopped; run it alone to see where it hangs", humantime::format_duration(*limit))]
+    TimedOut {
+        /// The program and its arguments.
+        program: String,
+        /// The time that it had.
+        limit: Duration,
     },
     /// The result is inconclusive, because the machine stalled.
     #[error("{0}")]
@@ -112,12 +124,13 @@ pub fn cargo(arguments: &[&str]) -> Command {
 
 /// Runs a program to completion, with inherited output.
 pub fn run(command: &mut Command) -> Result<Duration, TaskError> {
-    let began = Instant::now();
-    let program = describe(command);
-    let status = command
-        .stdin(Stdio::null())
-        .status()
-        .map_err(|source| TaskError::Start { program: program.clone(), source })?;
+    run_within(command, TIME_LIMIT)
+}
+
+/// Like [`run`], with another deadline.
+pub fn run_within(command: &mut Command, limit: Duration) -> Result<Duration, TaskError> {
+    let (began, program) = (Instant::now(), describe(command));
+    let status = child::status(command, limit)?;
     if status.success() { Ok(began.elapsed()) } else { Err(TaskError::Ended { program, status }) }
 }
 
@@ -128,8 +141,18 @@ pub fn settle_disk() -> Result<(), TaskError> {
 
 /// Runs a program and returns its output, or `None` if it is missing or fails.
 pub fn output(command: &mut Command) -> Option<String> {
-    let output = command.stdin(Stdio::null()).stderr(Stdio::null()).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    let (status, printed) = child::capture(command.stderr(Stdio::null()), TIME_LIMIT).ok()?;
+    status.success().then(|| String::from_utf8_lossy(&printed).trim().to_owned())
+}
+
+/// Returns the deadline for work of this expected duration. Some machines are three times slower than others.
+pub fn time_limit(expected: Duration) -> Duration {
+    expected.saturating_mul(4).saturating_add(Duration::from_mins(5))
+}
+
+/// Formats an expected duration, rounded up to minutes.
+pub fn about(expected: Duration) -> String {
+    format!("about {} min", expected.as_secs().div_ceil(60))
 }
 
 /// Builds the whole workspace with the profile `quick`. A single package would select other features of its
