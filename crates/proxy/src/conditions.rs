@@ -36,12 +36,13 @@ impl MatchInput<'_> {
     }
 
     fn has_headers(&self, wanted: &MatchSpec) -> bool {
-        let values = |name: &String| self.headers.get_all(name).into_iter().map(http::HeaderValue::as_bytes);
+        let values = |name: &String| {
+            // The `Host` header is absent in HTTP/2, and an absolute target overrides it.
+            let host = name.eq_ignore_ascii_case("host").then(|| self.host.with_port().as_bytes());
+            let lines = self.headers.get_all(name).into_iter().filter(move |_| host.is_none());
+            lines.map(http::HeaderValue::as_bytes).chain(host)
+        };
         let fits = |(name, regex): (&String, &RegexPattern)| {
-            // HTTP/2 has no `Host` header.
-            if name.eq_ignore_ascii_case("host") {
-                return regex.compiled().is_match(self.host.with_port());
-            }
             values(name).any(|value| regex.compiled().is_match(&String::from_utf8_lossy(value)))
         };
         wanted

@@ -45,6 +45,8 @@ pub(crate) enum RequestError {
     BadAnswer(ProtocolViolation),
     #[error("the request target does not begin with a slash")]
     MalformedTarget,
+    #[error("the path has a `.` or `..` segment; resolve it before you send the request")]
+    DotSegment,
     #[error("the chunked request body is malformed")]
     MalformedBody,
     #[error("the only supported transfer coding is chunked; use Content-Encoding for compression")]
@@ -54,9 +56,11 @@ pub(crate) enum RequestError {
 impl RequestError {
     pub(crate) const fn status(&self) -> StatusCode {
         match self {
-            Self::NoHost | Self::Unanswerable | Self::MalformedTarget | Self::MalformedBody => {
-                StatusCode::BAD_REQUEST
-            }
+            Self::NoHost
+            | Self::Unanswerable
+            | Self::DotSegment
+            | Self::MalformedTarget
+            | Self::MalformedBody => StatusCode::BAD_REQUEST,
             Self::UnknownCoding => StatusCode::NOT_IMPLEMENTED,
             Self::Method => StatusCode::METHOD_NOT_ALLOWED,
             Self::NoRoute => StatusCode::NOT_FOUND,

@@ -13,10 +13,21 @@ pub(crate) struct Host {
 }
 
 impl Host {
+    /// Returns the host of a request without final dots, because `example.org.` names the same host as `example.org`.
+    pub(crate) fn of<B>(request: &Request<B>) -> Option<Self> {
+        let host = Self::as_sent(request)?;
+        let name = host.name();
+        if !name.ends_with('.') {
+            return Some(host);
+        }
+        let plain = [name.trim_end_matches('.'), host.with_port().strip_prefix(name)?].concat();
+        Some(Self { authority: Some(Authority::try_from(plain).ok()?), is_in_header: false })
+    }
+
     /// Takes the host from an absolute target, or else from the single `Host` header (RFC 9112 section 3.2).
     /// An HTTP/2 request without `:authority`, as proxies send it, has only that header.
     /// Returns `None` if the host is missing, invalid or ambiguous.
-    pub(crate) fn of<B>(request: &Request<B>) -> Option<Self> {
+    fn as_sent<B>(request: &Request<B>) -> Option<Self> {
         let mut headers = request.headers().get_all(header::HOST).iter();
         let (named, second) = (headers.next(), headers.next());
         if second.is_some() {

@@ -48,6 +48,7 @@ mod options;
 mod outcomes;
 mod outlier_detection;
 mod overload_response;
+mod path_readings;
 mod placement;
 mod poll_on_wake;
 mod pool;

@@ -3,6 +3,7 @@
 use crate::direct_response::RequestError;
 use crate::headers;
 use crate::host::Host;
+use crate::path_readings::has_segment;
 use http::{HeaderMap, Method, Request, Uri, Version, header};
 
 /// Checks a request before it is routed, and returns its host. An empty path becomes `/`.
@@ -22,6 +23,10 @@ pub(crate) fn check<B>(request: &mut Request<B>, head_bytes_max: u32) -> Result<
         }
         let target = Uri::try_from(format!("/{}", query.as_str()));
         *request.uri_mut() = target.map_err(|_| RequestError::MalformedTarget)?;
+    }
+    // Servers differ in whether and when they resolve these segments, so no route can know their meaning.
+    if has_segment(request.uri().path(), &[".", ".."]) {
+        return Err(RequestError::DotSegment);
     }
     Ok(host)
 }

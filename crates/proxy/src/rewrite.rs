@@ -4,6 +4,7 @@
 //! request line. A rewritten path never has a `..` segment, so it cannot leave a prefix that the rewrite adds.
 
 use crate::match_input::MatchInput;
+use crate::path_readings::has_segment;
 use http::Uri;
 use http::uri::PathAndQuery;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -66,7 +67,7 @@ pub(crate) fn apply(rewrites: &[RewriteSpec], facts: &MatchInput<'_>) -> Option<
 }
 
 fn step(rewrite: &RewriteSpec, facts: &MatchInput<'_>) -> Option<Uri> {
-    let path = without_dots(facts.uri.path());
+    let path = facts.uri.path();
     let mut query = facts.uri.query().map(str::to_owned);
     let limit = rewrite.limit.map_or(usize::MAX, usize::from);
     let path = match rewrite.action()? {
@@ -74,16 +75,16 @@ fn step(rewrite: &RewriteSpec, facts: &MatchInput<'_>) -> Option<Uri> {
         RewriteAction::TryFiles(root, paths) => {
             return first_file(root, paths, facts).map_or_else(|| Some(facts.uri.clone()), Target::into_uri);
         }
-        RewriteAction::StripPrefix(prefix) => strip_prefix(&clean_path(&path), prefix).to_owned(),
-        RewriteAction::StripSuffix(suffix) => strip_suffix(&clean_path(&path), suffix).to_owned(),
+        RewriteAction::StripPrefix(prefix) => strip_prefix(&clean_path(path), prefix).to_owned(),
+        RewriteAction::StripSuffix(suffix) => strip_suffix(&clean_path(path), suffix).to_owned(),
         RewriteAction::Replace(find, with) => {
             if let Some(query) = &mut query {
                 *query = replace_text(query, find, with, limit)?;
             }
-            let merged = if find.contains("//") { Cow::Borrowed(&*path) } else { clean_path(&path) };
+            let merged = if find.contains("//") { Cow::Borrowed(path) } else { clean_path(path) };
             replace_text(&merged, find, with, limit)?
         }
-        RewriteAction::ReplaceRegex(regex, with) => replace_matches(&path, regex, with, limit)?,
+        RewriteAction::ReplaceRegex(regex, with) => replace_matches(path, regex, with, limit)?,
     };
     Target { path, query }.into_uri()
 }
@@ -129,10 +130,7 @@ impl Target {
             None => brought.or(facts.uri.query()).map(str::to_owned),
         };
         let keeps_path = matches!(template.parts().first(), Some(Part::Text(text)) if text.starts_with('?'));
-        Self {
-            path: if keeps_path { without_dots(facts.uri.path()).into_owned() } else { path.to_owned() },
-            query,
-        }
+        Self { path: if keeps_path { facts.uri.path() } else { path }.to_owned(), query }
     }
 
     fn into_uri(self) -> Option<Uri> {
@@ -156,11 +154,11 @@ fn split_query(target: &str) -> (&str, Option<&str>) {
 /// Returns a variable's value as a part of a path.
 fn in_path(variable: &Variable, value: &str) -> String {
     match variable {
-        Variable::Uri | Variable::OriginalUri | Variable::Path | Variable::OriginalPath => {
-            let (path, query) = value.split_at(value.find('?').unwrap_or(value.len()));
-            without_dots(path).into_owned() + query
-        }
-        Variable::Capture(_) => value.to_owned(),
+        Variable::Uri
+        | Variable::OriginalUri
+        | Variable::Path
+        | Variable::OriginalPath
+        | Variable::Capture(_) => value.to_owned(),
         _ => encode_path(value),
     }
 }
@@ -180,16 +178,6 @@ pub(crate) fn encode_path(text: &str) -> String {
     utf8_percent_encode(text, PATH_TEXT).to_string()
 }
 
-/// Whether an encoded path has one of these segments in any spelling.
-fn has_segment(path: &str, segments: &[&str]) -> bool {
-    percent_decode_str(path).decode_utf8_lossy().split('/').any(|segment| segments.contains(&segment))
-}
-
-/// Resolves the dot segments of an encoded path, as routes do. A path without any keeps its spelling.
-fn without_dots(path: &str) -> Cow<'_, str> {
-    if has_segment(path, &[".", ".."]) { encode_path(&normalize_path(path)).into() } else { path.into() }
-}
-
 /// Returns the decoded bytes of a path in lower case, each with its offset in the encoded text.
 fn folded_bytes(path: &str) -> impl Iterator<Item = (usize, u8)> {
     let mut at = 0;
@@ -202,7 +190,8 @@ fn folded_bytes(path: &str) -> impl Iterator<Item = (usize, u8)> {
     })
 }
 
-fn strip_prefix<'p>(path: &'p str, prefix: &str) -> &'p str {
+/// Removes a prefix in any spelling. A path without it stays unchanged.
+pub(crate) fn strip_prefix<'p>(path: &'p str, prefix: &str) -> &'p str {
     let mut bytes = folded_bytes(path).peekable();
     let mut previous = 0;
     for (_, wanted) in folded_bytes(prefix) {
@@ -263,14 +252,13 @@ mod tests {
             ("strip_prefix = '/api'", "/api/a%2F%2Fb?c=d", "/a%2F%2Fb?c=d"),
             ("strip_prefix = '/api'", "//%41PI//a", "/a"),
             ("strip_prefix = '/api'", "/%2fapi/a", "/a"),
-            ("strip_prefix = '/api'", "/api/%2e%2e/api/a", "/a"),
             ("strip_prefix = '/api'", "/api?a", "/?a"),
             ("strip_prefix = '/api'", "/ap", "/ap"),
             ("strip_suffix = '.php'", "/a.P%48P?b.php", "/a?b.php"),
             ("find = 'a'\nreplace = 'b c'\nlimit = 1", "/aa?aa", "/b%20ca?b%20ca"),
             ("regex = '^/r/(.*)'\nreplace = '/$1/x?'", "/r/a?b", "/a/x%3F?b"),
             ("to = '/v2{uri}'", "/a?b", "/v2/a?b"),
-            ("to = '/v2{path}'", "/../a?b", "/v2/a?b"),
+            ("to = '/v2{path}'", "/a?b", "/v2/a?b"),
             ("to = '/a?'", "/b?c", "/a"),
             ("to = '?{query}&p={path}'", "/a%20&b", "/a%20&b?p=%2Fa+%26b"),
             (
@@ -285,7 +273,9 @@ mod tests {
 
     #[test]
     fn a_request_cannot_climb_or_inflate_the_path() {
-        assert_eq!(rewritten("to = '/public/{query.a}'", "/?a=../secret"), None);
+        for target in ["/?a=../secret", "/?a=..;/secret", "/?a=..%5Csecret"] {
+            assert_eq!(rewritten("to = '/public/{query.a}'", target), None);
+        }
         assert_eq!(rewritten("find = 'x'\nreplace = ''", "/a/.x./b"), None);
         let long = format!("/{}", "a".repeat(30_000));
         assert_eq!(rewritten("find = 'a'\nreplace = 'aaa'", &long), None);

@@ -1,5 +1,6 @@
 //! The `hosts` and the `path` of a route, prepared for matching.
 
+use percent_encoding::percent_decode_str;
 use twinsite_model::spec::PathGlob;
 
 #[derive(Debug)]
@@ -48,6 +49,16 @@ impl PathPattern {
         match written.strip_suffix('*') {
             Some(prefix) => Self::Prefix(prefix.to_owned()),
             None => Self::Exact(written.to_owned()),
+        }
+    }
+
+    /// Returns the same pattern for decoded paths; `None` if it matches every spelling already.
+    pub(crate) fn decoded(&self) -> Option<Self> {
+        let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        match self {
+            Self::Exact(exact) => Some(Self::Exact(decode(exact))),
+            Self::Prefix(prefix) => Some(Self::Prefix(decode(prefix))),
+            Self::Normalized(_) => None,
         }
     }
 

@@ -12,6 +12,7 @@ use crate::files::FileServer;
 use crate::loss::LossDetector;
 use crate::match_input::MatchInput;
 use crate::outlier_detection::{OutlierDetector, SlowStart};
+use crate::path_readings;
 use crate::request_stats::RequestStats;
 use crate::room_name::RoomSelector;
 use crate::route_options::FailureRule;
@@ -165,6 +166,10 @@ pub(crate) struct Route {
     pub(crate) tally: Arc<RequestStats>,
     hosts: Vec<HostPattern>,
     path: PathPattern,
+    /// Whether the route responds with an error. It then matches every spelling of its paths.
+    is_closed: bool,
+    /// The `path` of a closed route, for decoded paths.
+    decoded_path: Option<PathPattern>,
     /// Conditions other than host and path, if there are any.
     matches: Option<MatchSpec>,
     /// All rewrites in order, including `strip_prefix` and `files.try_files`.
@@ -241,10 +246,31 @@ impl RoutingTable {
     /// Returns the index of the first route that matches a request.
     pub(crate) fn route(&self, facts: &MatchInput<'_>) -> Option<usize> {
         let (host, path) = (facts.host.name(), facts.uri.path());
-        self.routes.iter().position(|route| {
-            route.is_for(host, path, facts)
-                && route.matches.as_ref().is_none_or(|wanted| facts.matches(wanted))
-        })
+        let place = self.routes.iter().position(|route| route.is_for(host, path, facts))?;
+        Some(self.closed_before(place, facts).unwrap_or(place))
+    }
+
+    /// Returns an earlier closed route that matches another reading of the request's path.
+    fn closed_before(&self, place: usize, facts: &MatchInput<'_>) -> Option<usize> {
+        let earlier = &self.routes[..place];
+        if !earlier.iter().any(|route| route.is_closed) {
+            return None;
+        }
+        let Some(targets) = path_readings::other_targets(facts, &self.routes[place].rewrites) else {
+            facts.memo.is_unanswerable.set(true);
+            return None;
+        };
+        let captures = facts.memo.captures.take();
+        let closed = targets.iter().find_map(|target| {
+            let facts = facts.with_uri(target);
+            earlier
+                .iter()
+                .position(|route| route.is_closed && route.is_for(facts.host.name(), target.path(), &facts))
+        });
+        if closed.is_none() {
+            facts.memo.captures.replace(captures);
+        }
+        closed
     }
 
     /// The sites in the order in which their upstreams are preferred.
@@ -306,12 +332,16 @@ impl RoutingTable {
 
 impl Route {
     fn new(spec: &RouteSpec, set: usize, is_uneven: bool, tally: Arc<RequestStats>) -> Self {
+        let path = PathPattern::new(&spec.path, spec.normalize_path);
+        let is_closed = spec.respond.as_ref().is_some_and(|respond| respond.status >= 400);
         Self {
             name: spec.name.clone(),
             id: rendezvous::score(spec.name.as_str(), &[]),
             tally,
             hosts: spec.hosts.iter().map(|host| HostPattern::new(host)).collect(),
-            path: PathPattern::new(&spec.path, spec.normalize_path),
+            decoded_path: path.decoded().filter(|_| is_closed),
+            path,
+            is_closed,
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
             rewrites: crate::rewrite::of_route(spec),
             files: spec.files.as_ref().map(|files| Arc::new(FileServer::new(files))),
@@ -338,7 +368,12 @@ impl Route {
 
     fn is_for(&self, host: &str, path: &str, facts: &MatchInput<'_>) -> bool {
         let host_matches = self.hosts.is_empty() || self.hosts.iter().any(|pattern| pattern.matches(host));
-        host_matches && self.path.matches(path, || facts.folded_path())
+        let folded = || facts.folded_path();
+        let matches_decoded =
+            |pattern: &PathPattern| path.starts_with('/') && pattern.matches(facts.normal_path(), folded);
+        host_matches
+            && (self.path.matches(path, folded) || self.decoded_path.as_ref().is_some_and(matches_decoded))
+            && self.matches.as_ref().is_none_or(|wanted| facts.matches(wanted))
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 const LARGE: u64 = 256 << 20;
 
 /// Starts a proxy with these routes. `ROOT` in them stands for a link to the directory `site`, beside which lies a secret.
-async fn serving(routes: &str) -> (TestProxy, TempDir) {
+pub(crate) async fn serving(routes: &str) -> (TestProxy, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let long = "text ".repeat(400);
     for (path, text) in [
@@ -66,19 +66,12 @@ async fn no_path_or_link_leaves_the_root() {
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, rustix::fs::Mode::RUSR, 0)
         .unwrap();
     let absolute = format!("/{}/secret", folder.path().display());
-    for path in [
-        "/../secret",
-        "/%2e%2e/secret",
-        "/docs/..%2f..%2fsecret",
-        "/..\\secret",
-        &absolute,
-        "/out",
-        "/up/secret",
-        "/pipe",
-        "/.git/config",
-        "/%2egit//config",
-        "/docs/../private/a.txt",
-    ] {
+    for path in
+        ["/../secret", "/%2e%2e/secret", "/docs/..%2f..%2fsecret", "/..\\secret", "/docs/../private/a.txt"]
+    {
+        assert_eq!(status_and_body(&ask(proxy.own, &get(path)).await).0, "400", "{path}");
+    }
+    for path in [&absolute, "/out", "/up/secret", "/pipe", "/.git/config", "/%2egit//config"] {
         assert_eq!(status_and_body(&ask(proxy.own, &get(path)).await), ("404", ""), "{path}");
     }
     assert_eq!(status_and_body(&ask(proxy.own, &get("/a%00")).await), ("400", ""));
@@ -93,7 +86,7 @@ async fn no_path_or_link_leaves_the_root() {
 #[tokio::test]
 async fn a_directory_redirects_to_its_own_host() {
     let (proxy, _folder) = plain().await;
-    for path in ["/docs?a=b", "//docs?a=b", "/\\example.net/../docs?a=b"] {
+    for path in ["/docs?a=b", "//docs?a=b", "/%2Fdocs?a=b"] {
         assert_eq!(header(&ask(proxy.own, &get(path)).await, "location"), ["/docs/?a=b"], "{path}");
     }
     assert_eq!(status_and_body(&ask(proxy.own, &get("/docs/")).await), ("200", "docs"));

@@ -7,6 +7,7 @@ mod balancing;
 mod bench;
 mod bodies;
 mod changes;
+mod closed_paths;
 mod closing;
 mod conformance;
 mod dying_upstreams;

@@ -189,12 +189,13 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         name: "`%2F` and `%3F` in a rewritten path",
         covers: |it| it.has_sent("/boards/a%2Fb") || it.has_sent("/tiles/v2/a%3Fb"),
     },
-    // A request must not climb out of the prefix that a rewrite adds, nor keep the one that it strips.
+    // The route and the upstream could read such a path differently.
     Difference {
-        name: "`..` in a rewritten path",
+        name: "a `.` or `..` segment in a path",
         covers: |it| {
-            (it.is_of_request("/../") && it.has_sent("/boards/users"))
-                || (it.is_of_request("/playback/%2e%2e/") && it.twinsite["body"] == "guide")
+            ["/./", "/../", "/%2e%2e/"].iter().any(|segment| it.is_of_request(segment))
+                && it.twinsite["status"] == "400"
+                && !it.twinsite.contains_key("upstream request")
         },
     },
     // Each step gives a valid target.
