@@ -2,129 +2,136 @@
 
 use crate::config::HeartbeatConfig;
 use crate::error::DeliveryError;
-use crate::message::Message;
+use crate::message::{Message, NotificationUrgency};
 use crate::outbox::Outbox;
-use crate::target::{NotificationTarget, secret};
+use crate::senders::{NotificationSender, SenderChoice};
+use crate::target::secret;
 use crate::web;
-use futures_util::future::{BoxFuture, join};
+use futures_util::future::BoxFuture;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
-/// Interval between lookups of a target's host name. The first message may be about the site of the resolver.
-const LOOKUP_INTERVAL: Duration = Duration::from_mins(1);
+/// Time without a result after which another node sends the same message.
+const NEXT_SENDER_AFTER: Duration = Duration::from_secs(5);
 
-/// Queues messages for delivery. It never blocks.
-#[derive(Debug, Clone)]
-pub struct NotificationDispatcher {
-    queues: Vec<Arc<TargetQueue>>,
+/// Queues messages for delivery. It never blocks, and its tasks end when it is dropped.
+#[derive(Default)]
+pub struct NotificationDispatcher(Mutex<DispatcherState>);
+
+#[derive(Default)]
+struct DispatcherState {
+    /// The queue and the task of each target, by its key.
+    queues: BTreeMap<String, (Arc<TargetQueue>, AbortOnDropHandle<()>)>,
+    /// The last message about each active alarm, for a target that becomes known later.
+    active: BTreeMap<String, Message>,
 }
 
-#[derive(Debug)]
+#[derive(Default)]
 struct TargetQueue {
-    target: NotificationTarget,
+    key: String,
+    senders: Mutex<Vec<NotificationSender>>,
     outbox: Mutex<Outbox>,
     pushed: Notify,
 }
 
 impl NotificationDispatcher {
-    /// Starts one task per target. The tasks end when `stop` is cancelled.
-    pub fn start(
-        targets: Vec<NotificationTarget>,
-        tasks: &mut JoinSet<()>,
-        stop: &CancellationToken,
-    ) -> Self {
-        let mut queues = Vec::new();
-        for target in targets {
-            let queue = Arc::new(TargetQueue { target, outbox: Mutex::default(), pushed: Notify::new() });
-            queues.push(Arc::clone(&queue));
-            let stop = stop.clone();
-            tasks.spawn(async move {
-                stop.run_until_cancelled(join(queue.deliver(), queue.keep_addresses())).await;
-            });
+    /// Sets the targets by their [keys](crate::LocalTargets), each with its senders. A new target gets the active alarms.
+    pub fn set_targets(&self, targets: BTreeMap<String, Vec<NotificationSender>>) {
+        let DispatcherState { queues, active } = &mut *locked(&self.0);
+        queues.retain(|key, _| targets.contains_key(key));
+        for (key, senders) in targets {
+            if let Some((queue, _)) = queues.get(&key) {
+                *locked(&queue.senders) = senders;
+                continue;
+            }
+            let queue =
+                Arc::new(TargetQueue { key: key.clone(), senders: senders.into(), ..TargetQueue::default() });
+            for (subject, message) in &*active {
+                queue.push(Some(subject), message);
+            }
+            let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&queue).deliver()));
+            queues.insert(key, (queue, task));
         }
-        Self { queues }
     }
 
-    /// Whether no target is configured.
+    /// Whether no target is known.
     pub fn is_idle(&self) -> bool {
-        self.queues.is_empty()
+        locked(&self.0).queues.is_empty()
     }
 
     /// Queues the message about an event for every target.
     pub fn send(&self, message: &Message) {
-        self.push(None, message);
+        locked(&self.0).queues.values().for_each(|(queue, _)| queue.push(None, message));
     }
 
     /// Queues the message about an alarm for every target. It replaces a waiting message with the same subject.
     pub fn send_alarm(&self, subject: &str, message: &Message) {
-        self.push(Some(subject), message);
+        let mut state = locked(&self.0);
+        state.queues.values().for_each(|(queue, _)| queue.push(Some(subject), message));
+        if message.urgency == NotificationUrgency::Over {
+            state.active.remove(subject);
+        } else {
+            state.active.insert(subject.to_owned(), message.clone());
+        }
     }
 
     /// Whether a target still lacks the last message with this subject.
     pub fn is_waiting(&self, subject: &str) -> bool {
-        self.queues.iter().any(|queue| queue.outbox().contains(subject))
+        locked(&self.0).queues.values().any(|(queue, _)| locked(&queue.outbox).contains(subject))
     }
 
     /// Drops the waiting messages about alarms, so that none arrives after a newer one from another node.
     pub fn withdraw_alarms(&self) {
-        for queue in &self.queues {
-            queue.outbox().withdraw_alarms();
-        }
-    }
-
-    fn push(&self, subject: Option<&str>, message: &Message) {
-        for queue in &self.queues {
-            if !queue.outbox().push(subject, message.clone(), Instant::now()) {
-                count(queue.target.kind(), "lost", 1);
-            }
-            queue.pushed.notify_one();
-        }
+        let mut state = locked(&self.0);
+        state.active.clear();
+        state.queues.values().for_each(|(queue, _)| locked(&queue.outbox).withdraw_alarms());
     }
 }
 
 impl TargetQueue {
-    async fn deliver(&self) {
+    fn push(&self, subject: Option<&str>, message: &Message) {
+        if !locked(&self.outbox).push(subject, message.clone(), Instant::now()) {
+            self.count("lost", 1);
+        }
+        self.pushed.notify_one();
+    }
+
+    async fn deliver(self: Arc<Self>) {
+        let mut choice = SenderChoice::new(NEXT_SENDER_AFTER);
         loop {
-            let next = self.outbox().next(Instant::now());
+            let next = locked(&self.outbox).next(Instant::now());
             match next {
-                Ok(message) => self.attempt(&message).await,
+                Ok(message) => self.attempt(&mut choice, &message).await,
                 Err(Some(due)) => drop(timeout_at(due, self.pushed.notified()).await),
                 Err(None) => self.pushed.notified().await,
             }
         }
     }
 
-    async fn attempt(&self, message: &Arc<Message>) {
-        let error = self.target.deliver(message).await.err();
-        let lost = self.outbox().complete(message, error.as_ref(), Instant::now());
-        count(self.target.kind(), if error.is_some() { "failed" } else { "delivered" }, 1);
+    async fn attempt(&self, choice: &mut SenderChoice, message: &Arc<Message>) {
+        let senders = locked(&self.senders).clone();
+        let error = choice.deliver(&senders, message).await.err();
+        let lost = locked(&self.outbox).complete(message, error.as_ref(), Instant::now());
+        self.count(if error.is_some() { "failed" } else { "delivered" }, 1);
         if let Some(error) = error {
-            tracing::warn!(to = %self.target.name(), about = message.about, %error, lost, "notification failed");
-            count(self.target.kind(), "lost", lost);
+            tracing::warn!(to = self.key, about = message.about, %error, lost, "notification failed at every node");
+            self.count("lost", lost);
         }
     }
 
-    async fn keep_addresses(&self) {
-        loop {
-            if let Some(name) = self.target.host_and_port() {
-                twinsite_connector::refresh(&name);
-            }
-            sleep(LOOKUP_INTERVAL).await;
-        }
-    }
-
-    fn outbox(&self) -> MutexGuard<'_, Outbox> {
-        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+    fn count(&self, outcome: &'static str, number: usize) {
+        let kind = self.key.split(' ').next().unwrap_or_default().to_owned();
+        metrics::counter!("twinsite_notifications_total", "to" => kind, "outcome" => outcome)
+            .increment(number as u64);
     }
 }
 
-fn count(to: &'static str, outcome: &'static str, number: usize) {
-    metrics::counter!("twinsite_notifications_total", "to" => to, "outcome" => outcome)
-        .increment(number as u64);
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Sends one heartbeat to the external monitor.

@@ -7,6 +7,8 @@
 //! | `message` | the content of a notification |
 //! | `chat` | its form for each kind of webhook |
 //! | `target` | one delivery channel |
+//! | `local_targets` | this node's targets, under keys that all nodes share |
+//! | `senders` | chooses the node that delivers a message |
 //! | `outbox` | the messages that wait for one target, and the schedule of their attempts |
 //! | `dispatcher` | delivers every message to every target, with retries |
 //!
@@ -17,9 +19,11 @@ mod client;
 mod config;
 mod dispatcher;
 mod error;
+mod local_targets;
 mod mail;
 mod message;
 mod outbox;
+mod senders;
 mod target;
 mod web;
 
@@ -27,5 +31,7 @@ pub use chat::WebhookFormat;
 pub use config::{HeartbeatConfig, MailConfig, NotifyConfig, NtfyConfig, WebhookConfig};
 pub use dispatcher::{NotificationDispatcher, send_heartbeat};
 pub use error::DeliveryError;
+pub use local_targets::LocalTargets;
 pub use message::{Message, NotificationUrgency};
+pub use senders::NotificationSender;
 pub use target::NotificationTarget;

@@ -1,10 +1,10 @@
 //! The content of a notification.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use twinsite_model::{ClusterName, NodeName};
 
 /// Severity of a message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NotificationUrgency {
     /// An operator should act.
@@ -16,13 +16,13 @@ pub enum NotificationUrgency {
 }
 
 /// One notification, for people and programs. It contains no room names or secrets.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     /// The version of this format.
     pub version: u32,
     /// The cluster.
     pub cluster: ClusterName,
-    /// The sending node, which is the leader.
+    /// The leader that wrote the message. Another voter may deliver it.
     pub node: NodeName,
     /// The severity.
     pub urgency: NotificationUrgency,

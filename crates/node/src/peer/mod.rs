@@ -7,6 +7,7 @@ mod client;
 mod drill_wire;
 #[cfg(test)]
 mod fuzz;
+mod notifications;
 mod path_wire;
 mod provider_wire;
 mod public_addresses;

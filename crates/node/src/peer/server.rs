@@ -2,7 +2,7 @@
 
 use super::pb::{self, node_service_server::NodeService, node_service_server::NodeServiceServer};
 use super::report_wire;
-use super::{CertificateDeps, PeerClient, REMOVED, alarms, drill_wire, wire};
+use super::{CertificateDeps, PeerClient, REMOVED, alarms, drill_wire, notifications, wire};
 use crate::tasks::{DrillCoordinator, Raft, SharedAlarmTracker};
 use tonic::{Request, Response, Status};
 use twinsite_agents::{Connections, NodeRuntime, PeerRequestHandler, SyncError};
@@ -10,6 +10,7 @@ use twinsite_consensus::grpc::PeerIdentityCache;
 use twinsite_consensus::{ProposeError, ReadError, TokioRuntime};
 use twinsite_model::acme::AcmeCommand;
 use twinsite_model::{ClusterName, Command, NodeId, Proposal, encoding};
+use twinsite_notify::LocalTargets;
 use twinsite_proxy::Proxy;
 use twinsite_sessions::Sessions;
 
@@ -36,6 +37,8 @@ pub struct PeerServerDeps {
     pub drills: DrillCoordinator,
     /// The last notifications about alarms.
     pub alarm_tracker: SharedAlarmTracker,
+    /// The targets to which this node delivers notifications.
+    pub targets: LocalTargets,
 }
 
 /// Creates the service for the peer server.
@@ -92,6 +95,13 @@ impl NodePeerService {
         let node = state.spec.as_ref().and_then(|spec| spec.node(caller)).filter(|node| node.kind.serves());
         node.map(|node| node.id)
             .ok_or_else(|| Status::permission_denied("only a serving node may make this call"))
+    }
+
+    /// Rejects a caller that can never lead.
+    fn check_voter<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        let (caller, state) = (self.caller(request)?, self.raft().state());
+        let node = state.spec.as_ref().and_then(|spec| spec.node(caller)).filter(|node| node.kind.votes());
+        node.map(drop).ok_or_else(|| Status::permission_denied("only a voter may make this call"))
     }
 
     /// Rejects a request made in another node's name. A guardian uses its node's certificate.
@@ -320,6 +330,22 @@ impl NodeService for NodePeerService {
     ) -> Result<Response<pb::ExchangeAlarmsResponse>, Status> {
         self.caller(&request)?;
         alarms::exchange(&self.local.alarm_tracker, request.into_inner()).map(Response::new)
+    }
+
+    async fn list_targets(
+        &self,
+        request: Request<pb::ListTargetsRequest>,
+    ) -> Result<Response<pb::ListTargetsResponse>, Status> {
+        self.check_voter(&request)?;
+        Ok(Response::new(pb::ListTargetsResponse { keys: self.local.targets.keys() }))
+    }
+
+    async fn notify(
+        &self,
+        request: Request<pb::NotifyRequest>,
+    ) -> Result<Response<pb::NotifyResponse>, Status> {
+        self.check_voter(&request)?;
+        notifications::deliver(&self.local.targets, request.into_inner()).await.map(Response::new)
     }
 
     async fn ping(&self, request: Request<pb::PingRequest>) -> Result<Response<pb::PingResponse>, Status> {

@@ -149,6 +149,7 @@ impl PeerServerFixture {
                 },
                 connections: connections.clone(),
                 alarm_tracker: alarm_tracker.clone(),
+                targets: twinsite_notify::LocalTargets::default(),
             }),
         );
         let incoming = TcpIncoming::from(listener);
@@ -197,6 +198,19 @@ async fn the_leader_passes_open_alarms_between_members() {
     assert!(is_refused(&exchange(served.id(1), 6, open.clone()).await, "in that term"));
     exchange(served.id(1), 7, open.clone()).await.unwrap();
     assert_eq!(exchange(served.id(2), 7, Vec::new()).await, Ok(open));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_an_agreed_voter_may_send_notifications() {
+    let served = PeerServerFixture::start().await;
+    let message = crate::tasks::test_message(served.spec.cluster.clone(), served.spec.nodes[1].name.clone());
+    // No specification is committed, so the second node is known, but is no voter yet.
+    for (caller, why) in [(NodeId(99), "not in the specification"), (served.id(1), "only a voter")] {
+        let peers = served.peers_of(caller);
+        assert!(is_refused(&peers.list_targets(served.id(0)).await, why));
+        let error = peers.notify(served.id(0), "webhook chat".to_owned(), &message).await.unwrap_err();
+        assert!(error.to_string().contains(why), "{error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,8 +1,9 @@
-//! The leader sends notifications (`[notify]` in `node.toml`), and heartbeats to an external monitor.
+//! The leader sends notifications to the targets of all voters (`[notify]` in `node.toml`), and heartbeats to an external monitor.
 
 mod alarm_tracker;
 mod begun_moves;
 pub mod notification_text;
+mod voter_targets;
 
 pub use alarm_tracker::SharedAlarmTracker;
 
@@ -12,7 +13,7 @@ use super::headline;
 use super::shared::NodeShared;
 use begun_moves::BegunMoves;
 use futures_util::FutureExt;
-use futures_util::future::join;
+use futures_util::future::join4;
 use notification_text::Notification;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +27,8 @@ use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Alarm, Controller, Notice};
 use twinsite_model::{ClusterName, Event, NodeName, State};
 use twinsite_notify::{
-    HeartbeatConfig, Message, NotificationDispatcher, NotificationTarget, NotificationUrgency, NotifyConfig,
-    send_heartbeat,
+    HeartbeatConfig, LocalTargets, Message, NotificationDispatcher, NotificationTarget, NotificationUrgency,
+    NotifyConfig, send_heartbeat,
 };
 
 /// Interval at which the leader compares alarms with messages, and at which followers copy the open alarms.
@@ -35,27 +36,29 @@ const ALARM_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for copying the open alarms.
 const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Starts the notifier and the heartbeat, each only if it is configured.
+/// Starts the notifier, and the heartbeat if it is configured.
 pub(super) fn start(
     config: &NotifyConfig,
     shared: &Arc<NodeShared>,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
 ) {
-    let dispatcher = NotificationDispatcher::start(NotificationTarget::all(config), tasks, stop);
-    if !dispatcher.is_idle() {
-        let notices = shared.controller_task.notices();
-        let notifier = Notifier { shared: Arc::clone(shared), dispatcher };
-        let running = async move {
-            join(notifier.run(notices), notifier.copy_open_alarms()).await;
-        };
-        tasks.spawn(stop.clone().run_until_cancelled_owned(running).map(drop).boxed());
-    }
+    let (local, notices) = (local_targets(config), shared.controller_task.notices());
+    let notifier = Notifier { shared: Arc::clone(shared), dispatcher: NotificationDispatcher::default() };
+    let running = async move {
+        let targets = voter_targets::follow(&notifier.shared, &local, &notifier.dispatcher);
+        join4(targets, local.keep_addresses(), notifier.run(notices), notifier.copy_open_alarms()).await;
+    };
+    tasks.spawn(stop.clone().run_until_cancelled_owned(running).map(drop).boxed());
     if let Some(heartbeat) = config.heartbeat.clone() {
         tasks.spawn(
             send_heartbeats(heartbeat, shared.raft.clone(), shared.quorum.clone(), stop.clone()).boxed(),
         );
     }
+}
+
+pub(super) fn local_targets(config: &NotifyConfig) -> LocalTargets {
+    LocalTargets::new(NotificationTarget::all(config))
 }
 
 /// Returns the test notification.
@@ -113,6 +116,9 @@ impl Notifier {
 
     /// Sends the messages that make the last message about each alarm true.
     async fn compare_alarms(&self, raised: Vec<Alarm>) {
+        if self.dispatcher.is_idle() {
+            return;
+        }
         let NodeShared { raft, controller_task, quorum, alarm_tracker, .. } = &*self.shared;
         let read = |controller: &Controller| (controller.term(), controller.alarms());
         let Ok((term, active)) = controller_task.inspect(read).await else { return };
@@ -144,9 +150,11 @@ impl Notifier {
                 let status = status.borrow();
                 (status.leader, status.term)
             };
-            let Some(leader) = leader.filter(|leader| leader != me) else { continue };
+            let Some(leader) = leader.filter(|leader| leader != me && !self.dispatcher.is_idle()) else {
+                continue;
+            };
             let Some(handover) = alarm_tracker.lock().handover(term) else { continue };
-            // A leader without targets, or of an older version, refuses. The copy then waits for a later leader.
+            // A leader that knows no target, or of an older version, refuses. The copy then waits for a later leader.
             if let Ok(open) = peers.exchange_alarms(leader, term, handover, COPY_TIMEOUT).await {
                 alarm_tracker.lock().store_copy(term, open);
             }
@@ -172,7 +180,7 @@ impl Notifier {
     }
 
     async fn send(&self, state: &State, notification: Option<Notification>) {
-        let Some(notification) = notification else { return };
+        let Some(notification) = notification.filter(|_| !self.dispatcher.is_idle()) else { return };
         let headline = headline::of_leader(&self.shared).await;
         if let Some(message) = self.message(state, notification, headline.as_ref()) {
             self.dispatcher.send(&message);

@@ -96,6 +96,7 @@ pub(super) fn start(
         connections: shared.connections.clone(),
         certificates: shared.certificate_deps(),
         alarm_tracker: shared.alarm_tracker.clone(),
+        targets: super::notifications::local_targets(&loaded.node.notify),
         drills: DrillCoordinator::new(shared.me, shared.controller_task.clone(), shared.raft.clone()),
     };
     let callers = CallerAuthoriser::new(cluster.clone(), shared.raft.clone());

@@ -8,10 +8,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 use twinsite_notify::{
-    Message, NotificationDispatcher, NotificationTarget, NotificationUrgency, NotifyConfig,
+    LocalTargets, Message, NotificationDispatcher, NotificationTarget, NotificationUrgency, NotifyConfig,
 };
 
 const SOON: Duration = Duration::from_secs(20);
@@ -170,13 +168,36 @@ async fn distinguishes_permanent_from_temporary_errors() {
 async fn a_temporary_failure_is_retried() {
     let folder = tempfile::tempdir().unwrap();
     let (address, receiver) = http(&[503, 200]);
-    let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
     let target = target(&folder, "webhook", &format!("http://{address}/"));
-    NotificationDispatcher::start(vec![target], &mut tasks, &stop).send(&message());
+    let dispatcher = NotificationDispatcher::default();
+    set_target(&dispatcher, target);
+    dispatcher.send(&message());
     let both =
         tokio::task::spawn_blocking(move || [receiver.recv_timeout(SOON), receiver.recv_timeout(SOON)]).await;
     let [first, second] = both.unwrap().map(Result::unwrap);
     assert_eq!(first, second);
-    stop.cancel();
-    tasks.join_all().await;
+}
+
+fn set_target(dispatcher: &NotificationDispatcher, target: NotificationTarget) {
+    let targets = LocalTargets::new(vec![target]);
+    let key = targets.keys().remove(0);
+    dispatcher.set_targets([(key.clone(), targets.sender(&key).into_iter().collect())].into());
+}
+
+#[tokio::test]
+async fn a_late_target_gets_only_the_active_alarms() {
+    let (folder, dispatcher) = (tempfile::tempdir().unwrap(), NotificationDispatcher::default());
+    let with = |urgency| Message { urgency, ..message() };
+    dispatcher.send_alarm("withdrawn", &with(NotificationUrgency::Alarm));
+    dispatcher.withdraw_alarms();
+    dispatcher.send_alarm("active", &with(NotificationUrgency::Alarm));
+    dispatcher.send_alarm("ended", &with(NotificationUrgency::Alarm));
+    dispatcher.send_alarm("ended", &with(NotificationUrgency::Over));
+    let (address, receiver) = http(&[200]);
+    set_target(&dispatcher, target(&folder, "webhook", &format!("http://{address}/")));
+    assert_eq!(
+        ["withdrawn", "active", "ended"].map(|subject| dispatcher.is_waiting(subject)),
+        [false, true, false]
+    );
+    tokio::task::spawn_blocking(move || receiver.recv_timeout(SOON)).await.unwrap().unwrap();
 }
