@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test's helpers end the test")]
 
+mod alarm_delivery;
 mod announced;
 mod api;
 mod bad_data;

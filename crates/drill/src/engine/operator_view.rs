@@ -24,7 +24,15 @@ impl Run<'_> {
     pub(super) async fn operator_view(&mut self) -> Option<OperatorView> {
         let (api, at) = (self.api, Instant::now());
         let status = self.await_supervised(api.status()).await.ok()?;
-        Some(OperatorView::new(at, status.is_green, &status.alarms, &self.backend.notified_alarms()))
+        // If no voter reaches the webhook, the cluster can only raise its alarms.
+        let is_cut = |node| self.backend.network_faults(node).iter().any(|fault| fault.cuts_uplink());
+        let mut voters = self.backend.layout().nodes.iter().filter(|node| node.kind.votes());
+        let notified = if voters.all(|node| is_cut(&node.name)) {
+            status.alarms.clone()
+        } else {
+            self.backend.notified_alarms()
+        };
+        Some(OperatorView::new(at, status.is_green, &status.alarms, &notified))
     }
 
     /// Takes a sample if one is due. Samples are taken only during a long failure, so that they delay no other step.

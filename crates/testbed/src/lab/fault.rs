@@ -66,6 +66,11 @@ impl NetworkFault {
         !matches!(self, Self::PeerBlackHole | Self::LightLoss | Self::SilentResolver)
     }
 
+    /// Whether a host with this fault reaches nothing beyond the router.
+    pub const fn cuts_uplink(self) -> bool {
+        matches!(self, Self::NoCarrier | Self::NoDefaultRoute | Self::DeadUplink | Self::GatewayDrops)
+    }
+
     /// Whether only an observer beyond the router can detect the fault.
     pub const fn needs_routed_observer(self) -> bool {
         matches!(self, Self::GatewayDrops)

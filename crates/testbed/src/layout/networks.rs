@@ -103,7 +103,7 @@ impl Layout {
         self.with_bits(self.client_address(0, 0), 18)
     }
 
-    /// Returns the address of a provider's API, and of clients that choose no source address.
+    /// Returns the address of a provider's API, of the webhook, and of clients that choose no source address.
     pub(crate) fn outside(&self) -> IpAddr {
         self.client_address(63, 254)
     }

@@ -145,7 +145,7 @@ impl Cluster {
         files.write(&layout, provider.as_ref().map(LabProvider::access).as_ref())?;
         let mut webhook = None;
         if options.lab.is_some() {
-            let started = Webhook::start(layout.operator()).await.map_err(ProcessError::Webhook)?;
+            let started = Webhook::start(layout.outside()).await.map_err(ProcessError::Webhook)?;
             files.write_webhook(&webhook.insert(started).url())?;
         }
         let disks = match (&options.lab, options.shape.disk_mib) {

@@ -1,4 +1,5 @@
 //! Receives the notifications of a lab's cluster, so that the audit knows which alarms reached an operator.
+//! Like a real receiver it is beyond the router, so a host needs its public uplink to reach it.
 
 use bytes::Bytes;
 use http::{Request, Response};
