@@ -123,10 +123,12 @@ impl Hosts {
         let home = self.of(host);
         let mounts = ["etc", "var/lib", "run"].map(|folder| {
             // An overlay on the parent folder leaves this machine unchanged, and keeps its other files visible.
+            // Each command has its own line, because `set -e` ignores a failure within a list.
             format!(
-                "mkdir -p {0}/upper/{folder} {0}/scratch/{folder} && \
-                 mount -t overlay overlay -o lowerdir=/{folder},upperdir={0}/upper/{folder},workdir={0}/scratch/{folder} /{folder} && \
-                 mkdir -p /{folder}/twinsite && mount --bind {0}/{folder}/twinsite /{folder}/twinsite",
+                "mkdir -p {0}/upper/{folder} {0}/scratch/{folder}\n\
+                 mount -t overlay overlay -o lowerdir=/{folder},upperdir={0}/upper/{folder},workdir={0}/scratch/{folder} /{folder}\n\
+                 mkdir -p /{folder}/twinsite\n\
+                 mount --bind {0}/{folder}/twinsite /{folder}/twinsite",
                 home.display()
             )
         });
@@ -166,4 +168,18 @@ impl Drop for Hosts {
             sh(&format!("ip netns pids {namespace} | xargs -r kill -9; ip netns delete {namespace}"));
         }
     }
+}
+
+/// Commands replace files in `/etc`, so none may run without its overlay.
+#[test]
+fn a_failed_mount_stops_the_command() {
+    if !lab_is_possible("a failed mount on a host") {
+        return;
+    }
+    let hosts = Hosts::new();
+    let mount = hosts.folder.path().join("bin/mount");
+    fs::write(&mount, "#!/bin/sh\nexit 32\n").unwrap();
+    fs::set_permissions(mount, fs::Permissions::from_mode(0o755)).unwrap();
+    let output = hosts.shell(DESK, "echo unprotected");
+    assert_eq!((output.status.code(), &*String::from_utf8_lossy(&output.stdout)), (Some(32), ""));
 }
