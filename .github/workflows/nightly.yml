@@ -1,0 +1,32 @@
+name: long runs
+
+on:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  accept:
+    # Each part has its own machine, because the parts measure time.
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [exercises, scenarios, availability, stress, provider, rooms, logins, meetings, https, kills, overload, freezes, flips, fuzz, simulation]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - run: cargo install --locked cargo-nextest
+      - run: cargo xtask accept ${{ matrix.part }}
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: ${{ matrix.part }}
+          path: target/reports
