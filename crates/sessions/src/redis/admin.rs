@@ -6,7 +6,7 @@ use crate::store::StoreDownReason;
 use redis::aio::MultiplexedConnection;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
 /// Response timeout.
@@ -15,6 +15,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 const LAG_MAX: u64 = 3;
 /// Time that a primary waits for its replica to catch up in a hand-over, in milliseconds.
 const HAND_OVER_TIMEOUT: u64 = 2_000;
+/// Bounds of the pause between two retries of a failed rewrite. Each retry forks the server, so the pause doubles.
+const REWRITE_PAUSE_MIN: Duration = Duration::from_secs(2);
+const REWRITE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A server's status, as reported by `INFO`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -43,6 +46,8 @@ pub struct RedisServerInfo {
     pub persistent: bool,
     /// Whether the server cannot write to its disk.
     pub disk_fails: bool,
+    /// Whether a failed rewrite is the only sign of a replica's disk fault, and no other rewrite is running.
+    pub needs_rewrite: bool,
     /// Used memory as a percentage of `maxmemory`; 0 without a limit.
     pub memory_percent: u64,
     /// Whether the server rejected a write for lack of memory. Only [`RedisAdmin::examine`] sets it.
@@ -62,7 +67,7 @@ impl RedisServerInfo {
         let mut seen = Self::default();
         let (mut host, mut port) = (None, None);
         let (mut used, mut uncounted, mut limit) = (0, 0, 0);
-        let (mut rewrites, mut rewrite_failed) = (false, false);
+        let (mut rewrites, mut rewrite_scheduled, mut rewrite_failed) = (false, false, false);
         for (key, value) in info.lines().filter_map(|line| line.trim_end().split_once(':')) {
             let number = || value.parse::<u64>().unwrap_or(0);
             let field = |name: &str| {
@@ -79,7 +84,8 @@ impl RedisServerInfo {
                 "mem_not_counted_for_evict" => uncounted = number(),
                 "maxmemory" => limit = number(),
                 "aof_enabled" => seen.persistent = value == "1",
-                "aof_rewrite_in_progress" | "aof_rewrite_scheduled" => rewrites |= value != "0",
+                "aof_rewrite_in_progress" => rewrites = value != "0",
+                "aof_rewrite_scheduled" => rewrite_scheduled = value != "0",
                 "aof_last_bgrewrite_status" => rewrite_failed = value != "ok",
                 "aof_last_write_status" => seen.disk_fails = value != "ok",
                 "role" => seen.leads = value == "master",
@@ -115,9 +121,11 @@ impl RedisServerInfo {
         seen.follows = host.zip(port).map(SocketAddr::from);
         seen.memory_percent =
             used.saturating_sub(uncounted).saturating_mul(100).checked_div(limit).unwrap_or(0);
+        seen.needs_rewrite =
+            seen.persistent && rewrite_failed && !(seen.leads || seen.disk_fails || rewrites);
         // After a full copy, a replica has no file until a rewrite succeeds.
         seen.disk_fails = seen.persistent && (seen.disk_fails || (rewrite_failed && !seen.leads));
-        seen.persistent &= !rewrites && !rewrite_failed;
+        seen.persistent &= !rewrites && !rewrite_scheduled && !rewrite_failed;
         seen
     }
 }
@@ -148,12 +156,20 @@ pub struct RedisAdmin {
     at: SocketAddr,
     response_timeout: Duration,
     live: Mutex<Option<Arc<StoreConnection>>>,
+    /// Time of the last retry of a rewrite, and the pause after it.
+    rewrite_retry: Mutex<Option<(Instant, Duration)>>,
 }
 
 impl RedisAdmin {
     /// Creates a client for a server that other servers reach at `at`.
     pub fn new(server: RedisServer, at: SocketAddr) -> Self {
-        Self { server, at, response_timeout: ANSWER_TIMEOUT, live: Mutex::default() }
+        Self {
+            server,
+            at,
+            response_timeout: ANSWER_TIMEOUT,
+            live: Mutex::default(),
+            rewrite_retry: Mutex::default(),
+        }
     }
 
     /// Sets the response timeout. The default suits a server on the same host.
@@ -188,7 +204,7 @@ impl RedisAdmin {
         Ok(RedisServerInfo::read(&self.run_command::<String>(&["INFO"]).await?))
     }
 
-    /// Returns the server's status, and tests whether it would accept a write.
+    /// Returns the server's status, and tests whether it would accept a write. Retries a replica's failed rewrite.
     pub async fn examine(&self) -> Result<RedisServerInfo, StoreDownReason> {
         let mut seen = self.inspect().await?;
         if seen.partial || seen.hands_over {
@@ -203,7 +219,23 @@ impl RedisAdmin {
             // The node corrects the role and the required replicas, and an ACL may forbid just this key.
             _ => {}
         }
+        if self.is_rewrite_due(&seen, Instant::now()).await {
+            self.rejection(&["BGREWRITEAOF"]).await?;
+        }
         Ok(seen)
+    }
+
+    /// Whether to retry a rewrite now. Redis reports a failed rewrite until another one succeeds, but never repeats
+    /// a manual one, and delays automatic ones by up to an hour.
+    async fn is_rewrite_due(&self, seen: &RedisServerInfo, now: Instant) -> bool {
+        let mut last = self.rewrite_retry.lock().await;
+        last.take_if(|_| !seen.disk_fails);
+        let is_due = seen.needs_rewrite && last.is_none_or(|(at, pause)| now >= at + pause);
+        if is_due {
+            *last =
+                Some((now, last.map_or(REWRITE_PAUSE_MIN, |(_, pause)| REWRITE_PAUSE_MAX.min(2 * pause))));
+        }
+        is_due
     }
 
     /// Runs a command, and returns the error code if the server rejects it.
@@ -320,6 +352,26 @@ mod tests {
                 .disk_fails
         };
         assert!(fails("slave") && !fails("master"));
+    }
+
+    /// A rewrite needs space, so it could make a primary reject writes.
+    #[tokio::test]
+    async fn rewrites_back_off_and_spare_primaries_and_full_disks() {
+        let server = RedisServer::new("redis://127.0.0.1:1", None).unwrap();
+        let (admin, start) = (RedisAdmin::new(server, ([127, 0, 0, 1], 1).into()), Instant::now());
+        let failed =
+            |more| RedisServerInfo::read(&format!("aof_enabled:1\naof_last_bgrewrite_status:err\n{more}"));
+        for more in ["role:master", "aof_last_write_status:err", "aof_rewrite_in_progress:1", "aof_enabled:0"]
+        {
+            assert!(!admin.is_rewrite_due(&failed(more), start).await, "{more}");
+        }
+        let (seen, mut retries) = (failed("aof_rewrite_scheduled:1"), Vec::new());
+        for second in 0..200 {
+            if admin.is_rewrite_due(&seen, start + Duration::from_secs(second)).await {
+                retries.push(second);
+            }
+        }
+        assert_eq!(retries, [0, 2, 6, 14, 30, 62, 122, 182]);
     }
 
     #[test]

@@ -72,3 +72,27 @@ async fn a_hand_over_to_a_hung_replica_can_be_aborted() {
     one.lead(false).await.unwrap();
     becomes("primary again", &one, |seen| seen.leads && !seen.hands_over).await;
 }
+
+#[tokio::test]
+async fn a_replicas_failed_rewrite_counts_only_while_its_cause_lasts() {
+    let arguments = ["--appendonly", "yes", "--replicaof", "127.0.0.1 1"];
+    let Some(server) = RedisServer::start(&arguments).await else { return };
+    let way = twinsite_sessions::RedisServer::new(&server.url(), None).unwrap();
+    let admin = RedisAdmin::new(way, ([127, 0, 0, 1], server.port()).into());
+    becomes("loaded", &admin, |seen| !seen.partial).await;
+    let (_, folder): (String, String) = server.ask(&["CONFIG", "GET", "dir"]).await;
+    // A rewrite cannot rename its result to the name of a folder.
+    let obstacle = format!("{folder}/appendonlydir/appendonly.aof.2.base.rdb");
+    std::fs::create_dir(&obstacle).unwrap();
+    let _: String = server.ask(&["BGREWRITEAOF"]).await;
+    becomes("a failed rewrite", &admin, |seen| seen.needs_rewrite).await;
+    assert!(admin.examine().await.unwrap().disk_fails);
+    becomes("a failed retry", &admin, |seen| seen.needs_rewrite && seen.disk_fails).await;
+
+    std::fs::remove_dir(&obstacle).unwrap();
+    let begun = Instant::now();
+    while !admin.examine().await.is_ok_and(|seen| !seen.disk_fails) {
+        assert!(begun.elapsed() < Duration::from_secs(20), "the repaired disk still counts as failing");
+        sleep(Duration::from_millis(20)).await;
+    }
+}
