@@ -198,7 +198,7 @@ async fn a_founder_without_its_disk_hides_no_second_history() {
     start_nodes(&mut lab, &["gra-1", "wit-1"]);
     lab.wait("the second founding", SOON, |status| is_reporting(status, "wit-1"));
     start_nodes(&mut lab, &["sbg-1"]);
-    wait_for_exit(&mut lab, "sbg-1", "the cluster was founded twice");
+    wait_for_exit(&mut lab, "sbg-1", "founded twice: this data directory may have the only real history");
     wait_until("the alarm", SOON, || lab.ask(&["status"]).out.contains("sbg-1 has another history"));
     lab.wait("sbg-1 is not counted", SOON, |status| !is_reporting(status, "sbg-1"));
     lab.cluster.stop().await;

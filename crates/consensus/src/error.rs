@@ -37,7 +37,7 @@ pub enum RaftStopReason {
     },
     /// A peer knows this node with another disk, so the node has lost its votes and acknowledged entries.
     #[error(
-        "node {peer} knows this node with another disk, so this node has lost its Raft state: move its data directory away, and give it a new node id with `twinsite members replace`; to start a new cluster instead, empty the data directories of all nodes"
+        "node {peer} knows this node with another disk, so this node has lost its Raft state: move its data directory away, and give it a new node id with `twinsite members replace`; to start a new cluster instead, move the data directories of all nodes away"
     )]
     LostDisk {
         /// The peer.
@@ -45,7 +45,7 @@ pub enum RaftStopReason {
     },
     /// A majority of the voters belongs to another founding.
     #[error(
-        "a majority of the voters (nodes {}) has another history than this node, because the cluster was founded twice: to keep theirs, give this node a new id with `twinsite members replace`; to keep this node's, stop them and run `twinsite recover` here",
+        "a majority of the voters (nodes {}) has another history than this node, because the cluster was founded twice: this data directory may have the only real history, so do not delete it; to keep it, stop them and run `twinsite recover` here; to keep theirs, move it away and give this node a new id with `twinsite members replace`",
         .peers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     OtherHistory {

@@ -43,8 +43,9 @@ fn describe(spec: &ClusterSpec, conflicts: &BTreeMap<NodeId, PeerConflict>) -> O
         let name = &spec.node(*node)?.name;
         Some(match conflict {
             PeerConflict::OtherHistory => format!(
-                "{name} has another history, because the cluster was founded twice: `twinsite members replace {name}` \
-                 discards it; to keep it instead, stop the other nodes and run `twinsite recover` on {name}"
+                "{name} has another history, because the cluster was founded twice: it may be the only real one; \
+                 to keep it, stop the other nodes and run `twinsite recover` on {name}; \
+                 `twinsite members replace {name}` discards it"
             ),
             PeerConflict::OtherDisk => {
                 format!("{name} has lost its disk: give it a new node id with `twinsite members replace {name}`")

@@ -128,7 +128,7 @@ fn reason(
     }
     if let Some((node, _)) = answers.iter().find(|(_, answer)| *answer == PeerProbeResult::OtherHistory) {
         return Some(format!(
-            "{} has another history than this node, because the cluster was founded twice: give one of them a new node id with `twinsite members replace`",
+            "{} has another history than this node, because the cluster was founded twice: either may have the only real history, so delete no data; choose one, and give the other a new node id with `twinsite members replace`",
             node.name
         ));
     }

@@ -33,7 +33,7 @@ const ASK_EVERY: Duration = Duration::from_secs(5);
 const LOG_EVERY: Duration = Duration::from_mins(1);
 /// Reason for a node whose incarnation is older than the one that the cluster has recorded.
 const RESTORED: &str = "the data directory is an old copy, such as a backup, so the cluster ignores this node: stop it, \
-                        empty the directory, and give the host a new id with `twinsite members replace`";
+                        move the directory away, and give the host a new id with `twinsite members replace`";
 
 /// Whether this node should be given work. Clones share it.
 #[derive(Debug, Clone, Default)]
