@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_controller::report::RedisAccessFailure;
 use twinsite_controller::{RedisRole, RedisServerView};
-use twinsite_model::{DisabledRule, DisabledRules, NodeId, RedisMode, State};
+use twinsite_model::{DisabledRule, DisabledRules, Incarnation, NodeId, RedisMode, State};
 
 /// Timeout for a response from the server. A hung server counts as absent.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -96,6 +96,8 @@ pub trait RedisControl: Send + Sync + 'static {
 pub struct RedisRoleReconciler<M: NodeRuntime, C: RedisControl> {
     /// This node.
     pub me: NodeId,
+    /// This node's incarnation.
+    pub incarnation: Incarnation,
     /// Raft handle.
     pub raft: Consensus<M>,
     /// Client for the server.
@@ -147,7 +149,8 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
 
     async fn reconcile(&self, state: &State, at: SocketAddr) {
         let seen = self.inspect(state, at).await;
-        let Some(order) = seen.and_then(|seen| wanted(state, self.me, &seen)) else { return };
+        let is_current = state.nodes.get(&self.me).is_some_and(|known| known.incarnation == self.incarnation);
+        let Some(order) = seen.and_then(|seen| permitted(state, self.me, &seen, is_current)) else { return };
         tracing::info!(?order, "this node is changing the role of its local Redis");
         if M::timeout(2 * ANSWER_TIMEOUT, self.control.change_role(at, order)).await.is_err() {
             return; // The next inspection follows soon.
@@ -167,6 +170,20 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
         }
         seen
     }
+}
+
+/// Returns the role change to make now. `is_current` is whether the state is newer than this node's start.
+/// An older state may name a former primary, whose stale data would replace that of the real one.
+fn permitted(
+    state: &State,
+    me: NodeId,
+    seen: &RedisObservation,
+    is_current: bool,
+) -> Option<RedisRoleChange> {
+    let order = wanted(state, me, seen)?;
+    let demotes =
+        matches!((seen.server.part, order), (RedisRole::Primary { .. }, RedisRoleChange::Follow(_)));
+    (is_current || !demotes).then_some(order)
 }
 
 /// Returns the role change that the server needs, if any.
@@ -250,6 +267,13 @@ mod tests {
         assert_eq!(wanted(3, &seen(3, FOLLOWS, Some(at(9)))), Some(RedisRoleChange::Follow(at(1))));
         assert_eq!(wanted(3, &seen(3, FOLLOWS, Some(at(1)))), None);
         assert_eq!(wanted(1, &seen(2, FOLLOWS, None)), None, "another life has other data");
+    }
+
+    #[test]
+    fn a_state_from_before_the_start_demotes_no_primary() {
+        let order =
+            |is_current| permitted(&state(RedisMode::Solo), NodeId(3), &seen(3, LEADS, None), is_current);
+        assert_eq!((order(false), order(true)), (None, Some(RedisRoleChange::Follow(at(1)))));
     }
 
     #[test]

@@ -263,6 +263,7 @@ fn start_redis(
     if loaded.me.kind.serves() {
         let keeper = RedisRoleReconciler {
             me: shared.me,
+            incarnation: shared.incarnation,
             raft: shared.raft.clone(),
             control: LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone()),
             beside: shared.redis.beside.clone(),

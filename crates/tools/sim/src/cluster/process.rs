@@ -212,6 +212,7 @@ fn start_redis_tasks(
     let Some(HostRedis { servers, line }) = process_start.redis.clone() else { return (None, beside) };
     let keeper = RedisRoleReconciler {
         me,
+        incarnation: process_start.incarnation,
         raft: raft.clone(),
         control: LocalRedisControl { servers, node: me },
         beside: beside.clone(),
