@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::{NodeName, Profile, SiteName};
+use twinsite_testbed::layout::NodeLayout;
 use twinsite_testbed::process::ProcessName;
 use twinsite_testbed::wan;
 use twinsite_tests::{
@@ -423,31 +424,80 @@ async fn full_memory_raises_an_alarm_and_a_full_disk_changes_the_primary() {
     assert!(changes.len() == before + 1 && changes[before]["may_lack"].is_null(), "{changes:?}");
 }
 
-/// The witness leads, so it hears the nodes of both sites.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_primary_moves_to_the_owner_when_the_sites_are_cut() {
-    let Some(lab) = TestCluster::start_with_managed_redis_and(Profile::Wan, "the managed Redis").await else {
-        return;
-    };
+/// Starts a cluster whose primary is not at the owner's site. Returns it with the owner and the primary's node.
+/// The witness leads, so it hears the nodes of both sites during a cut.
+async fn start_apart() -> Option<(TestCluster, NodeLayout, NodeLayout)> {
+    let lab = TestCluster::start_with_managed_redis_and(Profile::Wan, "the managed Redis").await?;
     let layout = lab.cluster.layout();
     let owner = twinsite_tests::owner(&lab.status().unwrap()).unwrap();
-    let near = &layout.node(&owner.parse().unwrap()).unwrap().site;
-    let (far, _) = layout.managed_servers().find(|(node, _)| node.site != *near).unwrap();
+    let owner = layout.node(&owner.parse().unwrap()).unwrap().clone();
+    let far = layout.managed_servers().find(|(node, _)| node.site != owner.site).unwrap().0.clone();
     let witness = layout.nodes.iter().find(|node| !node.kind.serves()).unwrap();
     lab.redis_pair();
     lab.ask(&["redis", "switch", far.name.as_str()]).assert_success();
     wait_until("the primary is at the other site", SOON, || lab.redis_pair() == far.name);
     lab.ask(&["members", "lead", witness.name.as_str()]).assert_success();
-    let mut client = RedisClient::connect(lab.endpoint(&owner)).unwrap();
-    assert_eq!(ask(&mut client, &["SET", "sess:anna", "anna"]), "+OK");
+    Some((lab, owner, far))
+}
 
-    for (from, to) in [(near, &far.site), (&far.site, near)] {
+fn cut_between(lab: &TestCluster, one: &SiteName, other: &SiteName) {
+    for (from, to) in [(one, other), (other, one)] {
         lab.cluster.set_link(from, to, wan::LinkShape { cut: true, ..wan::LinkShape::default() }).unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_primary_moves_to_the_owner_when_the_sites_are_cut() {
+    let Some((lab, owner, far)) = start_apart().await else { return };
+    let mut client = RedisClient::connect(lab.endpoint(owner.name.as_str())).unwrap();
+    assert_eq!(ask(&mut client, &["SET", "sess:anna", "anna"]), "+OK");
+
+    cut_between(&lab, &owner.site, &far.site);
     println!("sites cut: writes succeed after {:?}", ask_until(&mut client, &["SET", "a", "b"], "+OK"));
     assert_eq!(ask(&mut client, &["GET", "sess:anna"]), "anna");
-    wait_for_warning(&lab, &far.name, &format!("{near}-1 does not reach it"));
+    wait_for_warning(&lab, &far.name, &format!("{}-1 does not reach it", owner.site));
     let shown = lab.ask(&["redis", "show", "--json"]).json();
     let why = shown["moves"].as_array().unwrap().last().unwrap()["why"].as_str().unwrap();
-    assert_eq!(why, format!("the primary is impaired: the endpoint on {owner} does not reach it"));
+    assert_eq!(why, format!("the primary is impaired: the endpoint on {} does not reach it", owner.name));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cut_loses_no_key_to_an_empty_replica() {
+    /// Longer than the takeover by a replica that is in step.
+    const CUT: Duration = Duration::from_secs(12);
+    let Some((mut lab, owner, far)) = start_apart().await else { return };
+    let near: NodeName = format!("{}-1", owner.site).parse().unwrap();
+    let mut client = RedisClient::connect(lab.endpoint(owner.name.as_str())).unwrap();
+    let keys: Vec<_> = (0..269).map(|number| format!("sess:{number}")).collect();
+    for key in &keys {
+        ask_until(&mut client, &["SET", key, "{}"], "+OK");
+    }
+    // The replica gets a new disk, and cannot copy the primary.
+    let set_rights = |lab: &TestCluster, psync, sync| {
+        assert_eq!(ask(&mut server(lab, &far.name), &["ACL", "SETUSER", "default", psync, sync]), "+OK");
+    };
+    set_rights(&lab, "-psync", "-sync");
+    lab.cluster.kill(&ProcessName::ManagedRedis(near.clone())).await.unwrap();
+    let folder = lab.cluster.directory().join(near.as_str()).join("redis");
+    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::create_dir(&folder).unwrap();
+    lab.start_missing();
+    wait_until("an empty replica", SOON, || lab.ask(&["redis", "show"]).out.contains("NOT CONNECTED"));
+
+    cut_between(&lab, &owner.site, &far.site);
+    let (began, mut has_alarm) = (Instant::now(), false);
+    let choice = format!("stop that primary and discard its data with `twinsite redis switch {near}`");
+    wait_until("an alarm or a takeover", CUT + SOON, || {
+        has_alarm |= lab.ask(&["status"]).out.contains(&choice);
+        ask(&mut client, &["SET", "a", "b"]) == "+OK" || (has_alarm && began.elapsed() >= CUT)
+    });
+    println!("the cut lasted {:?}", began.elapsed());
+    lab.cluster.heal_links().unwrap();
+    set_rights(&lab, "+psync", "+sync");
+    lab.redis_pair();
+    let exists: Vec<_> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    for node in [&far.name, &near] {
+        assert_eq!(ask(&mut server(&lab, node), &exists), ":269", "keys beside {node}");
+    }
+    assert!(has_alarm);
 }

@@ -7,8 +7,8 @@ use crate::operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorR
 use crate::view::View;
 use crate::{drills, journal, manual_moves, records, redis};
 use twinsite_model::{
-    ApplyResult, BootTime, Command, Format, MoveKind, NodeId, OperationKind, Proposal, Reason, RedisCommand,
-    Refusal, State, WallTime, apply,
+    ApplyResult, BootTime, Command, Format, MoveKind, NodeId, OperationKind, Proposal, Reason, Refusal,
+    State, WallTime, apply,
 };
 
 impl Controller {
@@ -233,13 +233,12 @@ impl Controller {
             OperatorAction::SwitchRedis { to, why } => {
                 let view =
                     View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
-                if !redis::may_switch(&view, *to)? {
-                    return Ok(PreparedRequest::Known(OperatorAnswer::Unchanged {
-                        revision: state.revision,
-                    }));
+                match redis::switch_command(&view, *to, why)? {
+                    Some(command) => plain(Command::Redis(command)),
+                    None => {
+                        Ok(PreparedRequest::Known(OperatorAnswer::Unchanged { revision: state.revision }))
+                    }
                 }
-                let from = state.redis.token();
-                plain(Command::Redis(RedisCommand::Begin { from, to: Some(*to), why: why.clone() }))
             }
             OperatorAction::BeginDrill { name, person, runner, incarnation, timeout } => {
                 let view =

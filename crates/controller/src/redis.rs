@@ -2,8 +2,9 @@
 //!
 //! Revoking a primary is cheap, because commands wait at the endpoints. It is therefore revoked as soon as it
 //! is not seen, and appointed again if it turns out to be healthy. Another server is appointed only when no
-//! endpoint can use the last one (see `twinsite_model::redis`).
+//! endpoint can use the last one (see `twinsite_model::redis`), and only if that keeps a good copy (see `copies`).
 
+mod copies;
 mod forecast;
 mod impairment;
 
@@ -29,6 +30,8 @@ const CHANGE_MAX: Duration = Duration::from_secs(3);
 const FOLLOW_DELAY: Duration = Duration::from_mins(10);
 /// A replica that has been silent for longer does not count for its primary (`min-replicas-max-lag`).
 const COUNTS_WITHIN: Duration = Duration::from_secs(3);
+/// Start of the reason of a switch by which an operator discards a silent server's data. Later leaders recognise it.
+const DISCARD_PREFIX: &str = "without a good copy: ";
 
 fn is_managed(view: &View<'_>) -> bool {
     !view.spec.redis.servers.is_empty() && view.state.format >= Format::REDIS
@@ -48,9 +51,29 @@ pub(crate) fn next(view: &View<'_>) -> NextAction {
     }
 }
 
+/// Returns the command for an operator's request for another primary; `None` if that server already is the primary.
+pub(crate) fn switch_command(
+    view: &View<'_>,
+    to: NodeId,
+    why: &str,
+) -> Result<Option<RedisCommand>, OperatorRefusal> {
+    let redis = &view.state.redis;
+    let begin = |why| RedisCommand::Begin { from: redis.token(), to: Some(to), why };
+    let Some(target) = server(view, to).filter(|_| view.settled() && copies::awaited(view).is_some()) else {
+        return Ok(may_switch(view, to)?.then(|| begin(why.to_owned())));
+    };
+    Ok(Some(match (&redis.primary, &redis.switch) {
+        (None, _) => appointment(view, None, (to, target), None),
+        (Some(last), Some(switch)) if switch.fenced => {
+            appointment(view, Some(last.token), (to, target), loss(view, last, (to, target)))
+        }
+        _ => begin(format!("{DISCARD_PREFIX}{why}")),
+    }))
+}
+
 /// Returns whether an operator's request for another primary would change the state. Fails if the current
 /// primary is healthy and the target is not a linked replica. Without a primary, any server is accepted.
-pub(crate) fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
+fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
     let (Some(_), Some(primary)) = (view.spec.redis_server(to), view.state.redis.usable()) else {
         return Ok(true); // The model validates the command.
     };
@@ -112,11 +135,10 @@ fn is_at_owner(view: &View<'_>, node: NodeId) -> bool {
 fn best(view: &View<'_>, last: Option<&RedisPrimary>) -> Option<(NodeId, RedisServerView)> {
     let rank = |(node, server): &(NodeId, RedisServerView)| {
         let kind = match (last, server.part) {
-            (Some(last), RedisRole::Primary { .. }) if (last.node, last.life) == (*node, server.life) => {
-                (3, 0)
-            }
+            (Some(last), RedisRole::Primary { .. }) if last.life == server.life => (3, 0),
             (Some(last), RedisRole::Replica { .. })
                 if last.mode == RedisMode::Paired
+                    && server.keys > 0
                     && has_followed(view, last, (*node, *server), COUNTS_WITHIN) =>
             {
                 (2, server.offset)
@@ -124,7 +146,8 @@ fn best(view: &View<'_>, last: Option<&RedisPrimary>) -> Option<(NodeId, RedisSe
             (Some(last), _) if last.node == *node && server.keys > 0 => (1, 0),
             _ => (0, 0),
         };
-        (kind, server.keys, is_at_owner(view, *node), Reverse(*node))
+        let is_good = last.is_some_and(|last| copies::is_good(view, last, (*node, *server)));
+        (is_good, kind, server.keys, is_at_owner(view, *node), Reverse(*node))
     };
     servers(view).max_by_key(rank)
 }
@@ -157,19 +180,26 @@ fn last_primary_contact(view: &View<'_>, node: NodeId, server: RedisServerView) 
 fn appoint(
     view: &View<'_>,
     after: Option<Token>,
-    (node, server): (NodeId, RedisServerView),
+    next: (NodeId, RedisServerView),
     loss: Option<RedisLoss>,
 ) -> NextAction {
+    NextAction::propose([Command::Redis(appointment(view, after, next, loss))])
+}
+
+fn appointment(
+    view: &View<'_>,
+    after: Option<Token>,
+    (node, server): (NodeId, RedisServerView),
+    loss: Option<RedisLoss>,
+) -> RedisCommand {
     // Start in solo mode until a replica is seen to follow.
     let (mode, permit) = (RedisMode::Solo, view.timing.permit());
-    let appoint = RedisCommand::Appoint { after, node, life: server.life, mode, permit, loss };
-    NextAction::propose([Command::Redis(appoint)])
+    RedisCommand::Appoint { after, node, life: server.life, mode, permit, loss }
 }
 
 fn first(view: &View<'_>) -> NextAction {
-    let expected = view.spec.redis.servers.len();
-    if servers(view).count() < expected && !view.settled() {
-        return NextAction::wait(Some(view.settled_at()), "everybody to be heard");
+    if let Some(silent) = copies::awaited(view) {
+        return NextAction::wait(None, format!("the Redis beside {silent} to respond"));
     }
     match best(view, None) {
         Some(best) => appoint(view, None, best, None),
@@ -185,7 +215,8 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         if view.fresh_report(primary.node).is_none() && !view.settled() {
             return NextAction::wait(Some(view.settled_at()), "everybody to be heard");
         }
-        if !is_automatic || best(view, Some(primary)).is_none() {
+        // Without a successor the endpoints keep their permits, because the server may still run without its node.
+        if !is_automatic || best(view, Some(primary)).is_none() || copies::awaited(view).is_some() {
             return NextAction::wait(None, "the primary Redis or another server to respond");
         }
         return begin(primary, None, lost(view, primary));
@@ -294,6 +325,13 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
         if is_forced {
             return appoint(view, after, (to, target), loss(view, last, (to, target)));
         }
+    }
+    if let Some(silent) = copies::awaited(view) {
+        let chosen = switch.to.filter(|_| switch.why.starts_with(DISCARD_PREFIX));
+        return match chosen.and_then(|to| Some((to, server(view, to)?))) {
+            Some(chosen) => appoint(view, after, chosen, loss(view, last, chosen)),
+            None => NextAction::wait(None, format!("the Redis beside {silent} to respond")),
+        };
     }
     // A solo primary has more data on its disk than any other server, and restarts quickly if its host is alive.
     let limit = view.leader_term.redis_since() + CHANGE_MAX;

@@ -92,6 +92,10 @@ pub enum DisabledRule {
     RedisLagIgnored,
     /// Managed Redis: the reported loss begins at the replica's last contact, whatever its offset.
     RedisLossFromContact,
+    /// Managed Redis: a replica that is not in step replaces a primary that the owner does not reach.
+    RedisStaleTakesOver,
+    /// Managed Redis: any server becomes primary while the one with the data does not respond.
+    RedisSilentCopyIgnored,
     /// Redis permits: a permit counts from the quorum's response instead of from the request.
     PermitFromReceipt,
     /// Permits: an endpoint is reported as stopped as soon as the stop is requested.
@@ -128,7 +132,7 @@ pub enum DisabledRule {
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 59] = [
+    pub const ALL: [Self; 61] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -172,6 +176,8 @@ impl DisabledRule {
         Self::RedisTakeoversUnlimited,
         Self::RedisLagIgnored,
         Self::RedisLossFromContact,
+        Self::RedisStaleTakesOver,
+        Self::RedisSilentCopyIgnored,
         Self::PermitFromReceipt,
         Self::EndpointNotWaitedFor,
         Self::LostOwnerWaitsForBreaker,

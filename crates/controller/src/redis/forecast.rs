@@ -1,22 +1,27 @@
 //! Predicts whether the managed Redis would survive the loss of a host.
 
 use crate::report::redis_faults::{DISK_FAILS, access_fault};
-use crate::report::{RedisAccess, RedisView};
+use crate::report::{RedisAccess, RedisServerView, RedisView};
 use crate::view::View;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, NodeId};
 
-/// Returns why the managed Redis would be unusable if this node's host were lost. A stale replica is no
-/// obstacle, because it would take over.
+const NOT_IN_STEP: &str =
+    "it is not in step with the primary; see `journalctl -u redis-server@twinsite` on its host";
+
+/// Returns why the managed Redis would be unusable if this node's host were lost.
 pub(crate) fn obstacle_after_loss_of(view: &View<'_>, node: NodeId) -> Option<String> {
     let seen = |node| Some(&view.fresh_report(node)?.redis);
-    super::is_managed(view).then(|| obstacle(view.spec, node, seen))?
+    let last = view.state.redis.primary.as_ref();
+    let is_good = |server| last.is_some_and(|last| super::copies::is_good(view, last, server));
+    super::is_managed(view).then(|| obstacle(view.spec, node, seen, is_good))?
 }
 
 fn obstacle<'r>(
     spec: &ClusterSpec,
     lost: NodeId,
     seen: impl Fn(NodeId) -> Option<&'r RedisView>,
+    is_good: impl Fn((NodeId, RedisServerView)) -> bool,
 ) -> Option<String> {
     let survivors = || spec.nodes.iter().filter(|node| node.id != lost);
     let fault = |node: &NodeSpec| {
@@ -33,6 +38,7 @@ fn obstacle<'r>(
             RedisAccess::Reached => None,
             RedisAccess::Failed { cause, .. } => Some(access_fault(host.name.as_str(), cause)),
         }))
+        .or_else(|| (!is_good((node.id, server))).then(|| NOT_IN_STEP.to_owned()))
     };
     let mut servers = survivors().filter(|node| spec.redis_server(node.id).is_some()).peekable();
     if servers.peek().is_none() {
@@ -52,7 +58,7 @@ fn first_if_all(faults: impl Iterator<Item = Option<String>>) -> Option<String> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{RedisAccessFailure, RedisCondition, RedisRole, RedisServerView};
+    use crate::report::{RedisAccessFailure, RedisCondition, RedisRole};
     use std::collections::BTreeMap;
     use std::time::Duration;
     use twinsite_model::RedisIncarnation;
@@ -81,7 +87,7 @@ mod tests {
         let mut standby = healthy.clone();
         change(&mut standby);
         let reports = BTreeMap::from([(OWNER, healthy), (STANDBY, standby)]);
-        obstacle(&spec, OWNER, |node| reports.get(&node))
+        obstacle(&spec, OWNER, |node| reports.get(&node), |_| true)
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A primary is healthy when it accepts a write and the endpoint on the owner's host reaches it. Only a
 //! difference changes the primary: a replica without the fault must exist.
 
-use super::{follows_closely, server, servers};
+use super::{copies, follows_closely, server, servers};
 use crate::notice::Alarm;
 use crate::report::{NodeReport, RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments};
 use crate::view::View;
@@ -49,6 +49,11 @@ pub(super) fn is_fit(view: &View<'_>, node: NodeId, server: RedisServerView) -> 
         || is_disabled(DisabledRule::RedisSuccessorUnchecked)
 }
 
+/// Whether a replica may replace a running primary without a hand-over.
+fn keeps_data(view: &View<'_>, primary: &RedisPrimary, replica: (NodeId, RedisServerView)) -> bool {
+    copies::is_in_step(view, primary, replica) || is_disabled(DisabledRule::RedisStaleTakesOver)
+}
+
 /// Returns the replica that should replace an impaired primary, with the reason.
 pub(super) fn takeover(
     view: &View<'_>,
@@ -61,8 +66,10 @@ pub(super) fn takeover(
             && view.fresh_report(*node).is_some_and(|report| !report.draining)
     });
     let (to, why) = if let Some(owner) = waiting_owner(view, primary) {
-        // The owner's clients have no Redis at all, so even a stale replica is better.
-        let reached = replicas.filter(|(node, _)| owner_access(view, *node) == Some(RedisAccess::Reached));
+        // The owner's clients have no Redis at all, so the loss of the last writes is better.
+        let reached = replicas.filter(|replica| {
+            owner_access(view, replica.0) == Some(RedisAccess::Reached) && keeps_data(view, primary, *replica)
+        });
         let (to, _) = reached.max_by_key(|(_, server)| (follows_closely(*server), server.keys))?;
         (to, format!("the endpoint on {} does not reach it", view.name(owner)))
     } else if rejects_writes(view, seen) {
@@ -107,14 +114,36 @@ fn backs_off(view: &View<'_>) -> bool {
 pub(super) fn is_forced(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch, to: NodeId) -> bool {
     switch.why.starts_with(TAKEOVER_PREFIX)
         && is_unreached(view, last.node)
-        && server(view, to).is_some_and(|target| is_fit(view, to, target))
+        && server(view, to)
+            .is_some_and(|target| is_fit(view, to, target) && keeps_data(view, last, (to, target)))
+}
+
+/// Returns a replica that would replace an unreached primary if it were in step, and describes the operator's choice.
+fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
+    let primary = view.state.redis.usable()?;
+    server(view, primary.node).filter(|seen| seen.life == primary.life)?;
+    owner_access(view, primary.node).filter(|access| *access != RedisAccess::Reached)?;
+    let reached = servers(view).filter(|(node, _)| owner_access(view, *node) == Some(RedisAccess::Reached));
+    let (is_in_step, node) = reached.map(|replica| (keeps_data(view, primary, replica), replica.0)).max()?;
+    let (owner, host, replica) =
+        (view.name(owner_report(view)?.node), view.name(primary.node), view.name(node));
+    let why = format!(
+        "it is not in step, so it does not replace the primary beside {host}, which {owner} cannot use; \
+         repair that connection, or move the floating IP to {host}, \
+         or stop that primary and discard its data with `twinsite redis switch {replica}`"
+    );
+    (!is_in_step).then_some((node, why))
 }
 
 /// Returns an alarm for each impaired server, with its worst fault.
 pub(super) fn alarms(view: &View<'_>) -> impl Iterator<Item = Alarm> {
     let reports: Vec<_> = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id)).collect();
+    let choice = copies::operator_choice(view).or_else(|| operator_choice(view));
     let worst = |(node, _)| {
-        let why = redis_impairments(view.state, &reports, node).into_iter().next()?;
+        let why = match &choice {
+            Some((waiting, why)) if *waiting == node => why.clone(),
+            _ => redis_impairments(view.state, &reports, node).into_iter().next()?,
+        };
         Some(Alarm::RedisImpaired { node, why })
     };
     servers(view).filter_map(worst).collect::<Vec<_>>().into_iter()

@@ -1,5 +1,6 @@
 //! The managed Redis: two primaries are never in use together, and the server with the most data takes over.
 
+mod copies;
 mod impaired;
 
 use crate::cluster::{Cluster, GRA_1, SBG_1, move_request};
@@ -136,7 +137,8 @@ fn started_server(life: RedisIncarnation, keys: u64) -> RedisServerView {
     }
 }
 
-fn managed() -> Cluster {
+/// Returns a cluster whose servers have just started.
+fn starting() -> Cluster {
     let mut cluster = Cluster::unplaced(|spec| {
         let server = |node: usize| RedisServerSpec {
             node: spec.nodes[node].name.clone(),
@@ -147,6 +149,11 @@ fn managed() -> Cluster {
     for (node, keys) in [(GRA_1, 10), (SBG_1, 3)] {
         cluster.redis.known.insert(node, started_server(RedisIncarnation(node.0 * 100), keys));
     }
+    cluster
+}
+
+fn managed() -> Cluster {
+    let mut cluster = starting();
     cluster.run_until("a pair", |cluster| {
         cluster.is_settled() && mode(cluster) == Some(RedisMode::Paired) && primary(cluster).is_some()
     });
@@ -222,10 +229,10 @@ fn a_restarted_server_loses_its_primary_role() {
     cluster.redis.restart(GRA_1, 0);
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
 
-    // A restarted server is better than none if it is the only one.
+    // A restarted server continues with the data on its disk if it is the only one.
     cluster.redis.dead.insert(GRA_1);
     cluster.run(Duration::from_secs(1));
-    cluster.redis.restart(SBG_1, 0);
+    cluster.redis.restart(SBG_1, 10);
     cluster.run_until("its return", |cluster| primary(cluster).is_some_and(|(_, token)| token.epoch.0 == 3));
     assert_eq!(primary(&cluster).unwrap().0, SBG_1);
 }
@@ -244,7 +251,7 @@ fn a_solo_primarys_disk_is_preferred_to_stale_replicas() {
     cluster.run_until("its return", |cluster| primary(cluster).is_some());
     assert_eq!(primary(&cluster).unwrap().0, GRA_1);
 
-    // Stale logins are better than none.
+    // The replica was in step a few seconds ago.
     cluster.redis.dead.extend([GRA_1, SBG_1]);
     cluster.run(Duration::from_secs(1));
     cluster.redis.dead.remove(&SBG_1);

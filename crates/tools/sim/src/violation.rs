@@ -42,6 +42,8 @@ pub enum Rule {
     OnePrimary,
     /// The managed Redis keeps acknowledged writes, except for the loss that the cluster reports.
     LossIsSaid,
+    /// Only an operator makes an empty or stale Redis server primary while another server has the data.
+    GoodCopyStays,
     /// While one majority of the voters and a candidate owner are healthy, external clients are served at the
     /// address in time.
     Served,

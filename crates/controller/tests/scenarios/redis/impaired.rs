@@ -9,21 +9,21 @@ use twinsite_model::{MoveKind, MoveTarget, NodeId, RedisMode};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn changes(cluster: &Cluster) -> usize {
+pub(super) fn changes(cluster: &Cluster) -> usize {
     cluster.core.state.redis.moves.len()
 }
 
-fn is_primary(cluster: &Cluster, node: NodeId) -> bool {
+pub(super) fn is_primary(cluster: &Cluster, node: NodeId) -> bool {
     primary(cluster).is_some_and(|(primary, _)| primary == node)
 }
 
-fn wait_for_alarm(cluster: &mut Cluster, server: NodeId, text: &str) {
+pub(super) fn wait_for_alarm(cluster: &mut Cluster, server: NodeId, text: &str) {
     let names_it = |notice: &Notice| matches!(notice, Notice::AlarmRaised(Alarm::RedisImpaired { node, why }) if *node == server && why.contains(text));
     cluster.run_until_within(text, MINUTE / 2, |cluster| cluster.notices.iter().any(names_it));
 }
 
 /// Returns a cluster whose primary is not at the owner's site.
-fn apart() -> Cluster {
+pub(super) fn apart() -> Cluster {
     let mut cluster = managed();
     cluster.request(OperatorAction::SwitchRedis { to: SBG_1, why: "asked by anna".to_owned() }).unwrap();
     cluster.run_until("a pair", |cluster| {

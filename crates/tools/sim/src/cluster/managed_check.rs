@@ -1,14 +1,17 @@
 //! Checks the guarantees of the managed Redis. No write is acknowledged under a revoked token. Acknowledged
-//! writes are kept, except for the loss that the cluster reports.
+//! writes are kept, except for the loss that the cluster reports. No automatic decision discards the only good copy.
 
 use super::managed_endpoints::EndpointWrite;
 use super::managed_servers::Servers;
 use super::oracle::Oracle;
-use crate::clock::{TrueTime, nanos};
+use crate::clock::{MS, TrueTime, nanos};
 use crate::violation::Rule;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use twinsite_model::{NodeId, RedisIncarnation, RedisLoss, State, Token};
+
+/// Longest interval of writes that an automatic decision may discard: 30 s, plus the drift and the time of a fence.
+pub(super) const DISCARDED_MAX: TrueTime = 36_000 * MS;
 
 /// History of the agreed primaries and acknowledged writes.
 pub(super) struct DurabilityChecker {
@@ -33,6 +36,8 @@ pub(super) struct DurabilityChecker {
     pub(super) clock_pauses: Vec<(TrueTime, TrueTime)>,
     /// Number of primary changes.
     pub(super) appointed: u64,
+    /// The servers that an operator has asked for, each with the newest primary at that time.
+    requested: BTreeMap<NodeId, Option<Token>>,
 }
 
 impl Default for DurabilityChecker {
@@ -49,6 +54,7 @@ impl Default for DurabilityChecker {
             lost: 0,
             clock_pauses: Vec::new(),
             appointed: 0,
+            requested: BTreeMap::new(),
         }
     }
 }
@@ -72,6 +78,11 @@ impl DurabilityChecker {
         }
         self.writes.insert(write, written);
         self.answered.insert(by, (under, now));
+    }
+
+    /// Records that an operator wants this server to replace the newest primary.
+    pub(super) fn record_request(&mut self, node: NodeId) {
+        self.requested.insert(node, self.newest);
     }
 
     /// Returns the token of the last write acknowledged through a node's endpoint.
@@ -100,6 +111,7 @@ impl DurabilityChecker {
         let Some(primary) = redis.primary.as_ref().filter(|primary| Some(primary.token) > self.newest) else {
             return;
         };
+        let is_requested = self.requested.get(&primary.node) == Some(&self.newest);
         self.newest = Some(primary.token);
         self.appointed += 1;
         self.lives.insert(primary.token, primary.life);
@@ -108,11 +120,25 @@ impl DurabilityChecker {
         let loss = self.reported_loss(change.and_then(|change| change.loss), former, servers, drift_ppm);
         self.unchecked_loss = self.unchecked_loss.min(loss);
         let there = address(state, primary.node).and_then(|at| {
-            servers.with(at, |server| server.is_running(primary.life).then(|| server.lacks(&self.writes)))
+            servers.with(at, |server| {
+                server.is_running(primary.life).then(|| (server.lacks(&self.writes), server.is_empty()))
+            })
         });
         // If the server has exited or restarted, it is not this primary and will not be used. The missing
         // writes are then checked for the next primary.
-        let Some(Some(missing)) = there else { return };
+        let Some(Some((missing, is_empty))) = there else { return };
+        let discarded = servers.surviving(&missing);
+        if let Some((oldest, newest)) = discarded.iter().min().zip(discarded.iter().max())
+            && (is_empty || newest - oldest > DISCARDED_MAX)
+            && !is_requested
+        {
+            let detail = format!(
+                "{} becomes primary without {} writes that another server has: {change:?}",
+                primary.node,
+                discarded.len()
+            );
+            oracle.report(Rule::GoodCopyStays, now, detail);
+        }
         let since = std::mem::replace(&mut self.unchecked_loss, TrueTime::MAX);
         let unsaid = missing.values().filter(|written| **written < since).count();
         if unsaid > 0 {

@@ -33,9 +33,10 @@ impl SimulationRun {
     }
 
     /// Requests, as an operator, that the server at `place` becomes primary.
-    pub(super) fn switch_redis(&self, place: usize) {
+    pub(super) fn switch_redis(&mut self, place: usize) {
         let Some((_, controller_task, process)) = self.some_leader() else { return };
         let (to, heard) = (self.nodes[place].id, Arc::clone(&self.heard));
+        self.managed.iter_mut().for_each(|managed| managed.kept.record_request(to));
         drop(spawn(process, async move {
             let action = OperatorAction::SwitchRedis { to, why: "wanted".to_owned() };
             let answer = operate(&controller_task, action).await;

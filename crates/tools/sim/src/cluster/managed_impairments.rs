@@ -1,8 +1,11 @@
-//! Faults of the managed Redis in which every process keeps running, and the checks of the cluster's response.
+//! Faults of the managed Redis in which every server responds, and the checks of the cluster's response.
+
+mod bad_copies;
 
 use super::SeededBug;
 use super::managed::ManagedRedisFault;
-use super::pending::FaultRepair;
+use super::managed_servers::Server;
+use super::pending::{FaultRepair, RESTART_MAX};
 use super::plan::{ClusterFault, Plan};
 use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime};
@@ -31,10 +34,15 @@ pub(super) enum RedisImpairment {
     Unreached,
     /// A replica stays linked, but receives old bytes.
     ReplicaLags,
+    /// A server restarts without its files, and cannot synchronise.
+    Emptied,
+    /// A server keeps its data, but cannot synchronise.
+    Unsynchronised,
 }
 
 impl RedisImpairment {
-    const ALL: [Self; 6] = [
+    const BAD_COPIES: [Self; 2] = [Self::Emptied, Self::Unsynchronised];
+    const OF_SERVICE: [Self; 6] = [
         Self::DiskFull,
         Self::AllDisksFull,
         Self::PrimaryDiskFails,
@@ -50,6 +58,9 @@ impl RedisImpairment {
             }
             Self::Unreached => "managed Redis servers that a host did not reach",
             Self::ReplicaLags => "Redis replicas that received old bytes",
+            Self::Emptied | Self::Unsynchronised => {
+                "Redis servers that were emptied or could not synchronise"
+            }
         }
     }
 
@@ -63,6 +74,8 @@ impl RedisImpairment {
             DisabledRule::RedisMovesForMemory => Self::MemoryFull,
             DisabledRule::RedisTakeoversUnlimited => Self::PrimaryDiskFails,
             DisabledRule::RedisLagIgnored | DisabledRule::RedisLossFromContact => Self::ReplicaLags,
+            DisabledRule::RedisStaleTakesOver => Self::Unsynchronised,
+            DisabledRule::RedisSilentCopyIgnored => Self::Emptied,
             _ => return None,
         })
     }
@@ -76,9 +89,20 @@ impl RedisImpairment {
         if plan.managed.is_none() {
             return;
         }
-        plan.misfortunes.extend(Self::ALL.into_iter().filter(|_| random.u32(..3) == 0).map(Self::fault));
+        plan.misfortunes
+            .extend(Self::OF_SERVICE.into_iter().filter(|_| random.u32(..3) == 0).map(Self::fault));
         if plan.lasting.is_some() && random.bool() {
-            Self::ALL[random.usize(..Self::ALL.len())].make_lasting(plan);
+            Self::OF_SERVICE[random.usize(..Self::OF_SERVICE.len())].make_lasting(plan);
+        }
+    }
+
+    /// Adds empty and stale servers to a third of the plans with a managed Redis.
+    pub(super) fn add_bad_copies_to(plan: &mut Plan, random: &mut fastrand::Rng) {
+        if plan.managed.is_some() && random.u32(..3) == 0 {
+            plan.misfortunes.extend(Self::BAD_COPIES.map(Self::fault));
+            if plan.lasting.is_some() {
+                Self::BAD_COPIES[random.usize(..Self::BAD_COPIES.len())].make_lasting(plan);
+            }
         }
     }
 
@@ -95,7 +119,14 @@ impl SimulationRun {
         let place = places[self.random.usize(..places.len())];
         let host = self.random.usize(..self.nodes.len());
         let affected = match which {
-            RedisImpairment::DiskFull | RedisImpairment::Unreached | RedisImpairment::ReplicaLags => {
+            RedisImpairment::DiskFull
+            | RedisImpairment::Unreached
+            | RedisImpairment::Unsynchronised
+            | RedisImpairment::ReplicaLags => {
+                vec![place]
+            }
+            RedisImpairment::Emptied => {
+                self.undo_later(place, FaultRepair::StartRedis, RESTART_MAX);
                 vec![place]
             }
             _ => places,
@@ -114,7 +145,12 @@ impl SimulationRun {
     /// Impairs the server at `place`. `host` is the node that does not reach it.
     fn impair(&self, place: usize, which: RedisImpairment, host: NodeId) {
         let Some(managed) = &self.managed else { return };
+        if which == RedisImpairment::Emptied {
+            managed.kill_server(place);
+            managed.with_server(place, Server::delete_files);
+        }
         managed.with_server(place, |server| match which {
+            RedisImpairment::Emptied | RedisImpairment::Unsynchronised => server.faults.cannot_sync = true,
             RedisImpairment::DiskFull | RedisImpairment::AllDisksFull => server.faults.disk_full = true,
             RedisImpairment::PrimaryDiskFails => server.faults.fails_as_primary = true,
             RedisImpairment::MemoryFull => server.faults.memory_full = true,
@@ -151,7 +187,8 @@ impl SimulationRun {
     /// Leaves an impairment of a healthy pair unrepaired, and checks the writes and the changes of the primary.
     pub(super) fn check_lasting_impairment(&mut self, number: u64, which: RedisImpairment) {
         let Some(mut pair) = self.wait_for_pair() else { return };
-        if which == RedisImpairment::Unreached && self.nodes[pair.1].id == pair.0 {
+        let is_bad_copy = RedisImpairment::BAD_COPIES.contains(&which);
+        if (which == RedisImpairment::Unreached || is_bad_copy) && self.nodes[pair.1].id == pair.0 {
             self.switch_redis(pair.2);
             self.run_with_requests(Executor::now() + 5_000 * MS);
             let Some(apart) = self.wait_for_pair() else { return };
@@ -162,6 +199,10 @@ impl SimulationRun {
         let before = epoch(self);
         self.note(|| format!("#{number} {which:?}"));
         self.count(which.name(), 1);
+        if is_bad_copy {
+            self.check_bad_copy(which, pair);
+            return;
+        }
         if !matches!(which, RedisImpairment::DiskFull | RedisImpairment::Unreached) {
             self.impair(replica, which, owner);
             self.run_with_requests(Executor::now() + 3_000 * MS);
@@ -174,7 +215,9 @@ impl SimulationRun {
             RedisImpairment::DiskFull | RedisImpairment::Unreached => (true, 1),
             RedisImpairment::PrimaryDiskFails => (false, 2),
             RedisImpairment::AllDisksFull | RedisImpairment::MemoryFull => (false, 0),
-            RedisImpairment::ReplicaLags => (true, 0),
+            RedisImpairment::ReplicaLags | RedisImpairment::Emptied | RedisImpairment::Unsynchronised => {
+                (true, 0)
+            }
         };
         let (now, changes) = (Executor::now(), epoch(self).saturating_sub(before));
         let written = self.managed.as_ref().and_then(|managed| managed.kept.last_write(owner));
@@ -214,7 +257,9 @@ mod tests {
     /// Otherwise a check that always fails would detect the seeded bugs too.
     #[test]
     fn every_lasting_impairment_passes_its_check_without_a_seeded_bug() {
-        for (seed, which) in (1..).zip(RedisImpairment::ALL) {
+        for (seed, which) in
+            (1..).zip(RedisImpairment::OF_SERVICE.into_iter().chain(RedisImpairment::BAD_COPIES))
+        {
             let run = Run::of(seed);
             let adjust = |plan: &mut Plan| {
                 let mut random = fastrand::Rng::with_seed(seed);

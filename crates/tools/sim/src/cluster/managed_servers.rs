@@ -47,6 +47,8 @@ pub(super) struct ServerFaults {
     pub(super) unreached_from: Option<NodeId>,
     /// Time since which the replication stream to this server has been slower than the writes.
     pub(super) lags_since: Option<TrueTime>,
+    /// Whether the server's own connections to its primary fail. Its host still reaches that primary.
+    pub(super) cannot_sync: bool,
 }
 
 /// A write's number, and the time at which the first server applied it.
@@ -108,6 +110,16 @@ impl Server {
     /// Whether this incarnation is still running.
     pub(super) fn is_running(&self, life: RedisIncarnation) -> bool {
         self.life == life && self.process.is_some()
+    }
+
+    /// Deletes the files of a stopped server.
+    pub(super) fn delete_files(&mut self) {
+        self.has.clear();
+    }
+
+    /// Whether the server has no data, in memory or on its disk.
+    pub(super) fn is_empty(&self) -> bool {
+        self.has.is_empty()
     }
 
     /// Ends all faults. The server then saves the writes that it has in memory.
@@ -239,6 +251,12 @@ impl Servers {
         self.known().get_mut(&at).map(work)
     }
 
+    /// Returns the times of those `writes` that some server has, running or not.
+    pub(super) fn surviving(&self, writes: &BTreeMap<u64, TrueTime>) -> Vec<TrueTime> {
+        let gone = self.known().values().fold(writes.clone(), |rest, server| server.lacks(&rest));
+        writes.iter().filter(|(write, _)| !gone.contains_key(write)).map(|(_, written)| *written).collect()
+    }
+
     /// Adds an empty server on a node's host.
     pub(super) fn add(&self, at: SocketAddr, node: NodeId, machine: MachineId) {
         let mut known = self.known();
@@ -347,6 +365,10 @@ impl Servers {
         loop {
             SimRuntime::sleep(Duration::from_nanos(random.u64(MS..=self.lag_max))).await;
             let following = self.with(at, |server| {
+                if server.faults.cannot_sync {
+                    server.linked = false;
+                    return None;
+                }
                 let from = server.follows.filter(|_| !server.leads && server.hands_over.is_none())?;
                 Some((
                     from,

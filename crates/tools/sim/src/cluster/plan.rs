@@ -308,7 +308,12 @@ impl Plan {
 impl Plan {
     /// Draws a plan in which a seeded bug can appear. Most bugs need no managed Redis, which makes their runs quicker.
     pub(super) fn draw_for(mistake: Option<SeededBug>, random: &mut fastrand::Rng) -> Self {
-        let Some(mistake) = mistake else { return Self::draw(random, true) };
+        let Some(mistake) = mistake else {
+            let mut apart = fastrand::Rng::with_seed(random.get_seed().rotate_left(23));
+            let mut plan = Self::draw(random, true);
+            RedisImpairment::add_bad_copies_to(&mut plan, &mut apart);
+            return plan;
+        };
         if let Some(failure) = PartialFailure::exposing(mistake) {
             let plan = Self { lasting: Some(ClusterFault::Partial(failure)), ..Self::draw(random, false) };
             return plan.without_random_failures();

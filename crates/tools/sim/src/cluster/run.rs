@@ -10,7 +10,7 @@ use tokio::task::unconstrained;
 use twinsite_model::DisabledRules;
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 109] = [
+pub(super) const COUNTED: [&str; 110] = [
     "hosts that strangers did not reach",
     "service ports that a firewall dropped",
     "certificates that ended",
@@ -32,6 +32,7 @@ pub(super) const COUNTED: [&str; 109] = [
     "managed Redis servers that rejected writes",
     "managed Redis servers that a host did not reach",
     "Redis replicas that received old bytes",
+    "Redis servers that were emptied or could not synchronise",
     "Redis endpoints that were killed",
     "Redis endpoints that hung",
     "changes of the primary Redis that a person wanted",

@@ -186,6 +186,9 @@ impl SimulationRun {
             self.advance(20 * MS);
             self.supervise();
             wrong = self.convergence_problem();
+            if wrong.is_some() && Executor::now() + self.plan.convergence_timeout() / 2 > well_by {
+                self.discard_lost_redis_data();
+            }
         }
         if let Some(wrong) = wrong.filter(|_| self.oracle.has_no_violation()) {
             let detail = format!("did not converge in time: {wrong};{}", self.describe());

@@ -1,0 +1,97 @@
+//! Decides which servers have a good copy of the data.
+//!
+//! Every server replaces its data with that of the next primary, also one that returns much later. The leader cannot
+//! tell a lost server from one that is cut off or still loading. So only an operator may discard a silent server's data
+//! in favour of an empty or stale copy.
+
+use super::{COUNTS_WITHIN, best, has_followed, last_primary_contact, server};
+use crate::report::RedisServerView;
+use crate::view::View;
+use std::time::Duration;
+use twinsite_model::{DisabledRule, DisabledRules, NodeId, NodeName, RedisMode, RedisPrimary};
+
+/// A server is in step if it has all writes that are older than this. The time covers the detection of a fault,
+/// an election and the first pause between takeovers. Long leases extend it.
+const IN_STEP_WITHIN: Duration = Duration::from_secs(30);
+const IN_STEP_LEASES: u32 = 10;
+
+/// Whether a server is known to lack at most the last primary's most recent writes.
+pub(super) fn is_in_step(
+    view: &View<'_>,
+    last: &RedisPrimary,
+    (node, seen): (NodeId, RedisServerView),
+) -> bool {
+    let mut limit = IN_STEP_WITHIN.max(view.timing.lease.saturating_mul(IN_STEP_LEASES));
+    if view.state.redis.switch.is_some() {
+        // No server falls further behind while all commands wait.
+        limit += view.now.since(view.leader_term.redis_since());
+    }
+    // Replication may work while the probes that measure its progress fail. The primary then judges the lag.
+    let is_counted = last.mode == RedisMode::Paired
+        && (is_pair(view) || seen.condition.progress.is_none())
+        && has_followed(view, last, (node, seen), COUNTS_WITHIN)
+        && last_primary_contact(view, node, seen).is_some_and(|heard| view.now.since(heard) <= limit);
+    !lacks_all_keys(view, last, seen)
+        && (is_counted || lag(view, last, (node, seen)).is_some_and(|lag| lag <= limit))
+}
+
+/// Whether a server may replace a lost primary, whatever data the silent servers have.
+pub(super) fn is_good(view: &View<'_>, last: &RedisPrimary, (node, seen): (NodeId, RedisServerView)) -> bool {
+    let is_original = seen.life == last.life || (node == last.node && seen.keys > 0);
+    // A paired primary rejects writes without its replica. Only this evidence survives a restart of all hosts.
+    let was_required = last.mode == RedisMode::Paired && is_pair(view) && !lacks_all_keys(view, last, seen);
+    is_original || was_required || is_in_step(view, last, (node, seen))
+}
+
+fn is_pair(view: &View<'_>) -> bool {
+    view.spec.redis.servers.len() == 2
+}
+
+/// Whether a server is empty, unless it has copied an empty primary.
+fn lacks_all_keys(view: &View<'_>, last: &RedisPrimary, seen: RedisServerView) -> bool {
+    let primary = view.leader_term.redis_last_seen(last.node, last.life);
+    let has_copied = seen.offset > 0 && seen.silence.is_some();
+    seen.keys == 0 && (!has_copied || primary.is_some_and(|(_, primary)| primary.keys > 0))
+}
+
+/// Returns the age of the oldest write that a server may lack; `None` if it is unknown.
+fn lag(view: &View<'_>, last: &RedisPrimary, (node, seen): (NodeId, RedisServerView)) -> Option<Duration> {
+    let moves = &view.state.redis.moves;
+    let as_replica = seen.condition.progress.and_then(|progress| {
+        if progress.token == last.token {
+            return Some(progress.behind);
+        }
+        let next = moves.iter().find(|change| change.token > progress.token)?;
+        Some(progress.behind.max(view.wall().since(next.ended)))
+    });
+    let replaced = moves.iter().rfind(|change| change.from == Some(node));
+    as_replica.into_iter().chain(replaced.map(|change| view.wall().since(change.ended))).min()
+}
+
+/// Returns the host of a silent server that may have the only good copy. No primary is then chosen automatically.
+pub(super) fn awaited<'v>(view: &View<'v>) -> Option<&'v NodeName> {
+    let last = view.state.redis.primary.as_ref();
+    let best = best(view, last)?;
+    if last.is_some_and(|last| is_good(view, last, best))
+        || DisabledRules::for_thread().has(DisabledRule::RedisSilentCopyIgnored)
+    {
+        return None;
+    }
+    // A server keeps its data while its node is being replaced, so an entry without a node counts too.
+    let node = |name: &NodeName| view.spec.node_named(name).map(|node| node.id);
+    let hosts = view.spec.redis.servers.iter().map(|server| &server.node);
+    let silent = hosts.filter(|name| node(name).and_then(|node| server(view, node)).is_none());
+    silent.max_by_key(|name| node(name) == last.map(|last| last.node))
+}
+
+/// Returns the best server that responds, if it waits for a silent one, and describes the operator's choice.
+pub(super) fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
+    let silent = awaited(view)?;
+    let (node, _) = best(view, view.state.redis.primary.as_ref())?;
+    let why = format!(
+        "it does not become primary, because the Redis beside {silent} may have the only good copy; \
+         bring that server and its node back, or discard its data with `twinsite redis switch {}`",
+        view.name(node)
+    );
+    Some((node, why))
+}
