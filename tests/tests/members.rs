@@ -95,6 +95,9 @@ async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
     wait_until("all certificates are reported", SOON, || serial("wit-1").is_some());
     let serial = serial("wit-1").unwrap();
     lab.ask(&["certificates", "withdraw", &serial]).assert_one_line(&["wit-1 uses this certificate now"]);
+    lab.ask(&["certificates", "withdraw", &serial[..serial.len() - 1]])
+        .assert_one_line(&["no known certificate", "--force"]);
+    lab.ask(&["certificates", "withdraw", "ada", "--force"]).assert_one_line(&["known name", "--folder"]);
     // Succeeds only after every node has reported support for the format.
     wait_until("the withdrawal", SOON, || {
         lab.ask(&["certificates", "withdraw", &serial, "--force", "--reason", "a test"]).code == 0

@@ -113,6 +113,12 @@ impl ClusterFolder {
         }
     }
 
+    /// Whether the folder's authority has signed a certificate, given in PEM.
+    pub fn has_signed(&self, certificate: &[u8]) -> bool {
+        let authority = read(&self.root.join("authority").join("ca.pem")).unwrap_or_default();
+        CertificateStatus::read(authority.as_bytes(), certificate).is_some_and(|status| status.signed)
+    }
+
     /// Returns the `client.toml` of an admin, if the folder has one.
     pub fn admin(&self) -> Option<PathBuf> {
         let people = self.known_people().unwrap_or_default();

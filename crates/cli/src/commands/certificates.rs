@@ -1,10 +1,9 @@
-//! `twinsite certificates`: renewal, withdrawal and listing.
+//! `twinsite certificates`: renewal, installation and listing.
 
 use super::certificates_arguments::{
-    CertificateListArguments, CertificatesCommand, InstallArguments, RenewArguments, WithdrawArguments,
+    CertificateListArguments, CertificatesCommand, InstallArguments, RenewArguments,
 };
 use super::connect::connect;
-use super::outcome::done;
 use crate::bootstrap::{ClusterFolder, RenewedCertificate};
 use crate::client_file::{ClientFile, client};
 use crate::error::{CliError, Exit};
@@ -27,7 +26,7 @@ pub(super) async fn run(command: &CertificatesCommand) -> Result<Exit, CliError>
         CertificatesCommand::List(arguments) => list(arguments).await,
         CertificatesCommand::Issue(arguments) => super::bootstrap::certify(arguments),
         CertificatesCommand::Renew(arguments) => renew(arguments).await,
-        CertificatesCommand::Withdraw(arguments) => withdraw(arguments).await,
+        CertificatesCommand::Withdraw(arguments) => super::certificates_withdraw::run(arguments).await,
         CertificatesCommand::Install(arguments) => install(arguments),
     }
 }
@@ -123,24 +122,6 @@ fn report(
         }
     }
     Ok(if failed { Exit::Refused } else { Exit::Done })
-}
-
-async fn withdraw(arguments: &WithdrawArguments) -> Result<Exit, CliError> {
-    let client = connect(&arguments.client)?;
-    let known = client.certificates().await?;
-    let user = known.nodes.iter().find(|node| node.serial == arguments.serial.as_str());
-    if let Some(node) = user.filter(|_| !arguments.force) {
-        return Err(CliError::Refused(format!(
-            "{0} uses this certificate now and would be cut off: run `twinsite certificates renew {0}` first, or use --force",
-            node.node_name
-        )));
-    }
-    let revision = client.withdraw_certificate(&arguments.serial, &arguments.reason).await?;
-    done(
-        &arguments.client,
-        revision,
-        &format!("{} is withdrawn: no node accepts it any more", arguments.serial),
-    )
 }
 
 fn install(arguments: &InstallArguments) -> Result<Exit, CliError> {

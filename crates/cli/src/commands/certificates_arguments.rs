@@ -3,7 +3,6 @@
 use super::arguments::ClientArguments;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
-use twinsite_model::CertificateSerial;
 
 /// `certificates`.
 #[derive(Debug, Subcommand)]
@@ -17,7 +16,7 @@ pub enum CertificatesCommand {
     Issue(super::bootstrap::CertifyArguments),
     /// Renew the certificates of all nodes and users; running nodes load theirs without a restart
     Renew(RenewArguments),
-    /// Revoke a certificate before it expires, so that every node rejects it
+    /// Revoke one certificate, or all of a holder, so that every node rejects them
     Withdraw(WithdrawArguments),
     /// Load newly copied certificate files into this host's running node
     Install(InstallArguments),
@@ -58,8 +57,9 @@ pub struct RenewArguments {
 /// `certificates withdraw`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
+  twinsite certificates withdraw ada --reason 'stolen laptop'
   twinsite certificates list --folder meet           shows serial numbers
-  twinsite certificates withdraw 4f1c09ab... --reason 'stolen laptop'
+  twinsite certificates withdraw 4f1c09ab...         only this certificate
 
 This cannot be undone. Issue a new certificate with `twinsite certificates issue` or `twinsite certificates renew
 NAME`.")]
@@ -67,13 +67,16 @@ pub struct WithdrawArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Serial number of the certificate, in hexadecimal
-    #[arg(value_name = "SERIAL")]
-    pub serial: CertificateSerial,
+    /// Name of a user or node, for all its certificates; or one serial number, in hexadecimal
+    #[arg(value_name = "NAME|SERIAL")]
+    pub target: String,
+    /// Cluster folder that issued the certificates [default: the folder that contains your certificate, or else `meet`]
+    #[arg(long, value_name = "FOLDER")]
+    pub folder: Option<PathBuf>,
     /// Reason to record in the journal
     #[arg(long, default_value = "")]
     pub reason: String,
-    /// Withdraw the certificate even if a node is using it; that node is then cut off
+    /// Withdraw an unknown serial number, or a certificate that a node is using; that node is then cut off
     #[arg(long)]
     pub force: bool,
 }

@@ -8,6 +8,7 @@ pub mod bootstrap;
 pub mod bundle;
 mod certificates;
 mod certificates_arguments;
+mod certificates_withdraw;
 mod check;
 mod cleanup;
 mod confirm;
