@@ -2,6 +2,7 @@
 
 use crate::client::ClientOptions;
 use crate::error::ApiError;
+use crate::revocation::CallerAccess;
 use crate::v1;
 use std::sync::Arc;
 use std::time::Duration;
@@ -206,8 +207,13 @@ pub trait ApiBackend: Send + Sync + 'static {
     ) -> Result<Revision, ApiError>;
     /// Transfers leadership to another node.
     async fn transfer_leadership(&self, caller: &str, node: NodeId, dry_run: bool) -> Result<(), ApiError>;
-    /// Runs or previews a drill on this node, which need not be the leader.
-    async fn run_drill(&self, caller: &str, call: DrillCall) -> Result<DrillMessages, ApiError>;
+    /// Runs or previews a drill on this node, which need not be the leader. A loss of `access` aborts the drill.
+    async fn run_drill(
+        &self,
+        caller: &str,
+        access: CallerAccess,
+        call: DrillCall,
+    ) -> Result<DrillMessages, ApiError>;
     /// Streams the progress and the end of a drill, on whichever node it runs.
     fn follow_drill(&self, drill: DrillId) -> DrillUpdates;
     /// Lists the built-in scenarios that may run on a live cluster.

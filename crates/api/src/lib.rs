@@ -2,6 +2,7 @@
 //!
 //! See `OVERVIEW.md`.
 
+mod admission;
 mod backend;
 pub mod client;
 pub mod convert;
@@ -12,6 +13,9 @@ mod forward;
 mod hub;
 pub mod json;
 mod raw;
+mod request_body;
+mod request_size;
+mod revocation;
 mod server;
 mod services;
 
@@ -32,6 +36,7 @@ pub use descriptors::service_names;
 pub use error::{ApiError, DOMAIN, ErrorReason, LeaderHint};
 pub use hub::{RevisionEvents, WatchHub, WatchSubscription};
 pub use raw::RawCall;
+pub use revocation::CallerAccess;
 pub use server::{is_grpc, routes};
 pub use services::CallerCheck;
 

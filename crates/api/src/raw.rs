@@ -1,10 +1,9 @@
 //! A gRPC call in its encoded form. Forwarding and HTTP/JSON handle all methods through this one type.
 
-use crate::error::{ApiError, ErrorReason};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::Full;
 use std::error::Error;
 use std::future::poll_fn;
 use tonic::body::Body;
@@ -13,8 +12,6 @@ use tonic::{Code, Status};
 
 /// Metadata with an id that all attempts of one call share. It stands in for a missing request id.
 pub(crate) const CALL_ID: &str = "twinsite-call-id";
-/// Maximum size of a request without a specification, in bytes.
-const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// Returns a random id for a request.
 pub(crate) fn random_id() -> String {
@@ -54,24 +51,6 @@ impl RawCall {
         match Status::from_header_map(response.headers()) {
             Some(status) if status.code() != Code::Ok => Err(status),
             _ => Ok(response),
-        }
-    }
-}
-
-/// Maximum size of a request with a specification, in bytes. JSON inside JSON needs escapes.
-const SPEC_REQUEST_BYTES_MAX: usize = 2 * twinsite_model::spec::SPEC_TEXT_BYTES_MAX;
-
-/// Reads the body of a request to this path.
-pub(crate) async fn read_body(path: &str, body: Body) -> Result<Bytes, ApiError> {
-    let limit = if path.ends_with("Spec") { SPEC_REQUEST_BYTES_MAX } else { REQUEST_BYTES_MAX };
-    match Limited::new(body, limit).collect().await {
-        Ok(body) => Ok(body.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => Err(ApiError::new(
-            ErrorReason::InvalidArgument,
-            format!("the request has more than {limit} bytes"),
-        )),
-        Err(error) => {
-            Err(ApiError::new(ErrorReason::Unavailable, format!("cannot read the request: {error}")))
         }
     }
 }

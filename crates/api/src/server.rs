@@ -1,16 +1,20 @@
-//! The entry of a node's API port. It sends each request to the gRPC services or to their HTTP/JSON form.
+//! The entry of a node's API port. It checks the caller, reads the request, and sends it to the gRPC services.
 
+use crate::admission::{CallLimiter, CallPermit};
 use crate::backend::ApiBackend;
-use crate::descriptors::PATH_PREFIX;
+use crate::descriptors::{PATH_PREFIX, is_read, method};
 use crate::error::ApiError;
 use crate::forward::Forwarder;
 use crate::hub::WatchHub;
 use crate::json::{JsonCall, error_response};
-use crate::raw::{RawCall, read_body};
+use crate::raw::RawCall;
+use crate::request_body;
+use crate::revocation::CallerAccess;
 use crate::services::{CallerCheck, services};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
+use http::request::Parts;
 use http::{HeaderMap, Request, Response};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,8 +26,13 @@ use tonic::service::Routes;
 
 /// Returns the routes of the API port. `others` are further gRPC services, such as reflection.
 pub fn routes(backend: Arc<dyn ApiBackend>, hub: WatchHub, caller: CallerCheck, others: Routes) -> Routes {
-    let services = services(Arc::clone(&backend), hub, caller).prepare();
-    let entry = Entry { forwarder: Arc::new(Forwarder::new(backend, services)), others: others.prepare() };
+    let services = services(Arc::clone(&backend), hub, Arc::clone(&caller)).prepare();
+    let entry = Entry {
+        forwarder: Arc::new(Forwarder::new(backend, services)),
+        others: others.prepare(),
+        caller,
+        limiter: CallLimiter::default(),
+    };
     Routes::default().into_axum_router().fallback_service(entry).into()
 }
 
@@ -36,29 +45,77 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 struct Entry {
     forwarder: Arc<Forwarder>,
     others: Routes,
+    caller: CallerCheck,
+    limiter: CallLimiter,
 }
 
 impl Entry {
-    async fn respond(mut self, request: Request<Body>) -> Result<Response<Body>, Infallible> {
-        if !is_grpc(request.headers()) {
-            return Ok(self.json(request).await.unwrap_or_else(|error| error_response(&error)));
-        }
-        if !request.uri().path().starts_with(PATH_PREFIX) {
-            return self.others.call(request).await;
-        }
-        Ok(self.grpc(request).await.unwrap_or_else(Status::into_http))
-    }
-
-    async fn grpc(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
+    async fn respond(self, request: Request<Body>) -> Result<Response<Body>, Infallible> {
         let (head, body) = request.into_parts();
-        let frame = read_body(head.uri.path(), body).await?;
-        self.forwarder.call(&RawCall::new(head, frame)).await
+        let access =
+            CallerAccess::of(&self.caller, &tonic::Request::from_http(Request::from_parts(head.clone(), ())));
+        Ok(if !is_grpc(&head.headers) {
+            self.json(head, body, access).await.unwrap_or_else(|error| error_response(&error))
+        } else if head.uri.path().starts_with(PATH_PREFIX) {
+            self.grpc(head, body, access).await.unwrap_or_else(Status::into_http)
+        } else {
+            self.other(Request::from_parts(head, body), access).await.unwrap_or_else(Status::into_http)
+        })
     }
 
-    async fn json(&self, request: Request<Body>) -> Result<Response<Body>, ApiError> {
-        let call = JsonCall::read(request).await?;
-        let response = self.forwarder.call(call.grpc()).await?;
+    async fn grpc(
+        &self,
+        head: Parts,
+        mut body: Body,
+        access: CallerAccess,
+    ) -> Result<Response<Body>, Status> {
+        let (frame, permit) = self.read(&head, &mut body, &access).await?;
+        self.execute(&RawCall::new(head, frame), access, permit).await
+    }
+
+    async fn json(
+        &self,
+        head: Parts,
+        mut body: Body,
+        access: CallerAccess,
+    ) -> Result<Response<Body>, ApiError> {
+        let (text, permit) =
+            self.read(&head, &mut body, &access).await.inspect_err(|_| request_body::discard(body))?;
+        let call = JsonCall::parse(head, text)?;
+        let response = self.execute(call.grpc(), access, permit).await?;
         call.respond(response).await
+    }
+
+    async fn other(mut self, request: Request<Body>, access: CallerAccess) -> Result<Response<Body>, Status> {
+        let permit = self.limiter.admit(access.certificate())?;
+        let Ok(response) = access.during(self.others.call(request)).await?;
+        Ok(response.map(|body| access.guard(body, permit)))
+    }
+
+    /// Checks the caller, and then reads the body. The services check the role, because a dry run needs a lower one.
+    async fn read(
+        &self,
+        head: &Parts,
+        body: &mut Body,
+        access: &CallerAccess,
+    ) -> Result<(Bytes, CallPermit), ApiError> {
+        access.holder.clone()?;
+        let mut permit = self.limiter.admit(access.certificate())?;
+        let bytes = access.during(request_body::read(head, body, |bytes| permit.grow_to(bytes))).await??;
+        Ok((bytes, permit))
+    }
+
+    async fn execute(
+        &self,
+        call: &RawCall,
+        access: CallerAccess,
+        permit: CallPermit,
+    ) -> Result<Response<Body>, Status> {
+        let executing = Box::pin(self.forwarder.call(call));
+        // A change always reports its result. It may be the withdrawal of the caller's own certificate.
+        let response = if is_read(call.path()) { access.during(executing).await? } else { executing.await }?;
+        let is_stream = method(call.path()).is_some_and(|method| method.is_server_streaming());
+        Ok(if is_stream { response.map(|body| access.guard(body, permit)) } else { response })
     }
 }
 

@@ -25,7 +25,7 @@ use rustls_pki_types::CertificateDer;
 use std::fmt::Display;
 use std::str::FromStr;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tonic::Status;
 use tonic::service::Routes;
 use twinsite_model::{FloatingIpName, Principal, Role, State};
@@ -41,11 +41,19 @@ struct Context {
     caller: CallerCheck,
     /// One permit for each watch that the node may still accept.
     watchers: Arc<Semaphore>,
+    /// Held while a specification is only checked. Any viewer may ask for that, and a parsed one can be large.
+    spec_check: Arc<Mutex<()>>,
 }
 
 /// Returns all services of `twinsite.v1`, backed by a node.
 pub(crate) fn services(backend: Arc<dyn ApiBackend>, hub: WatchHub, caller: CallerCheck) -> Routes {
-    let context = Context { backend, hub, caller, watchers: Arc::new(Semaphore::new(watch::WATCHERS_MAX)) };
+    let context = Context {
+        backend,
+        hub,
+        caller,
+        watchers: Arc::new(Semaphore::new(watch::WATCHERS_MAX)),
+        spec_check: Arc::default(),
+    };
     let limit = MESSAGE_BYTES_MAX;
     let cluster = ClusterServiceServer::new(cluster::Service(context.clone()));
     let operations = OperationServiceServer::new(operations::Service(context.clone()));

@@ -1,5 +1,6 @@
 //! The API as other programs and people use it: from curl, Python, Node.js and Go, and from the console.
 
+mod access;
 mod calls;
 mod clients;
 mod console;

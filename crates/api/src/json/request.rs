@@ -3,9 +3,11 @@
 use super::JsonCall;
 use crate::descriptors::{is_read, method};
 use crate::error::{ApiError, ErrorReason};
-use crate::raw::{RawCall, read_body};
-use bytes::BufMut;
+use crate::raw::RawCall;
+use crate::request_body;
+use bytes::{BufMut, Bytes};
 use http::header::{CONTENT_TYPE, TE};
+use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
 use prost::Message;
@@ -19,7 +21,12 @@ const QUOTE_MAX: usize = 300;
 impl JsonCall {
     /// Reads a request: a `POST` with a JSON body, or a `GET` of a read-only method with fields in the query.
     pub async fn read(request: Request<Body>) -> Result<Self, ApiError> {
-        let (mut head, body) = request.into_parts();
+        let (head, mut body) = request.into_parts();
+        let body = request_body::read(&head, &mut body, |_| Ok(())).await?;
+        Self::parse(head, body)
+    }
+
+    pub(crate) fn parse(mut head: Parts, body: Bytes) -> Result<Self, ApiError> {
         let path = head.uri.path().to_owned();
         let method = method(&path).ok_or_else(|| {
             let problem = "there is no such method; a path has the form /twinsite.v1.ClusterService/GetState";
@@ -33,7 +40,7 @@ impl JsonCall {
         } else if head.uri.query().is_some() {
             return Err(invalid("a POST has its fields in the body; remove the query"));
         } else {
-            from_body(&method.input(), &read_body(&path, body).await?)?
+            from_body(&method.input(), &body)?
         };
         let mut frame = vec![0]; // not compressed
         frame.put_u32(u32::try_from(message.encoded_len()).map_err(invalid)?);

@@ -13,9 +13,6 @@ pub(super) struct Caller {
     pub(super) description: String,
 }
 
-/// Checks that a caller is still authorised.
-pub(super) type AuthorisationCheck = Box<dyn Fn() -> Result<(), ApiError> + Send + Sync>;
-
 impl Context {
     /// Checks that the caller has the `needed` role, and returns its description.
     pub(super) fn caller<T>(&self, request: &Request<T>, needed: Role) -> Result<String, Status> {
@@ -58,12 +55,6 @@ impl Context {
             name: me.name.to_string(),
             api: me.api,
         })))
-    }
-
-    /// Returns a check for long-running calls, because a certificate can be withdrawn during the call.
-    pub(super) fn still_allowed<T>(&self, request: &Request<T>) -> AuthorisationCheck {
-        let (caller, certificates) = (self.caller.clone(), request.peer_certs().unwrap_or_default());
-        Box::new(move || caller(&certificates).map(drop))
     }
 }
 

@@ -43,8 +43,7 @@ impl ClusterService for Service {
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         self.0.caller(&request, Role::Viewer)?;
-        let still_allowed = self.0.still_allowed(&request);
-        let messages = watch::start(&self.0, request.into_inner(), still_allowed).await?;
+        let messages = watch::start(&self.0, request.into_inner()).await?;
         Ok(Response::new(ReceiverStream::new(messages)))
     }
 

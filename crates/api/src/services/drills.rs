@@ -4,6 +4,7 @@ use super::{Context, floating_ip, invalid, page, role};
 use crate::backend::{DrillCall, DrillSource};
 use crate::convert::{drill_record_to_pb, running_drill_to_pb};
 use crate::error::{ApiError, ErrorReason};
+use crate::revocation::CallerAccess;
 use crate::v1::{self, drill_service_server::DrillService};
 use std::pin::Pin;
 use tokio_stream::wrappers::ReceiverStream;
@@ -27,13 +28,14 @@ impl DrillService for Service {
         request: Request<v1::RunDrillRequest>,
     ) -> Result<Response<Self::RunDrillStream>, Status> {
         let needed = role(Role::Operator, request.get_ref().dry_run);
+        let access = CallerAccess::of(&self.0.caller, &request);
         let (caller, mut mutation, request) = self.0.change(request, needed)?;
         mutation.dry_run |= request.dry_run;
         let ip = (!request.floating_ip.is_empty())
             .then(|| floating_ip(&self.0.backend.local_state(), &request.floating_ip))
             .transpose()?;
         let call = DrillCall { mutation, source: source(request)?, ip };
-        let messages = self.0.backend.run_drill(&caller, call).await?;
+        let messages = self.0.backend.run_drill(&caller, access, call).await?;
         let messages = ReceiverStream::new(messages).map(|message| message.map_err(Status::from));
         Ok(Response::new(Box::pin(messages)))
     }

@@ -2,6 +2,7 @@
 
 use super::{Context, invalid, parsed, state};
 use crate::convert::specs_to_pb;
+use crate::request_size::check_json_field;
 use crate::v1::{self, maintenance_service_server::MaintenanceService};
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,8 +75,8 @@ impl MaintenanceService for Service {
         request: Request<v1::ApplySpecRequest>,
     ) -> Result<Response<v1::ApplySpecResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
-        let wanted =
-            spec::from_json(request.spec_json.as_bytes()).map_err(|error| invalid("spec_json", error))?;
+        let _turn = if given.dry_run { Some(self.0.spec_check.lock().await) } else { None };
+        let wanted = parse_spec(request.spec_json)?;
         let changes = if given.dry_run {
             spec_changes(&*self.0.backend.linearizable().await?, &wanted)
         } else {
@@ -90,8 +91,8 @@ impl MaintenanceService for Service {
         request: Request<v1::CheckSpecRequest>,
     ) -> Result<Response<v1::CheckSpecResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
-        let wanted = spec::from_json(request.into_inner().spec_json.as_bytes())
-            .map_err(|error| invalid("spec_json", error))?;
+        let _turn = self.0.spec_check.lock().await;
+        let wanted = parse_spec(request.into_inner().spec_json)?;
         let state = self.0.backend.linearizable().await?;
         let (revision, spec_revision) = (state.revision.0, state.spec_revision.0);
         let changes = spec_changes(&state, &wanted);
@@ -111,6 +112,11 @@ impl MaintenanceService for Service {
         let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
         Ok(Response::new(specs_to_pb(&state)))
     }
+}
+
+fn parse_spec(text: String) -> Result<ClusterSpec, Status> {
+    check_json_field("spec_json", &text)?;
+    spec::from_json(text.as_bytes()).map_err(|error| invalid("spec_json", error))
 }
 
 fn spec_changes(state: &State, wanted: &ClusterSpec) -> Vec<v1::SpecChange> {

@@ -1,6 +1,7 @@
 //! Cluster membership and certificates.
 
 use super::{Context, invalid, parsed, role};
+use crate::request_size::check_json_field;
 use crate::v1::{self, membership_service_server::MembershipService};
 use tonic::{Request, Response, Status};
 use twinsite_model::spec::NodeSpec;
@@ -35,6 +36,7 @@ impl MembershipService for Service {
         request: Request<v1::PutNodeRequest>,
     ) -> Result<Response<v1::PutNodeResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
+        check_json_field("node_json", &request.node_json)?;
         let node: NodeSpec =
             serde_json::from_str(&request.node_json).map_err(|error| invalid("node_json", error))?;
         let revision = self.0.backend.put_node(&caller, given, node).await?;

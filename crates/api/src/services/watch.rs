@@ -1,6 +1,5 @@
 //! One watch: its starting point, its filter, and the task that feeds it.
 
-use super::callers::AuthorisationCheck;
 use super::{Context, floating_ip, invalid};
 use crate::backend::ApiBackend;
 use crate::convert::state_to_pb;
@@ -32,7 +31,6 @@ type Item = Result<v1::WatchResponse, Status>;
 pub(super) async fn start(
     context: &Context,
     request: v1::WatchRequest,
-    still_allowed: AuthorisationCheck,
 ) -> Result<mpsc::Receiver<Item>, Status> {
     let backend = Arc::clone(&context.backend);
     let filter = EventFilter::of(&request, &backend.local_state())?;
@@ -56,7 +54,7 @@ pub(super) async fn start(
     let (sender, receiver) = mpsc::channel(QUEUE + 1);
     // The last slot is reserved, so that even a watcher with a full queue gets the reason for its end.
     let last_slot = sender.clone().try_reserve_owned();
-    let mut watcher = Watcher { backend, changes, filter, needs_quorum, still_allowed, sender };
+    let mut watcher = Watcher { backend, changes, filter, needs_quorum, sender };
     tokio::spawn(async move {
         if let (Err(error), Ok(slot)) = (watcher.feed(first).await, last_slot) {
             slot.send(Err(error.into()));
@@ -126,7 +124,6 @@ struct Watcher {
     changes: WatchSubscription,
     filter: EventFilter,
     needs_quorum: bool,
-    still_allowed: AuthorisationCheck,
     sender: mpsc::Sender<Item>,
 }
 
@@ -136,7 +133,6 @@ impl Watcher {
         let mut bookmark_at = Instant::now() + BOOKMARK_AFTER;
         loop {
             if let Some(message) = next {
-                (self.still_allowed)()?;
                 let message = Ok(v1::WatchResponse { message: Some(message) });
                 if let Err(SendTimeoutError::Timeout(_)) =
                     self.sender.send_timeout(message, STUCK_AFTER).await

@@ -10,8 +10,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use twinsite_agents::{NodeRuntime, PeerRpc as _, timing};
 use twinsite_api::{
-    ApiBackend, ApiError, ClientOptions, DrillCall, DrillMessages, DrillUpdates, ErrorReason, LeaderHint,
-    MoveResponse, Mutation, RoomLocation, v1,
+    ApiBackend, ApiError, CallerAccess, ClientOptions, DrillCall, DrillMessages, DrillUpdates, ErrorReason,
+    LeaderHint, MoveResponse, Mutation, RoomLocation, v1,
 };
 use twinsite_consensus::{LogIndex, ReadError, TokioRuntime, TransferError};
 use twinsite_controller::report::report_interval;
@@ -435,13 +435,18 @@ impl ApiBackend for NodeBackend {
         })
     }
 
-    async fn run_drill(&self, caller: &str, call: DrillCall) -> Result<DrillMessages, ApiError> {
+    async fn run_drill(
+        &self,
+        caller: &str,
+        access: CallerAccess,
+        call: DrillCall,
+    ) -> Result<DrillMessages, ApiError> {
         if let Some(id) = &call.mutation.request {
             reject_repetition(&*self.linearizable().await?, id)?;
         }
         // A separate task, because a caller that disconnects must not leave a registered drill without its run.
         let (drills, caller) = (Arc::clone(&self.drills), caller.to_owned());
-        let started = tokio::spawn(async move { drills.run(&caller, call).await }.boxed()).await;
+        let started = tokio::spawn(async move { drills.run(&caller, access, call).await }.boxed()).await;
         started.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
     }
 

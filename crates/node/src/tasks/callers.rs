@@ -42,7 +42,7 @@ impl CallerAuthoriser {
     pub(super) fn interceptor(self, port: Port) -> impl Interceptor + Clone {
         move |request: Request<()>| -> Result<Request<()>, Status> {
             if matches!(port, Port::Api) && !twinsite_api::is_grpc(request.metadata().as_ref()) {
-                return Ok(request); // the services check HTTP/JSON calls, and can answer in that form
+                return Ok(request); // the routes check HTTP/JSON calls before their bodies, and answer in that form
             }
             let certificates = request.peer_certs().unwrap_or_default();
             let valid = not_withdrawn(&self.raft.state(), &certificates);

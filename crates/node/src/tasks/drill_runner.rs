@@ -1,11 +1,12 @@
 //! Runs a drill on this node: parses the scenario, checks the guards and registers the drill with the leader.
-//! The drill then continues even if the caller disconnects.
+//! The drill then continues even if the caller disconnects, but not if the caller loses its access.
 
 use super::api_convert::{millis, refusal};
 use super::drill_coordinator::{DrillCoordinator, DrillLeaderClient};
 use super::shared::NodeShared;
 use crate::peer::{DrillStartRequest, EndedDrill};
 use futures_util::FutureExt;
+use futures_util::future::select;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,7 +14,9 @@ use tokio::sync::{mpsc, watch};
 use twinsite_agents::NodeRuntime;
 use twinsite_api::convert::drill_record_to_pb;
 use twinsite_api::v1::{self, run_drill_response::Message};
-use twinsite_api::{ApiError, Client, ClientOptions, DrillCall, DrillMessages, DrillSource, ErrorReason};
+use twinsite_api::{
+    ApiError, CallerAccess, Client, ClientOptions, DrillCall, DrillMessages, DrillSource, ErrorReason,
+};
 use twinsite_consensus::TokioRuntime;
 use twinsite_drill::client::DrillApi;
 use twinsite_drill::engine::ClusterApi;
@@ -36,6 +39,8 @@ const BEGIN_MAX: Duration = Duration::from_secs(10);
 const END_MAX: Duration = Duration::from_mins(2);
 /// Time allowed for this node to apply the leader's commit.
 const APPLY_MAX: Duration = Duration::from_secs(2);
+/// Interval at which a drill checks the access of its caller.
+const ACCESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Settings with which a node calls its own cluster's public API.
 pub(super) struct ClusterAccess {
@@ -74,6 +79,7 @@ struct PreparedDrill {
     spec: ClusterSpec,
     ip: FloatingIpSpec,
     api: DrillApi,
+    client: Client,
     preview: Preview,
 }
 
@@ -84,7 +90,12 @@ impl DrillRunner {
     }
 
     /// Sends the drill's preview, and runs the drill unless this is a dry run.
-    pub(super) async fn run(&self, caller: &str, call: DrillCall) -> Result<DrillMessages, ApiError> {
+    pub(super) async fn run(
+        &self,
+        caller: &str,
+        access: CallerAccess,
+        call: DrillCall,
+    ) -> Result<DrillMessages, ApiError> {
         if call.mutation.expected_revision.is_some() || !call.mutation.preconditions.is_empty() {
             let problem = "mutation: expected revisions are not supported, because a drill starts at any revision at which its guards hold";
             return Err(ApiError::new(ErrorReason::InvalidArgument, problem));
@@ -122,19 +133,19 @@ impl DrillRunner {
         try_send(&messages, Message::Preview(self.preview(&prepared)));
         try_send(&messages, Message::Accepted(v1::DrillAccepted { drill: drill.0, until_ms: until.0 }));
         let dial = self.access.dial.clone();
+        let aborting = abort_without_access(access, prepared.client.clone()).boxed();
+        let running = execute_drill(
+            Arc::clone(&self.shared),
+            to_leader,
+            prepared,
+            drill,
+            dial,
+            messages,
+            self.progress.clone(),
+        )
+        .boxed();
         // A separate task, so that a failing drill cannot stop the node. An unreported drill ends at its deadline.
-        drop(tokio::spawn(
-            execute_drill(
-                Arc::clone(&self.shared),
-                to_leader,
-                prepared,
-                drill,
-                dial,
-                messages,
-                self.progress.clone(),
-            )
-            .boxed(),
-        ));
+        drop(tokio::spawn(select(running, aborting).map(drop)));
         Ok(receiver)
     }
 
@@ -162,7 +173,7 @@ impl DrillRunner {
         let first = first.ok_or_else(|| unknown_ip("the specification has no floating IP"))?;
         let spec = DrillApi::of(client.clone(), &known, first).spec().await.map_err(from_engine_error)?;
         let ip = floating_ip(&spec, named.as_ref())?.clone();
-        let api = DrillApi::of(client, &spec, ip.name.clone());
+        let api = DrillApi::of(client.clone(), &spec, ip.name.clone());
         let preview = prepare(&scenario, &spec, &ip, &api).await.map_err(|error| match error {
             PreviewError::Api(error) => from_engine_error(error),
             PreviewError::Cluster(_) => ApiError::new(ErrorReason::DrillBlocked, error.to_string()),
@@ -170,7 +181,7 @@ impl DrillRunner {
                 ApiError::new(ErrorReason::InvalidArgument, format!("{file}: {error}"))
             }
         })?;
-        Ok(PreparedDrill { scenario, spec, ip, api, preview })
+        Ok(PreparedDrill { scenario, spec, ip, api, client, preview })
     }
 
     fn to_leader(&self) -> DrillLeaderClient {
@@ -248,6 +259,15 @@ fn unknown_scenario(name: &str) -> ApiError {
     let known: Vec<_> = live_scenarios().into_iter().map(|scenario| scenario.name).collect();
     let problem = format!("there is no scenario {name:?}; choose one of {}", known.join(", "));
     ApiError::new(ErrorReason::UnknownScenario, problem)
+}
+
+/// Aborts the running drill once its caller has lost its access. It never completes, because the drill must still end.
+async fn abort_without_access(access: CallerAccess, client: Client) {
+    let reason = "the certificate that started the drill is no longer accepted";
+    while access.verify().is_ok() || client.abort_drill(reason).await.is_err() {
+        tokio::time::sleep(ACCESS_CHECK_INTERVAL).await;
+    }
+    std::future::pending::<()>().await;
 }
 
 /// Runs the drill and reports its outcome.

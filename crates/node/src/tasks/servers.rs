@@ -29,8 +29,12 @@ use twinsite_host::config::HostConfig;
 
 /// Keep-alive interval and timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// Maximum concurrent requests on one connection.
+/// Maximum concurrent requests on one connection of a peer.
 const CONCURRENCY_MAX: usize = 256;
+/// Maximum streams on one connection to the API: all watches of a node, and 256 other calls.
+const API_STREAMS_MAX: u32 = 2_256;
+/// Maximum size of a request for health or reflection, in bytes. Such a request holds only a name.
+const NAME_REQUEST_BYTES_MAX: usize = 4 << 10;
 
 /// The node's listening sockets. They are bound first, so that an address in use is detected immediately.
 pub(super) struct NodeListeners {
@@ -101,6 +105,7 @@ pub(super) fn start(
     };
     let callers = CallerAuthoriser::new(cluster.clone(), shared.raft.clone());
     let peers = server()
+        .concurrency_limit_per_connection(CONCURRENCY_MAX)
         .layer(InterceptorLayer::new(callers.clone().interceptor(Port::Peer)))
         .add_service(service(shared.raft.inbound(), PeerCheck::Certificate(cluster.clone())))
         .add_service(peer::serve(local));
@@ -117,13 +122,16 @@ pub(super) fn start(
         ClusterAccess { cluster, credentials: shared.credentials.clone(), dial: loaded.node.dial.clone() };
     let backend = Arc::new(NodeBackend::new(Arc::clone(shared), access));
     let (health, health_service) = tonic_health::server::health_reporter();
+    let health_service = health_service.max_decoding_message_size(NAME_REQUEST_BYTES_MAX);
     let reporting =
         stop.clone().run_until_cancelled_owned(report_serving_status(Arc::clone(&backend), health));
     tasks.spawn(supervisor.permanent("the health service", reporting.map(drop)));
     let known = callers.clone();
     let caller = Arc::new(move |certificates: &[_]| known.caller(certificates));
     let routes = twinsite_api::routes(backend, hub, caller, with_reflection(Routes::new(health_service))?);
+    // The routes limit the calls of each certificate. A queue in front of them would hold unchecked requests.
     let api = server()
+        .max_concurrent_streams(API_STREAMS_MAX)
         .accept_http1(true)
         .layer(InterceptorLayer::new(callers.interceptor(Port::Api)))
         .add_routes(routes);
@@ -159,8 +167,10 @@ fn with_reflection(routes: Routes) -> Result<Routes, NodeError> {
     };
     let failed = |error| NodeError::System { what: "describe the API", source: std::io::Error::other(error) };
     Ok(routes
-        .add_service(builder().build_v1().map_err(failed)?)
-        .add_service(builder().build_v1alpha().map_err(failed)?))
+        .add_service(builder().build_v1().map_err(failed)?.max_decoding_message_size(NAME_REQUEST_BYTES_MAX))
+        .add_service(
+            builder().build_v1alpha().map_err(failed)?.max_decoding_message_size(NAME_REQUEST_BYTES_MAX),
+        ))
 }
 
 /// Returns a server builder for connections accepted by [`secured`].
@@ -169,5 +179,4 @@ fn server() -> Server {
         .tcp_nodelay(true)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
-        .concurrency_limit_per_connection(CONCURRENCY_MAX)
 }
