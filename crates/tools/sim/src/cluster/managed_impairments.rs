@@ -98,7 +98,7 @@ impl RedisImpairment {
 
     /// Adds empty and stale servers to a third of the plans with a managed Redis.
     pub(super) fn add_bad_copies_to(plan: &mut Plan, random: &mut fastrand::Rng) {
-        if plan.managed.is_some() && random.u32(..3) == 0 {
+        if plan.managed.is_some() && random.u32(..3) == 1 {
             plan.misfortunes.extend(Self::BAD_COPIES.map(Self::fault));
             if plan.lasting.is_some() {
                 Self::BAD_COPIES[random.usize(..Self::BAD_COPIES.len())].make_lasting(plan);
