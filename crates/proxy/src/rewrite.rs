@@ -134,7 +134,8 @@ impl Target {
     }
 
     fn into_uri(self) -> Option<Uri> {
-        if has_segment(&self.path, &[".."]) {
+        // A template may begin with `./`.
+        if has_segment(self.path.trim_start_matches("./"), &[".", ".."]) {
             return None;
         }
         let mut target = String::from(if self.path.starts_with('/') { "" } else { "/" });
@@ -273,7 +274,7 @@ mod tests {
 
     #[test]
     fn a_request_cannot_climb_or_inflate_the_path() {
-        for target in ["/?a=../secret", "/?a=..;/secret", "/?a=..%5Csecret"] {
+        for target in ["/?a=.", "/?a=../secret", "/?a=..;/secret", "/?a=..%5Csecret"] {
             assert_eq!(rewritten("to = '/public/{query.a}'", target), None);
         }
         assert_eq!(rewritten("find = 'x'\nreplace = ''", "/a/.x./b"), None);

@@ -44,7 +44,8 @@ impl Mismatch<'_> {
 
     /// Whether twinsite has sent this request line to the upstream.
     fn has_sent(&self, target: &str) -> bool {
-        self.field == "upstream request" && self.twinsite[self.field] == format!("GET {target} HTTP/1.1")
+        self.field == "upstream request"
+            && self.twinsite.get(self.field) == Some(&format!("GET {target} HTTP/1.1"))
     }
 }
 
@@ -176,7 +177,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         covers: |it| {
             it.field == "upstream x-request-path"
                 && it.is_of_request("%")
-                && it.is_of_request(&it.twinsite[it.field])
+                && it.twinsite.get(it.field).is_some_and(|path| it.is_of_request(path))
         },
     },
     // An empty value removes the header, so that the sender's own value does not pass.
