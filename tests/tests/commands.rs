@@ -133,6 +133,15 @@ fn the_commands_of_the_readme_work_as_typed() {
 }
 
 #[test]
+fn the_version_has_the_commit() {
+    let printed = run(&["--version"]).assert_success().out;
+    let in_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.git").exists();
+    let commit = if in_checkout { "[0-9a-f]{8,}" } else { "unknown commit" };
+    let expected = format!(r"^twinsite {} \({commit}\)\n$", env!("CARGO_PKG_VERSION"));
+    assert!(regex_lite::Regex::new(&expected).unwrap().is_match(&printed), "{printed}");
+}
+
+#[test]
 fn debug_logs_name_the_move_and_the_lease() {
     let demo = Demo::with(&["demo", "--embedded", "--profile", "wan"], "debug");
     demo.text(&["switchover", "--to", "sbg"]);

@@ -19,10 +19,10 @@ use error::{CliError, Exit};
 use std::process::ExitCode;
 
 /// Parses the arguments of this process, passes them to `dispatch`, and prints its error.
-pub fn run(dispatch: fn(CliArguments) -> Result<Exit, CliError>) -> ExitCode {
+pub fn run(version: &'static str, dispatch: fn(CliArguments) -> Result<Exit, CliError>) -> ExitCode {
     // tonic and the other libraries use the process-wide crypto provider. None is installed yet.
     twinsite_connector::crypto_provider().install_default().ok();
-    let matches = CliArguments::command().get_matches();
+    let matches = CliArguments::command().version(version).get_matches();
     let result = dispatch(CliArguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()));
     twinsite_host::telemetry::flush();
     match result {

@@ -396,7 +396,28 @@ impl Command {
             }
             Self::ApplySpec { spec } => spec.required_format(),
             Self::PutNode { node } => node.required_format(),
-            _ => Format::FIRST,
+            // No wildcard, so that a new command does not compile without its format.
+            Self::RetireNode { .. }
+            | Self::RaiseFormat { .. }
+            | Self::RecordLife { .. }
+            | Self::SetVerdicts { .. }
+            | Self::SetDrain { .. }
+            | Self::BeginOperation { .. }
+            | Self::StartStep { .. }
+            | Self::FinishStep { .. }
+            | Self::CompleteFence { .. }
+            | Self::Assign { .. }
+            | Self::Retarget { .. }
+            | Self::CloseOperation { .. }
+            | Self::AbortOperation { .. }
+            | Self::Pause { .. }
+            | Self::Resume { .. }
+            | Self::ResetBreaker
+            | Self::RaiseGeneration { .. }
+            | Self::RecordAnnounced { .. }
+            | Self::PinRoom { .. }
+            | Self::TouchRooms { .. }
+            | Self::ExpireRooms { .. } => Format::FIRST,
         }
     }
 }

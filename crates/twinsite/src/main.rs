@@ -1,5 +1,6 @@
 //! twinsite: a high-availability controller for services that run at two sites.
 
 fn main() -> std::process::ExitCode {
-    twinsite_cli::run(twinsite_cli::commands::run)
+    let version = concat!(env!("CARGO_PKG_VERSION"), " (", env!("TWINSITE_COMMIT"), ")");
+    twinsite_cli::run(version, twinsite_cli::commands::run)
 }

@@ -1,5 +1,7 @@
 //! The exact bytes of each format: `golden/v1/*.bin` and so on. `golden/README.md` explains how to add files.
 
+mod names;
+
 use super::{
     decode_proposal, decode_proposal_as, decode_state, decode_state_as, encode_proposal, encode_state,
 };
@@ -104,4 +106,15 @@ fn an_older_program_reads_only_its_own_formats() {
             }
         }
     }
+}
+
+#[test]
+fn the_version_names_the_newest_format() {
+    assert_eq!(
+        env!("CARGO_PKG_VERSION_MINOR"),
+        Format::NEWEST.0.to_string(),
+        "raise the version in Cargo.toml"
+    );
+    let row = format!("| {} | {} |", env!("CARGO_PKG_VERSION"), Format::NEWEST.0);
+    assert!(include_str!("../../../../docs/operate.md").contains(&row), "add `{row}` to docs/operate.md");
 }

@@ -13,7 +13,7 @@ use twinsite_cli::error::CliError;
 use twinsite_cli::runtime::runtime;
 
 fn main() -> ExitCode {
-    twinsite_cli::run(|arguments| match arguments.command {
+    twinsite_cli::run(env!("CARGO_PKG_VERSION"), |arguments| match arguments.command {
         CliCommand::Sim(arguments) => sim::run(&arguments),
         CliCommand::CompareFailover(arguments) => {
             let lab = compare::enter_lab()?;

@@ -193,6 +193,23 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
+    /// Cargo names a folder after each unit before it compiles any, so a compiler that fails is enough.
+    #[test]
+    fn the_demo_the_tools_and_one_test_share_their_build() {
+        let folder = tempfile::tempdir().unwrap();
+        let wrapper = folder.path().join("wrapper");
+        write(&wrapper, "#!/bin/sh\ncase \"$*\" in *--emit*) exit 1 ;; esac\nexec \"$@\"\n").unwrap();
+        run(Command::new("chmod").arg("+x").arg(&wrapper)).unwrap();
+        for selection in ["build --bin twinsite", "build --workspace", "test --workspace --test e2e"] {
+            let mut command = cargo(&selection.split(' ').collect::<Vec<_>>());
+            command.args(["--offline", "--profile=quick", "--target-dir"]).arg(folder.path());
+            assert_eq!(output(command.env("RUSTC_WRAPPER", &wrapper)), None);
+            let units = std::fs::read_dir(folder.path().join("quick/.fingerprint")).unwrap().flatten();
+            let builds = units.filter(|unit| unit.file_name().to_string_lossy().starts_with("twinsite-api-"));
+            assert_eq!(builds.count(), 1, "`cargo {selection}` builds a library again");
+        }
+    }
+
     /// Different features of a package cause a rebuild of all its dependents. That once added half to the
     /// total time, unnoticed.
     #[test]
