@@ -283,7 +283,7 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
         let (rounds, requests) = (comparison.rounds, comparison.requests);
         let command = format!("cargo xtask bench redis -- --rounds {rounds} --requests {requests}");
         let text = format!(
-            "# Redis through the endpoint\n\nMedians of {rounds} rounds on {machine}: `{command}`. Values of {SESSION_BYTES} bytes. Each comparison uses results of the same round.\n\n{tables}"
+            "Medians of {rounds} rounds on {machine}: `{command}`. Values of {SESSION_BYTES} bytes. Each comparison uses results of the same round.\n\n{tables}"
         );
         folder.write(&[("md", &text)])?;
     }

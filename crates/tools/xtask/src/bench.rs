@@ -215,7 +215,7 @@ fn proxy(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
         return run_benchmark(&mut command);
     }
     run_benchmark(command.arg("--keep").arg(reports()).args(["--machine", &machine()]))?;
-    profile.publish(|| publish_table("proxy"))
+    profile.publish(|| publish_table("proxy", "The proxy beside nginx, HAProxy and Caddy"))
 }
 
 fn redis(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
@@ -229,7 +229,7 @@ fn redis(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
     let mut command = profile.command("redis", options)?;
     command.arg("--keep").arg(reports()).args(["--machine", &machine()]);
     run_benchmark(&mut command)?;
-    profile.publish(|| publish_table("redis"))
+    profile.publish(|| publish_table("redis", "Redis through the endpoint"))
 }
 
 fn failover(profile: BuildProfile, arguments: &Failover) -> Result<(), TaskError> {
@@ -270,7 +270,7 @@ fn failover(profile: BuildProfile, arguments: &Failover) -> Result<(), TaskError
     write(&reports().join("failover.json"), &json)?;
     write(&reports().join("failover.md"), &table)?;
     if arguments.system.is_empty() && arguments.cause.is_empty() {
-        profile.publish(|| publish_table("failover"))?;
+        profile.publish(|| publish_table("failover", "Failover beside keepalived"))?;
     }
     anstream::println!("{}", if arguments.json { &json } else { &table });
     if status.success() {

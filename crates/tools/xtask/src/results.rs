@@ -10,9 +10,10 @@ pub fn reports() -> PathBuf {
 }
 
 /// Copies the table of a benchmark into the manual.
-pub fn publish_table(name: &str) -> Result<(), TaskError> {
+pub fn publish_table(name: &str, title: &str) -> Result<(), TaskError> {
     let file = format!("{name}.md");
-    write(&root().join("docs/benchmarks").join(&file), &read(&reports().join(&file))?)
+    let table = read(&reports().join(&file))?.replace("xtask bench", "xtask bench --profile dist");
+    write(&root().join("docs/benchmarks").join(&file), &format!("# {title}\n\n{table}"))
 }
 
 /// Copies the table and the plots of a benchmark into the manual.
@@ -20,7 +21,7 @@ pub fn publish_plots(name: &str, title: &str, machine: &str) -> Result<(), TaskE
     let (manual, plots) = (root().join("docs/benchmarks"), format!("{name}.svg"));
     let table = read(&reports().join(format!("{name}.md")))?;
     let page = format!(
-        "# {title}\n\nMeasured on {machine}: `cargo xtask bench {name}`. [Limits](../limits.md#sizes-that-were-measured) \
+        "# {title}\n\nMeasured on {machine}: `cargo xtask bench --profile dist {name}`. [Limits](../limits.md#sizes-that-were-measured) \
          has the method.\n\n{table}\n![The same figures as plots]({plots})\n"
     );
     write(&manual.join(format!("{name}.md")), &page)?;
