@@ -1,20 +1,19 @@
 //! Repeated kill -9 of some or all processes, with commands in flight. The cluster always recovers the same
 //! state, and loses no acknowledged command.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use twinsite_api::{Client, v1};
 use twinsite_model::UpstreamName;
 use twinsite_testbed::layout::StoreChoice;
 use twinsite_testbed::process::{Launcher, ProcessName};
-use twinsite_tests::{TestCluster, count, left_out, owner};
+use twinsite_tests::{TestCluster, count, left_out, owner, wait_until};
 
 /// Timeout for the cluster to recover.
 const BACK: Duration = Duration::from_secs(30);
-/// The longest time from the first command of a round to the kill.
+/// The longest time from the first acknowledgements of a round to the kill.
 const KILL_DELAY_MAX_MS: u64 = 80;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -35,23 +34,27 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
     let mut lab = TestCluster::start(store).await;
     let mut random = fastrand::Rng::with_seed(seed);
     let client = lab.client(&lab.cluster.layout().nodes);
-    let upstreams: Vec<_> =
-        lab.cluster.layout().instances.iter().map(|instance| instance.name.clone()).collect();
-    let mut drains: BTreeMap<UpstreamName, Drain> =
-        upstreams.into_iter().map(|upstream| (upstream, Drain::default())).collect();
+    // The other upstreams keep serving.
+    let drained = lab.cluster.layout().instances.iter().step_by(2);
+    let counters: Vec<_> = drained.map(|instance| Arc::new(Counter::new(instance.name.clone()))).collect();
     for round in 0..count("TWINSITE_KILLS", 6) {
         let before = state(&client).await;
         // Every fifth round kills all processes with no commands in flight, so the whole state must come back unchanged.
         let quiet = round % 5 == 4;
-        let stop = Arc::new(AtomicBool::new(false));
-        let commands = if quiet { Vec::new() } else { toggle_drains(&client, &drains, &stop) };
+        let mut writers = JoinSet::new();
         if !quiet {
+            for counter in &counters {
+                let earlier = counter.acknowledged();
+                writers.spawn(Arc::clone(counter).increase(client.clone()));
+                wait_until("an acknowledgement", BACK, || counter.acknowledged() > earlier);
+            }
             tokio::time::sleep(Duration::from_millis(random.u64(..KILL_DELAY_MAX_MS))).await;
         }
         let victims = victims(&lab, quiet, &mut random);
         let what = format!("round {round}, killed {victims:?}");
         lab.cluster.kill_all(&victims).await.unwrap();
-        stop.store(true, Ordering::Relaxed);
+        // A retry after the restart would hide a lost command.
+        writers.shutdown().await;
         lab.start_missing();
         lab.wait_supervised(&what, BACK, |status| {
             owner(status).is_some()
@@ -59,9 +62,6 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
                     .as_array()
                     .is_some_and(|nodes| nodes.iter().all(|node| node["heard"] == true))
         });
-        for command in commands {
-            drains.extend([command.await.unwrap()]);
-        }
 
         let after = state(&client).await;
         if quiet {
@@ -69,50 +69,48 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
         }
         assert_eq!(without_drains(lasting(&before)), without_drains(lasting(&after)), "{what}");
         assert_grown(&before, &after, &what);
-        for (upstream, drain) in &mut drains {
-            let found = after.upstreams.iter().find(|found| found.name == upstream.as_str());
-            let found = found.unwrap_or_else(|| panic!("{what}: {upstream} is gone")).drain.is_some();
+        for counter in &counters {
+            let (stored, acknowledged) = (counter.stored(&after), counter.acknowledged());
+            // One further command may have been committed without its acknowledgement.
             assert!(
-                found == drain.acknowledged || Some(found) == drain.unanswered,
-                "{what}: {upstream} drains: {found}, but {drain:?}"
+                (acknowledged..=acknowledged + 1).contains(&stored),
+                "{what}: {} has {stored}, but {acknowledged} was acknowledged",
+                counter.upstream
             );
-            *drain = Drain { acknowledged: found, unanswered: None };
         }
     }
     lab.cluster.stop().await;
 }
 
-/// The drain commands sent for one upstream.
-#[derive(Debug, Clone, Copy, Default)]
-struct Drain {
-    /// The last command that was acknowledged.
-    acknowledged: bool,
-    /// A later command whose outcome is unknown.
-    unanswered: Option<bool>,
+/// A number that only grows. The cluster stores it as the minutes until the deadline of an upstream's drain.
+struct Counter {
+    upstream: UpstreamName,
+    acknowledged: AtomicU64,
 }
 
-/// Toggles the drain of every upstream, one command at a time each, until stopped or a command fails.
-fn toggle_drains(
-    client: &Client,
-    drains: &BTreeMap<UpstreamName, Drain>,
-    stop: &Arc<AtomicBool>,
-) -> Vec<JoinHandle<(UpstreamName, Drain)>> {
-    let commands = drains.iter().map(|(upstream, drain)| {
-        let (client, upstream, mut drain, stop) =
-            (client.clone(), upstream.clone(), *drain, Arc::clone(stop));
-        tokio::spawn(async move {
-            while !stop.load(Ordering::Relaxed) {
-                let wanted = !drain.acknowledged;
-                if client.set_drain(&upstream, wanted, None).await.is_err() {
-                    drain.unanswered = Some(wanted);
-                    break;
-                }
-                drain.acknowledged = wanted;
+impl Counter {
+    fn new(upstream: UpstreamName) -> Self {
+        Self { upstream, acknowledged: AtomicU64::new(0) }
+    }
+
+    fn acknowledged(&self) -> u64 {
+        self.acknowledged.load(Ordering::SeqCst)
+    }
+
+    /// Writes the next number again and again.
+    async fn increase(self: Arc<Self>, client: Client) {
+        loop {
+            let next = self.acknowledged() + 1;
+            if client.set_drain(&self.upstream, true, Some(Duration::from_mins(next))).await.is_ok() {
+                self.acknowledged.store(next, Ordering::SeqCst);
             }
-            (upstream, drain)
-        })
-    });
-    commands.collect()
+        }
+    }
+
+    fn stored(&self, state: &v1::State) -> u64 {
+        let upstream = state.upstreams.iter().find(|found| found.name == self.upstream.as_str()).unwrap();
+        upstream.drain.as_ref().map_or(0, |drain| (drain.deadline_ms - drain.since_ms + 30_000) / 60_000)
+    }
 }
 
 /// Returns the state as soon as a quorum is available.

@@ -51,7 +51,7 @@ pub struct RouteSpec {
     /// The path: exact (`/health`), or a prefix ending in `*` (`/socket.io/*`).
     #[serde(default = "any_path")]
     pub path: String,
-    /// Whether `path` matches every spelling: percent-encoded, in any case, and with `//`, `/./` or `/../`. Set it on
+    /// Whether `path` matches every spelling: percent-encoded, in any case, and with `//`. Set it on
     /// a route that closes a path. The request is forwarded as it came.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub normalize_path: bool,
