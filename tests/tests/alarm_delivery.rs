@@ -70,7 +70,7 @@ impl Lab {
         });
     }
 
-    /// Causes an alarm that has nothing to do with the network.
+    /// Causes an alarm that is unrelated to the network.
     async fn expect_next_alarm(&mut self) {
         assert!(!self.test.cluster.notified_alarms().contains("site-unhealthy"));
         let layout = self.test.cluster.layout();

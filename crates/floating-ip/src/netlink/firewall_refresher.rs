@@ -376,7 +376,7 @@ impl Worker {
             refresh_group::join(Member { firewall: self.firewall.clone(), window, on_return }).ok();
     }
 
-    /// Blocks the address with the rules, and takes it off the interface. Nothing watches the rules from now on, so a
+    /// Blocks the address with the rules, and takes it off the interface. The rules are no longer verified, so a
     /// flush would let an address on the interface answer again.
     fn block(&mut self) -> io::Result<()> {
         if self.is_removed {

@@ -116,7 +116,7 @@ fn one_address_of_many_ends_alone_and_all_survive_a_flush() {
     }
 }
 
-/// Nothing restores the rules of an address without a lease, so only its absence keeps the host silent.
+/// The rules of an address without a lease are not restored, so only its absence keeps the host silent.
 #[test]
 fn an_ended_address_leaves_its_interface_before_the_release() {
     let hosts = hosts_or_return!("an_ended_address_leaves_its_interface_before_the_release");

@@ -66,7 +66,7 @@ impl NetworkFault {
         !matches!(self, Self::PeerBlackHole | Self::LightLoss | Self::SilentResolver)
     }
 
-    /// Whether a host with this fault reaches nothing beyond the router.
+    /// Whether a host with this fault reaches no address beyond the router.
     pub const fn cuts_uplink(self) -> bool {
         matches!(self, Self::NoCarrier | Self::NoDefaultRoute | Self::DeadUplink | Self::GatewayDrops)
     }

@@ -46,7 +46,7 @@ fn every_seeded_bug_is_detected() {
                 continue;
             };
             println!("{name}: seed {seed} breaks {rule:?}");
-            // Each new seed is written at once, so that an interrupted search keeps it.
+            // Each new seed is written immediately, so that an interrupted search keeps it.
             let mut stored = stored.lock().unwrap();
             if stored.insert(name, seed) != Some(seed) {
                 fs::write(SEEDS_FILE, serde_json::to_string_pretty(&*stored).unwrap() + "\n").unwrap();

@@ -54,7 +54,7 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Runs the seeds. `on_result` gets each report at once, or `None` for a seed that does not end.
+    /// Runs the seeds. `on_result` gets each report immediately, or `None` for a seed that does not end.
     ///
     /// No seed starts after an unfinished one, because its thread cannot be stopped and may fill the memory.
     pub fn run(

@@ -58,6 +58,7 @@ pub fn for_clusters() {
         ("pebble", "pebble"),
         ("curl", "curl"),
         ("jq", "jq"),
+        ("openssl", "openssl"),
         ("script", "bsdutils"),
         ("python3", "python3"),
         ("caddy", "caddy"),

@@ -27,7 +27,7 @@ pub(super) async fn follow(shared: &NodeShared, local: &LocalTargets, dispatcher
     }
 }
 
-/// Returns nothing on a node that cannot lead.
+/// Returns an empty list on a node that cannot lead.
 fn other_voters(shared: &NodeShared) -> Vec<NodeId> {
     let state = shared.raft.state();
     let voters = state.spec.iter().flat_map(|spec| &spec.nodes).filter(|node| node.kind.votes());
