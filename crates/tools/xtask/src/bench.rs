@@ -40,7 +40,7 @@ impl BuildProfile {
     /// Builds the program and its tools. Returns their folder.
     fn build(self) -> Result<PathBuf, TaskError> {
         if self == Self::Release {
-            anstream::eprintln!("building with `release`; a first build takes about 25 min on two cores");
+            anstream::eprintln!("building with `release`; a first build takes about 35 min on two cores");
             run(&mut cargo(&["build", "--release", "--workspace"]))?;
             return Ok(target().join("release"));
         }
