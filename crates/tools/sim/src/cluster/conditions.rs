@@ -1,6 +1,6 @@
 //! Collects the condition of a simulated cluster for the liveness rule.
 
-use super::liveness::{Condition, NodeSet};
+use super::liveness::{Condition, NodeSet, PLACES_MAX};
 use super::obstacles::Obstacle;
 use super::pending::FaultRepair;
 use super::run_seed::SimulationRun;
@@ -8,9 +8,10 @@ use crate::clock::nanos;
 use crate::runtime::Executor;
 use twinsite_model::Format;
 
-/// Returns the set of node indexes whose value is true.
+/// Returns the set of node indexes whose value is true. It omits the edge nodes, which follow the voters.
 fn node_set(holds: impl IntoIterator<Item = bool>) -> NodeSet {
-    holds.into_iter().enumerate().fold(0, |places, (place, holds)| places | NodeSet::from(holds) << place)
+    let voters = holds.into_iter().take(PLACES_MAX);
+    voters.enumerate().fold(0, |places, (place, holds)| places | NodeSet::from(holds) << place)
 }
 
 impl SimulationRun {
@@ -40,7 +41,7 @@ impl SimulationRun {
             let of = |from: &_| {
                 node_set(ids.iter().map(|to| holds(self.net.is_cut(*from, *to), self.net.is_cut(*to, *from))))
             };
-            let mut links = [0; super::liveness::PLACES_MAX];
+            let mut links = [0; PLACES_MAX];
             links.iter_mut().zip(&ids).for_each(|(link, from)| *link = of(from));
             links
         };

@@ -142,7 +142,9 @@ impl LivenessChecker {
             let places = places.fold(0, |places, (place, _)| places | 1 << place);
             (ip.name.clone(), places, ip.provider.is_routed())
         });
-        Self::new(&spec.timing(), spec.nodes.len(), addresses)
+        // Edge nodes follow the voters, and belong to no majority.
+        let voters = spec.nodes.iter().filter(|node| node.kind.votes()).count();
+        Self::new(&spec.timing(), voters, addresses)
     }
 
     /// `addresses`: each with the nodes that may own it, and whether a provider routes it.
