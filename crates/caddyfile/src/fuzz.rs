@@ -1,8 +1,6 @@
 //! Any text parses to a document, or to one error with a source location.
 
 use crate::{SourceEnvironment, read};
-use proptest::prelude::*;
-use twinsite_fuzz::{config, corpus, mutated};
 
 struct FuzzEnvironment;
 
@@ -20,19 +18,31 @@ impl SourceEnvironment for FuzzEnvironment {
     }
 }
 
-proptest! {
-    #![proptest_config(config())]
+/// Checks the reader on one input.
+pub fn check_document(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    match read("Caddyfile", &text, &FuzzEnvironment) {
+        Ok(document) => assert!(document.sites.iter().all(|site| !site.addresses.is_empty())),
+        Err(error) => {
+            let lines = text.split('\n').count();
+            assert!(error.place.line <= lines.max(1), "{error}");
+            assert!(!error.to_string().contains('\n') || text.contains('\n'), "{error}");
+        }
+    }
+}
 
-    #[test]
-    fn fuzz_caddyfile(bytes in mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/examples"), "Caddyfile"))) {
-        let text = String::from_utf8_lossy(&bytes);
-        match read("Caddyfile", &text, &FuzzEnvironment) {
-            Ok(document) => prop_assert!(document.sites.iter().all(|site| !site.addresses.is_empty())),
-            Err(error) => {
-                let lines = text.split('\n').count();
-                prop_assert!(error.place.line <= lines.max(1), "{error}");
-                prop_assert!(!error.to_string().contains('\n') || text.contains('\n'), "{error}");
-            }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use twinsite_fuzz::{config, corpus, mutated};
+
+    proptest! {
+        #![proptest_config(config())]
+
+        #[test]
+        fn fuzz_caddyfile(bytes in mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/examples"), "Caddyfile"))) {
+            check_document(&bytes);
         }
     }
 }

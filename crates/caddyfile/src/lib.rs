@@ -5,8 +5,8 @@ mod adapt;
 mod adapt_options;
 mod document;
 mod error;
-#[cfg(test)]
-mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod import;
 mod lexer;
 mod location;

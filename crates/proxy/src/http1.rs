@@ -11,8 +11,8 @@
 //! | `sending` | writes a request, as fast as its client and its upstream allow |
 
 mod framing;
-#[cfg(test)]
-mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod head;
 mod sending;
 

@@ -79,6 +79,8 @@ pub use connection_tracker::{ConnectionChanges, ConnectionEndpoints};
 pub use descriptors::Descriptors;
 pub use error::ProxyError;
 pub use group::{CloseMode, ConnectionCounts};
+#[cfg(any(test, fuzzing))]
+pub use http1::fuzz;
 pub use last_clients::{ClientAges, OwnNetworks};
 pub use lease_check::LeaseCheck;
 pub use live_rooms::RoomTunnels;

@@ -6,8 +6,8 @@ mod connection_commands;
 mod counts;
 mod dispatch;
 mod frame;
-#[cfg(test)]
-mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod handshake;
 mod listener;
 mod outbox;

@@ -13,8 +13,8 @@ mod duration;
 mod dynamic;
 mod files;
 mod floating_ip;
-#[cfg(test)]
-mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod headers;
 mod health;
 pub mod media;

@@ -2,6 +2,7 @@
 //!
 //! A response that is accepted here must mean the same to hyper. Any disagreement about where a response ends
 //! would allow response smuggling.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "a failed check ends the test")]
 
 use super::framing::{BodyItem, Framing};
 use super::head;
@@ -10,17 +11,7 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-const ANSWERS: [&str; 6] = [
-    "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nSet-Cookie: a=1\r\nConnection: keep-alive\r\n\r\nhello",
-    "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5;a=b\r\nhello\r\nc\r\n and more of\r\n0\r\nX-Sum: 7\r\n\r\n",
-    "HTTP/1.0 404 Not Found\r\nServer: old\r\n\r\nnothing here",
-    "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 204 No Content\r\nETag: \"x\"\r\n\r\n",
-    "HTTP/1.1 304 Not Modified\r\nContent-Length: 5\r\n\r\n",
-    "HTTP/1.1 500 Oh\r\nContent-Length: 2\r\nContent-Length: 2\r\nKeep-Alive: timeout=5\r\nConnection: close\r\n\r\nno",
-];
 
 type ParsedResponse = (StatusCode, HeaderMap, Vec<u8>);
 
@@ -70,29 +61,49 @@ async fn theirs(sent: &[u8]) -> Option<ParsedResponse> {
     read
 }
 
-proptest! {
-    #![proptest_config(twinsite_fuzz::config())]
-
-    #[test]
-    fn fuzz_answers(sent in twinsite_fuzz::mutated(ANSWERS.map(|answer| answer.as_bytes().to_vec()).into())) {
-        let Some((status, headers, body)) = ours(&sent) else { return Ok(()) };
-        if status == StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(());
-        }
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let (their_status, their_headers, their_body) = runtime.block_on(theirs(&sent)).ok_or_else(|| {
-            TestCaseError::fail(format!("hyper refuses {:?}", String::from_utf8_lossy(&sent)))
-        })?;
-        prop_assert_eq!((status, body), (their_status, their_body));
-        for (name, value) in &headers {
-            prop_assert!(their_headers.get_all(name).iter().any(|theirs| theirs == value), "{}", name);
-        }
+/// Checks the reader of responses on one input.
+pub fn check_response(sent: &[u8]) {
+    let Some((status, headers, body)) = ours(sent) else { return };
+    if status == StatusCode::SWITCHING_PROTOCOLS {
+        return;
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let Some((their_status, their_headers, their_body)) = runtime.block_on(theirs(sent)) else {
+        panic!("hyper refuses {:?}", String::from_utf8_lossy(sent))
+    };
+    assert_eq!((status, body), (their_status, their_body));
+    for (name, value) in &headers {
+        assert!(their_headers.get_all(name).iter().any(|theirs| theirs == value), "{name}");
     }
 }
 
-#[test]
-fn the_examples_are_read() {
-    for answer in ANSWERS {
-        assert!(ours(answer.as_bytes()).is_some(), "{answer}");
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const ANSWERS: [&str; 6] = [
+        "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nSet-Cookie: a=1\r\nConnection: keep-alive\r\n\r\nhello",
+        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5;a=b\r\nhello\r\nc\r\n and more of\r\n0\r\nX-Sum: 7\r\n\r\n",
+        "HTTP/1.0 404 Not Found\r\nServer: old\r\n\r\nnothing here",
+        "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 204 No Content\r\nETag: \"x\"\r\n\r\n",
+        "HTTP/1.1 304 Not Modified\r\nContent-Length: 5\r\n\r\n",
+        "HTTP/1.1 500 Oh\r\nContent-Length: 2\r\nContent-Length: 2\r\nKeep-Alive: timeout=5\r\nConnection: close\r\n\r\nno",
+    ];
+
+    proptest! {
+        #![proptest_config(twinsite_fuzz::config())]
+
+        #[test]
+        fn fuzz_answers(sent in twinsite_fuzz::mutated(ANSWERS.map(|answer| answer.as_bytes().to_vec()).into())) {
+            check_response(&sent);
+        }
+    }
+
+    #[test]
+    fn the_examples_are_read() {
+        for answer in ANSWERS {
+            assert!(ours(answer.as_bytes()).is_some(), "{answer}");
+        }
     }
 }

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use std::path::Path;
 
-/// Number of inputs per decoder, unless `PROPTEST_CASES` is set. The profile `dev` is for quick runs while editing.
-const CASES: u32 = if cfg!(debug_assertions) { 1_000 } else { 20_000 };
+/// Number of inputs per decoder, unless `PROPTEST_CASES` is set. `cargo xtask accept fuzz` tries many more.
+const CASES: u32 = 1_000;
 /// Maximum number of mutations per input.
 const DAMAGES_MAX: usize = 8;
 /// Maximum size of an input, in bytes.
