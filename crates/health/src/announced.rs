@@ -76,7 +76,7 @@ async fn poll_loop(
     announced: watch::Sender<BTreeMap<UpstreamName, AnnouncedPage>>,
     soon: Arc<Notify>,
 ) {
-    let connector = Arc::new(Connector::new(dial));
+    let connector = Connector::new(dial);
     let mut hurried = 0_u32;
     let mut readers: BTreeMap<(UpstreamName, ConnectTarget), PageReader> = BTreeMap::new();
     loop {
@@ -87,16 +87,14 @@ async fn poll_loop(
             () = soon.notified() => hurried = HURRIED,
         }
         let current_targets = targets.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut answers = tokio::task::JoinSet::new();
-        for instance in current_targets {
-            let (connector, mut reader) =
-                (Arc::clone(&connector), readers.remove(&instance).unwrap_or_default());
-            answers.spawn(async move {
-                reader.read(&connector, &instance.1, every).await;
+        let reads = current_targets.into_iter().map(|instance| {
+            let (connector, mut reader) = (&connector, readers.remove(&instance).unwrap_or_default());
+            async move {
+                reader.read(connector, &instance.1, every).await;
                 (instance, reader)
-            });
-        }
-        readers = answers.join_all().await.into_iter().collect();
+            }
+        });
+        readers = futures_util::future::join_all(reads).await.into_iter().collect();
         let answers: BTreeMap<_, _> = readers
             .iter()
             .filter_map(|((name, _), reader)| Some((name.clone(), reader.page.clone()?)))

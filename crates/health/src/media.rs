@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::dial::DialMap;
@@ -110,15 +109,15 @@ async fn probe_loop(
         let current_targets = targets.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut found = BTreeMap::new();
         for some in current_targets.chunks(AT_ONCE) {
-            let mut questions = JoinSet::new();
+            let mut questions = Vec::new();
             for target in some.iter().cloned() {
                 let to = dial.resolve(target.address);
-                questions.spawn(async move {
+                questions.push(async move {
                     let answer = ask(&target.upstream, to).await;
                     ((target.ip, target.upstream), answer)
                 });
             }
-            found.extend(questions.join_all().await);
+            found.extend(futures_util::future::join_all(questions).await);
         }
         answers.send_if_modified(|known| {
             let changed = **known != found;
@@ -209,7 +208,8 @@ mod tests {
         let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = silent.local_addr().unwrap();
         assert_eq!(ask(&one, address).await, MediaAnswer::Silent);
-        drop(silent);
+        // The socket keeps its port, and the kernel rejects datagrams from any other sender.
+        silent.connect(address).await.unwrap();
         assert_eq!(ask(&one, address).await, MediaAnswer::Unattended);
     }
 

@@ -339,10 +339,10 @@ async fn next(line: &mut Option<FrameReader>) -> io::Result<Option<Frame>> {
 
 /// Reports each address of an exited process as soon as it is free. The addresses are checked concurrently.
 async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, keeper: &GuardianContext) {
-    let (mut freed, threads) = (JoinSet::new(), Arc::new(Semaphore::new(CLEAR_THREADS)));
+    let (mut freed, threads) = (Vec::new(), Arc::new(Semaphore::new(CLEAR_THREADS)));
     for HeldAddress { ip, addresses, interface, token } in held {
         let (releases, threads) = (Arc::clone(&keeper.releases), Arc::clone(&threads));
-        freed.spawn(async move {
+        freed.push(async move {
             match interface {
                 None => all_free(&addresses).await,
                 Some(interface) => cleared(&ip, &addresses, &interface, &threads).await,
@@ -350,7 +350,7 @@ async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, keeper: &Guar
             releases.ended(EndedToken { ip, token, incarnation });
         });
     }
-    freed.join_all().await;
+    futures_util::future::join_all(freed).await;
     keeper.record.remove(incarnation);
 }
 
