@@ -23,6 +23,6 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - run: cargo install --locked cargo-nextest cargo-deny
+      - run: cargo install --locked cargo-deny
       - run: cargo fetch --locked && cargo deny fetch db
       - run: .ci/run

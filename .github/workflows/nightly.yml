@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [exercises, scenarios, availability, stress, provider, rooms, logins, meetings, https, kills, overload, freezes, flips, fuzz, simulation]
+        part: [strict, packages, exercises, scenarios, availability, stress, provider, rooms, logins, meetings, https, kills, overload, freezes, flips, fuzz, models, simulation]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
@@ -23,7 +23,6 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - run: cargo install --locked cargo-nextest
       - run: cargo xtask accept ${{ matrix.part }}
       - uses: actions/upload-artifact@v4
         if: always()

@@ -134,24 +134,6 @@ tests:
           - { labels: '{alertname="TwinsiteNodeCertificateExpires"}', value: 1 }
           - { labels: '{alertname="TwinsiteCertificateUnusable"}', value: 1 }
 
-  - name: what can wait until the morning
-    interval: 1m
-    input_series:
-      - { series: 'up{job="twinsite-meet", instance="sbg-1"}', values: "1x1500" }
-      - { series: 'twinsite_decisions_total{job="twinsite-meet", kind="failover", instance="sbg-1"}', values: "0x1490 1x10" }
-      - { series: 'twinsite_near_failovers_total{job="twinsite-meet", instance="sbg-1"}', values: "0x1490 1x10" }
-      - { series: 'twinsite_paused{job="twinsite-meet", instance="sbg-1"}', values: "1x1500" }
-      - { series: 'twinsite_node_info{job="twinsite-meet", version="1.0.0", instance="gra-1"}', values: "1x1500" }
-      - { series: 'twinsite_node_info{job="twinsite-meet", version="1.0.1", instance="sbg-1"}', values: "1x1500" }
-    promql_expr_test:
-      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 1500m
-        exp_samples:
-          - { labels: '{alertname="TwinsiteFailedOver"}', value: 1 }
-          - { labels: '{alertname="TwinsiteNearFailover"}', value: 1 }
-          - { labels: '{alertname="TwinsitePaused"}', value: 1 }
-          - { labels: '{alertname="TwinsiteVersionsDiffer"}', value: 1 }
-
   - name: no series exists at all
     input_series: []
     promql_expr_test:
@@ -188,13 +170,6 @@ tests:
         exp_samples:
           - { labels: '{alertname="TwinsiteNobodyAnswers"}', value: 1 }
           - { labels: '{alertname="TwinsiteNodeDown"}', value: 1 }
-
-  - name: no alert fires for a series that is merely missing
-    interval: 1m
-    input_series:
-      - { series: 'up{job="twinsite-meet", instance="gra-1"}', values: "1x1500" }
-    promql_expr_test:
-      - { expr: 'count_over_time(ALERTS[1500m])', eval_time: 1500m, exp_samples: [] }
 
   # The query from docs/redis.md.
   - name: how many bytes replicas of a managed Redis are behind

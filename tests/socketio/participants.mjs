@@ -32,13 +32,12 @@ if (!options.url || !(participants > 0) || !(rooms > 0)) {
 }
 
 const agents = options.from.split(",").filter(Boolean).map((localAddress) => new Agent({ localAddress }));
-const meeting = Math.random().toString(36).slice(2);
 const tell = (what) => process.stdout.write(`${JSON.stringify({ at_ms: Date.now(), ...what })}\n`);
 
 const attend = (peer) => {
   const room = peer % rooms;
   const socket = io(options.url, {
-    query: { roomId: `${meeting}-${room}`, peerId: `p${peer}` },
+    query: { roomId: `room-${room}`, peerId: `p${peer}` },
     forceNew: true,
     agent: agents[peer % agents.length],
   });

@@ -1,6 +1,6 @@
 //! Checks whether this machine supports labs, and inspects running ones.
 
-use crate::{http_get, left_out};
+use crate::{http_get, skip};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -8,23 +8,23 @@ use std::os::fd::AsFd;
 use std::process::{Command, Stdio};
 
 /// Whether a lab can be created here. If not, records the test as skipped.
-pub fn lab_is_possible(what: &str) -> bool {
+pub fn lab_is_possible() -> bool {
     if !rustix::process::geteuid().is_root() {
-        left_out(what, "a lab needs root");
+        skip("a lab needs root");
         return false;
     }
     if Command::new("ip").arg("-V").output().is_err() {
-        left_out(what, "a lab needs `ip`");
+        skip("a lab needs `ip`");
         return false;
     }
     if File::options().read(true).write(true).open("/dev/net/tun").is_err() {
-        left_out(what, "/dev/net/tun cannot be opened here");
+        skip("/dev/net/tun cannot be opened here");
         return false;
     }
     let probe = format!("twinsite-probe-{}", std::process::id());
     let netns = |verb| Command::new("ip").args(["netns", verb, &probe]).stderr(Stdio::null()).status();
     if !netns("add").is_ok_and(|status| status.success()) {
-        left_out(what, "network namespaces cannot be made here");
+        skip("network namespaces cannot be made here");
         return false;
     }
     netns("delete").is_ok_and(|status| status.success())

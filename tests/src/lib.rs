@@ -4,6 +4,7 @@
 
 #![allow(clippy::panic, reason = "a test's tools end the test")]
 
+mod drill;
 mod lab_support;
 mod lone;
 mod machine;
@@ -13,6 +14,7 @@ mod probe;
 mod scripts;
 mod socketio;
 
+pub use drill::{assert_drill_holds, run_drill};
 pub use lab_support::{in_namespace, lab_is_possible, lab_namespaces, metric, tracked_connections};
 pub use lone::LoneNode;
 pub use machine::DebianContainer;
@@ -21,10 +23,10 @@ pub use persistent_lab::PersistentLab;
 pub use probe::{http_get, http_ok, retry, wait_until};
 pub use scripts::installed_scripts;
 pub use socketio::SocketIo;
+pub use twinsite_test_support::{is_strict, require, require_file, skip, time_limit};
 
 use serde_json::Value;
 use std::fs;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -41,7 +43,11 @@ pub fn program() -> PathBuf {
     let test = std::env::current_exe().unwrap_or_default();
     let folder = test.parent().and_then(Path::parent).unwrap_or(Path::new("."));
     let program = folder.join("twinsite");
-    assert!(program.exists(), "{}: build it first: cargo build --profile quick", program.display());
+    assert!(
+        program.exists(),
+        "{}: build it first: cargo build --profile quick --workspace",
+        program.display()
+    );
     program
 }
 
@@ -56,21 +62,9 @@ pub fn shell_lines(page: &str) -> impl Iterator<Item = &str> {
     blocks.flat_map(str::lines).filter_map(|line| line.split(" #").next()).map(str::trim)
 }
 
-/// Records that a check cannot run on this machine, for the summary of `cargo xtask test`.
-///
-/// # Panics
-/// If the record cannot be written.
-pub fn left_out(what: &str, why: &str) {
-    let Some(path) = std::env::var_os("TWINSITE_LEFT_OUT") else {
-        #[allow(clippy::print_stderr, reason = "a test run by hand says it on the terminal")]
-        {
-            eprintln!("left out: {what}: {why}");
-        }
-        return;
-    };
-    let file = fs::OpenOptions::new().create(true).append(true).open(&path);
-    let written = file.and_then(|mut file| writeln!(file, "{what}: {why}"));
-    written.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+/// Returns the timings for a test that works with any. With `lan`, a cluster needs the machine to itself.
+pub fn profile() -> Profile {
+    if is_strict() { Profile::Lan } else { Profile::Wan }
 }
 
 /// Output and exit code of a command.
@@ -148,7 +142,12 @@ pub fn run(arguments: &[&str]) -> CommandOutput {
 ///
 /// # Panics
 /// If it cannot be started or times out.
-pub fn run_command(mut command: Command) -> CommandOutput {
+pub fn run_command(command: Command) -> CommandOutput {
+    run_command_within(command, Duration::from_mins(3))
+}
+
+/// Like [`run_command`], with another deadline.
+pub fn run_command_within(mut command: Command, limit: Duration) -> CommandOutput {
     command.env("RUST_LOG", "error").env_remove("TWINSITE_CLIENT");
     let child = command
         .stdin(Stdio::null())
@@ -158,9 +157,9 @@ pub fn run_command(mut command: Command) -> CommandOutput {
         .unwrap_or_else(|error| panic!("{error}"));
     let (pid, (sender, ended)) = (rustix::process::Pid::from_child(&child), std::sync::mpsc::channel());
     std::thread::spawn(move || sender.send(child.wait_with_output()));
-    let Ok(output) = ended.recv_timeout(Duration::from_mins(3)) else {
+    let Ok(output) = ended.recv_timeout(limit) else {
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).ok();
-        panic!("{command:?} did not end within three minutes");
+        panic!("{command:?} did not end within {limit:?}");
     };
     CommandOutput::new(&output.unwrap_or_else(|error| panic!("{command:?}: {error}")))
 }
@@ -178,7 +177,7 @@ impl TestCluster {
     /// # Panics
     /// If it does not become healthy.
     pub async fn start(store: StoreChoice) -> Self {
-        Self::start_with(store, Profile::Lan).await
+        Self::start_with(store, profile()).await
     }
 
     /// Starts the standard cluster with a timing profile. Slow profiles suit tests that do not measure speed.
@@ -220,6 +219,22 @@ impl TestCluster {
             && self
                 .status()
                 .is_some_and(|status| all(&status["upstreams"], &|upstream| upstream["verdict"] == "healthy"))
+    }
+
+    /// Moves the leadership away from the owner's site, so that the cluster does not do that in the middle of a test.
+    pub fn settle_leader(&self) {
+        const TIMEOUT: Duration = Duration::from_secs(30);
+        let layout = self.cluster.layout();
+        let owner = owner(&self.wait("an owner", TIMEOUT, |status| owner(status).is_some()));
+        let site = layout
+            .nodes
+            .iter()
+            .find(|node| owner.as_deref() == Some(node.name.as_str()))
+            .map(|node| &node.site);
+        let standby = layout.nodes.iter().find(|node| node.kind.may_own() && Some(&node.site) != site);
+        let standby = standby.unwrap_or_else(|| panic!("no standby at another site")).name.as_str();
+        wait_until("the standby leads", TIMEOUT, || self.ask(&["members", "lead", standby]).code == 0);
+        wait_until("the leader is ready", TIMEOUT, || self.is_ready_for_moves());
     }
 
     /// Starts a cluster with these options.

@@ -18,7 +18,7 @@ pub struct DebianContainer {
 }
 
 impl DebianContainer {
-    /// Returns the Debian root that `cargo xtask test --all` created, if it exists and this process runs as root.
+    /// Returns the Debian root that `cargo xtask accept packages` created, if it exists and this process runs as root.
     pub fn root() -> Option<PathBuf> {
         let program = crate::program();
         let root = program.parent()?.parent()?.join("debian/root");

@@ -1,18 +1,21 @@
 //! Clusters that manage the Redis of their meeting servers.
 
-use crate::{TestCluster, left_out, retry};
+use crate::{TestCluster, profile, require, retry, wait_until};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
+use twinsite_model::spec::{HumanDuration, RedisSpec};
 use twinsite_model::{NodeName, Profile};
 use twinsite_testbed::layout::{ClusterShape, StoreChoice};
-use twinsite_testbed::process::Launcher;
+use twinsite_testbed::process::ProcessName;
 
 /// How long a command waits for its response while there is no primary.
 pub const REDIS_COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Read timeout of the test client; far longer than [`REDIS_COMMAND_TIMEOUT`].
-const HANGS_AFTER: Duration = Duration::from_secs(20);
+/// A timeout of commands that outlasts a failover with the timings `wan`.
+const WAN_COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
+/// Read timeout of the test client; far longer than that of any command.
+const HANGS_AFTER: Duration = Duration::from_secs(60);
 
 /// A client of a Redis or of an endpoint.
 pub struct RedisClient(BufReader<TcpStream>);
@@ -61,19 +64,47 @@ impl RedisClient {
 }
 
 impl TestCluster {
-    /// Starts a cluster with a Redis at each site. Without `redis-server`, records the test as skipped and returns `None`.
-    pub async fn start_with_managed_redis(what: &str) -> Option<Self> {
-        Self::start_with_managed_redis_and(Profile::Lan, what).await
+    /// Starts a cluster with a Redis at each site. Its commands wait long enough for any failover.
+    /// Without `redis-server`, skips the test and returns `None`.
+    pub async fn start_with_managed_redis() -> Option<Self> {
+        let lab = Self::start_with_managed_redis_and(profile()).await?;
+        if lab.cluster.layout().profile == Profile::Wan {
+            lab.set_redis(|redis| redis.timeout = HumanDuration(WAN_COMMAND_TIMEOUT));
+        }
+        Some(lab)
     }
 
-    /// Like [`Self::start_with_managed_redis`], with these timings.
-    pub async fn start_with_managed_redis_and(profile: Profile, what: &str) -> Option<Self> {
-        if !Launcher::new("").has_redis() {
-            left_out(what, "redis-server is not installed");
-            return None;
-        }
+    /// Like [`Self::start_with_managed_redis`], with these timings and the default timeout of commands.
+    pub async fn start_with_managed_redis_and(profile: Profile) -> Option<Self> {
+        require("redis-server")?;
         let shape = ClusterShape { managed_redis: true, instances_per_site: 1, ..ClusterShape::default() };
         Some(Self::start_shaped(StoreChoice::Embedded, profile, shape).await)
+    }
+
+    /// Changes the section `[redis]`, and waits until every endpoint uses it.
+    pub fn set_redis(&self, change: impl FnOnce(&mut RedisSpec)) {
+        let (layout, file) = (self.cluster.layout(), self.cluster.directory().join("changed.toml"));
+        let mut spec = layout.spec();
+        change(&mut spec.redis);
+        let text = toml::to_string(&spec).unwrap_or_else(|error| panic!("{error}"));
+        std::fs::write(&file, text).unwrap_or_else(|error| panic!("{error}"));
+        self.ask(&["apply", &file.display().to_string()]).assert_success();
+        for node in layout.nodes.iter().filter(|node| layout.endpoint(node).is_some()) {
+            let log = self.cluster.log(&ProcessName::Endpoint(node.name.clone()));
+            wait_until("the endpoint has the settings", Duration::from_secs(30), || {
+                std::fs::read_to_string(&log).is_ok_and(|log| log.contains("new settings in use"))
+            });
+        }
+    }
+
+    /// Waits until another server than the one beside `former` is the primary, and takes writes.
+    pub fn wait_for_other_primary(&self, former: &NodeName) {
+        retry("another primary", Duration::from_secs(30), || {
+            self.ask(&["redis", "show", "--json"]).json_if(|shown| {
+                let node = shown["primary"]["node"].as_str().and_then(|node| node.parse().ok());
+                node.is_some_and(|node: NodeName| node != *former && self.takes_writes(&node))
+            })
+        });
     }
 
     /// Returns the Redis endpoint for the meeting servers on this node's host.

@@ -1,13 +1,14 @@
 //! Plain HTTP requests, and waiting for a condition.
 
+use crate::time_limit;
 use std::fmt::Display;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// Sends a GET on a new connection. Returns head and body of the response, or `None` if the request fails.
 pub fn http_get(address: SocketAddr, path: &str) -> Option<String> {
@@ -26,6 +27,7 @@ pub fn http_ok(address: SocketAddr, path: &str) -> bool {
 }
 
 /// Repeats an attempt until it succeeds. The pauses grow with the time waited, because many attempts start a process.
+/// A loaded machine gets a longer timeout, see [`time_limit`].
 ///
 /// # Panics
 /// If it times out. The message has the last error.
@@ -35,7 +37,7 @@ pub fn retry<T, E: Display>(
     timeout: Duration,
     mut attempt: impl FnMut() -> Result<T, E>,
 ) -> T {
-    let start = Instant::now();
+    let (start, timeout) = (Instant::now(), time_limit(timeout));
     loop {
         match attempt() {
             Ok(value) => return value,

@@ -1,19 +1,19 @@
 //! Test programs in other languages, beside the packages that `cargo xtask test` installs for them.
 
-use crate::{left_out, program};
+use crate::{program, skip};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Copies the programs of a folder in `tests` to its installed packages, and returns that place. Records the test
-/// `what` as skipped if a prerequisite is missing.
+/// Copies the programs of a folder in `tests` to its installed packages, and returns that place. Skips the test
+/// if a prerequisite is missing.
 ///
 /// # Panics
 /// If the programs cannot be copied.
-pub fn installed_scripts(name: &str, what: &str) -> Option<PathBuf> {
+pub fn installed_scripts(name: &str) -> Option<PathBuf> {
     let is_new_enough = "process.exit(parseInt(process.versions.node) >= 18 ? 0 : 1)";
     if !Command::new("node").args(["-e", is_new_enough]).status().is_ok_and(|status| status.success()) {
-        left_out(what, "it needs Node.js 18 or later");
+        skip("it needs Node.js 18 or later");
         return None;
     }
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
@@ -28,7 +28,7 @@ pub fn installed_scripts(name: &str, what: &str) -> Option<PathBuf> {
         .all(|list| is_current(&Path::new("python").join(list), list));
     // npm writes this file last.
     if !(folder.join("node_modules/.package-lock.json").is_file() && is_current(lock, lock) && has_python) {
-        left_out(what, "its packages are not installed; `cargo xtask test` does that");
+        skip("its packages are not installed; `cargo xtask test` does that");
         return None;
     }
     // Node resolves packages relative to the module's location. Another test may be reading the file.

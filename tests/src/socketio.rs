@@ -15,8 +15,8 @@ impl SocketIo {
     ///
     /// # Panics
     /// If the programs cannot be copied.
-    pub fn installed(what: &str) -> Option<Self> {
-        installed_scripts("socketio", what).map(|folder| Self { folder })
+    pub fn installed() -> Option<Self> {
+        installed_scripts("socketio").map(|folder| Self { folder })
     }
 
     /// The meeting instance, as `twinsite lab up --meeting-program` takes it.

@@ -22,7 +22,7 @@ struct Lab {
 
 /// Runs a test with one node at each site and a witness. The test's thread stays in the lab's network.
 fn in_lab(work: impl AsyncFnOnce(&mut Lab)) {
-    if !lab_is_possible("the delivery of alarms") {
+    if !lab_is_possible() {
         return;
     }
     let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 1, ..ClusterShape::default() };
@@ -60,6 +60,7 @@ fn in_lab(work: impl AsyncFnOnce(&mut Lab)) {
 
 impl Lab {
     fn wait_for_leader(&self) {
+        self.test.settle_leader();
         self.test.wait("the standby leads", SOON, |status| status["leader"] == self.standby.as_str());
     }
 

@@ -7,9 +7,8 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use twinsite_model::Profile;
 use twinsite_testbed::layout::METRICS_PORT;
-use twinsite_tests::{CommandOutput, LoneNode, left_out, retry, run};
+use twinsite_tests::{CommandOutput, LoneNode, profile, require, retry, run};
 
 const SOON: Duration = Duration::from_secs(30);
 /// A stand-in for the meeting server: loads `config.js` the same way, and reads it for each transport.
@@ -37,7 +36,7 @@ struct Site {
 impl Site {
     /// Starts the server that reads a rendered configuration, unless `restart` gives a command that manages another one.
     fn start(media_port: u16, restart: Option<&str>) -> Self {
-        let files = LoneNode::single(Profile::Lan);
+        let files = LoneNode::single(profile());
         // The server binds its last media port on all addresses, so each test needs a range of its own.
         let media = format!("\n[media]\nports = \"{media_port}-{}\"\n", media_port + 999);
         files.write("cluster.toml", &(files.read("cluster.toml") + &media));
@@ -142,8 +141,7 @@ fn get(from: SocketAddr, path: &str, accept: &str) -> Option<String> {
 
 #[test]
 fn an_address_changes_in_a_running_server() {
-    if Command::new("node").arg("--version").output().is_err() {
-        left_out("announcedIp in real Node", "`node` is not installed");
+    if require("node").is_none() {
         return;
     }
     let site = Site::start(20_000, None);
@@ -201,8 +199,7 @@ echo $! >server.pid
 
 #[test]
 fn a_server_without_live_updates_is_restarted() {
-    if Command::new("node").arg("--version").output().is_err() {
-        left_out("restarts of real Node", "`node` is not installed");
+    if require("node").is_none() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
@@ -232,8 +229,8 @@ fn a_server_without_live_updates_is_restarted() {
 
 #[test]
 fn an_invalid_announcement_is_shown_verbatim() {
-    if Command::new("node").arg("--version").output().is_err() {
-        return left_out("invalid announcements", "node is not installed");
+    if require("node").is_none() {
+        return;
     }
     let site = Site::start(22_000, None);
     let floating = site.files.layout.floating.ip().to_string();

@@ -9,7 +9,7 @@ use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{ClusterName, Profile};
 use twinsite_testbed::layout::{ClusterShape, METRICS_PORT, StoreChoice};
 use twinsite_testbed::process::ProcessName;
-use twinsite_tests::{LoneNode, TestCluster, http_get, is_reporting, left_out, wait_until};
+use twinsite_tests::{LoneNode, TestCluster, http_get, is_reporting, skip, wait_until};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(30);
@@ -114,7 +114,7 @@ fn a_full_disk() {
         .arg(&small)
         .status();
     if !mounted.is_ok_and(|status| status.success()) {
-        left_out("a disk that is full at the start", "mounting a small file system needs root");
+        skip("mounting a small file system needs root");
         return;
     }
     node.write_node("small");

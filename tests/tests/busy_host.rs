@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 use twinsite_model::Profile;
 use twinsite_testbed::layout::StoreChoice;
-use twinsite_tests::{TestCluster, count, http_ok, left_out};
+use twinsite_tests::{TestCluster, count, http_ok, skip};
 
 /// Number of busy processes for each processor.
 const WORKERS_PER_PROCESSOR: usize = 4;
@@ -22,7 +22,7 @@ async fn the_owner_keeps_its_address_while_all_processors_are_busy() {
         Command::new(line[0]).args(&line[1..]).output().is_ok_and(|output| output.status.success())
     };
     if !succeeds(&["stress", "--version"]) || !succeeds(&["chrt", "--rr", "1", "true"]) {
-        left_out("leases on a busy host", "it needs `stress` and the right to real-time scheduling");
+        skip("it needs `stress` and the right to real-time scheduling");
         return;
     }
     let labs = [

@@ -10,14 +10,14 @@ use twinsite_model::{Profile, Timing};
 use twinsite_testbed::layout::{ClusterShape, Layout, METRICS_PORT, StoreChoice};
 use twinsite_testbed::process::LoopbackBlock;
 use twinsite_tests::{
-    CommandOutput, count, http_get, http_ok, left_out, owner, program, retry, run_command, wait_until,
+    CommandOutput, count, http_get, http_ok, owner, program, require_file, retry, run_command, wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// The library of Debian's package `faketime`.
-fn faketime() -> PathBuf {
-    format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH).into()
+/// Returns the library of Debian's package `libfaketime`, or skips the test.
+fn faketime() -> Option<PathBuf> {
+    require_file(&format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH))
 }
 
 /// A cluster whose processes all read the same clock, which the test sets.
@@ -70,13 +70,15 @@ impl FakeClockCluster {
         let new = self.path("clock.new");
         fs::write(&new, format!("+{day}d\n")).unwrap();
         fs::rename(new, self.path("clock")).unwrap();
+        // Each process reads the file once a second. Reading it for each use of the clock would stall the nodes.
+        std::thread::sleep(Duration::from_millis(1_100));
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(program());
         command.args(arguments).current_dir(self.folder.path());
-        command.env("LD_PRELOAD", faketime()).env("FAKETIME_TIMESTAMP_FILE", self.path("clock"));
-        command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_NO_CACHE", "1");
+        command.env("LD_PRELOAD", faketime().unwrap()).env("FAKETIME_TIMESTAMP_FILE", self.path("clock"));
+        command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_CACHE_DURATION", "0");
         command
     }
 
@@ -159,8 +161,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn a_cluster_outlives_its_certificates_and_its_authority() {
-    if !faketime().exists() {
-        left_out("certificates over the years", "the Debian package faketime is not installed");
+    if faketime().is_none() {
         return;
     }
     let mut years = FakeClockCluster::begin();
@@ -196,7 +197,9 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     years.kill_node("sbg-1");
     years.kill_node("wit-1");
     let ready = || http_get((years.layout.nodes[0].ip, METRICS_PORT).into(), "/ready").unwrap_or_default();
-    wait_until("the right cause", SOON, || ready().contains("no other node is reached"));
+    retry("the right cause", SOON, || {
+        Some(ready()).filter(|page| !page.contains("no other node is reached")).map_or(Ok(()), Err)
+    });
 
     // Without a renewal, both sides report the problem.
     years.set_clock(4_300 + 826);
@@ -208,8 +211,7 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
 
 #[test]
 fn renewal_at_the_alarm_keeps_failover_working_on_day_900() {
-    if !faketime().exists() {
-        left_out("certificates until day 900", "the Debian package faketime is not installed");
+    if faketime().is_none() {
         return;
     }
     let limit = Timing::of(Profile::Wan).takeover_limit();

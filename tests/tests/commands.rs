@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_tests::{CommandOutput, program, retry, run};
+use twinsite_tests::{CommandOutput, assert_drill_holds, profile, program, retry, run};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
@@ -29,7 +29,8 @@ impl Demo {
     fn with(arguments: &[&str], log_filter: &str) -> Self {
         let temporary = tempfile::tempdir().unwrap();
         let mut command = Command::new(program());
-        command.args(arguments).env("TMPDIR", temporary.path()).env_remove("TWINSITE_CLIENT");
+        command.args(arguments).args(["--profile", &profile().to_string()]);
+        command.env("TMPDIR", temporary.path()).env_remove("TWINSITE_CLIENT");
         command.env("RUST_LOG", format!("twinsite={log_filter}"));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = command.spawn().unwrap();
@@ -107,7 +108,7 @@ fn the_commands_of_the_readme_work_as_typed() {
         let line = line.strip_prefix("cargo ")?;
         let (alias, rest) = line.split_once(' ').unwrap_or((line, ""));
         let expanded = format!("{} {rest}", aliases["alias"][alias].as_str().unwrap());
-        Some(expanded.split_once("--profile quick -- ")?.1.trim().to_owned())
+        Some(expanded.split_once("--features testing -- ")?.1.trim().to_owned())
     };
     let commands: Vec<_> = lines.filter_map(arguments).collect();
     let mut commands = commands.iter().map(String::as_str);
@@ -116,19 +117,20 @@ fn the_commands_of_the_readme_work_as_typed() {
         let mut command = Command::new(program());
         command.args(line.split(' ')).env("TMPDIR", temporary).env("TWINSITE_REPORTS", temporary);
         command.env_remove("TWINSITE_CLIENT");
-        twinsite_tests::run_command(command).assert_success().out
+        twinsite_tests::run_command(command)
     };
-    let (drills, queries): (Vec<_>, Vec<_>) = commands.partition(|line| line.starts_with("drill"));
+    let (drills, queries): (Vec<_>, Vec<_>) = commands.partition(|line| line.starts_with("drill run"));
     assert!(!drills.is_empty() && !queries.is_empty());
     for line in queries {
-        assert_ne!(run_line(line, demo.temporary.path()), "", "{line}");
+        assert_ne!(run_line(line, demo.temporary.path()).assert_success().out, "", "{line}");
     }
     assert_eq!(demo.owner_site(), "sbg");
-    // Two cores are too few for a second cluster.
     drop(demo);
     let temporary = tempfile::tempdir().unwrap();
     for line in drills {
-        assert!(run_line(line, temporary.path()).contains("owner-killed"), "{line}");
+        assert_drill_holds(
+            &run_line(&format!("{line} --json --profile {}", profile()), temporary.path()).json(),
+        );
     }
 }
 
@@ -143,7 +145,7 @@ fn the_version_has_the_commit() {
 
 #[test]
 fn debug_logs_name_the_move_and_the_lease() {
-    let demo = Demo::with(&["demo", "--embedded", "--profile", "wan"], "debug");
+    let demo = Demo::with(&["demo", "--embedded"], "debug");
     demo.text(&["switchover", "--to", "sbg"]);
     retry("the spans in the logs", SOON, || {
         let hosts = fs::read_dir(demo.directory()).unwrap().flatten();
@@ -191,9 +193,12 @@ fn check_read_commands(demo: &Demo) {
     assert!(check.out.contains("gra-1"), "{check:?}");
     let check = run(&["check", "--config", &node, "--timing", "--json"]);
     assert_eq!(check.json()["ok"], true);
-    assert_eq!(check.json()["round_trip_max_ms"], 25.0, "the heartbeat of `lan`");
+    assert_eq!(
+        check.json()["round_trip_max_ms"],
+        twinsite_model::Timing::of(profile()).heartbeat.as_millis() as f64
+    );
     let wan = run(&["check", "--timing", "--profile", "wan"]);
-    assert!(wan.out.contains("T = 6*election_max + 2*lease + W = 13.9 s"), "{wan:?}");
+    insta::assert_snapshot!("timing_of_wan", wan.out);
 
     for shell in ["bash", "zsh", "fish"] {
         let output = run(&["completion", shell]);
@@ -247,7 +252,7 @@ fn check_apply(demo: &Demo) {
     let changed_name = changed.display().to_string();
 
     let dry = demo.text(&["apply", &changed_name, "--dry-run"]);
-    assert!(dry.contains("+ route (robots): {") && dry.contains("nothing was changed"), "{dry}");
+    insta::assert_snapshot!("dry_run_of_a_new_route", dry);
     let dry = demo.json(&["apply", &changed_name, "--dry-run"]);
     assert_eq!(
         (dry["changes"].as_array().map(Vec::len), &dry["changes"][0]["before"]),
@@ -274,10 +279,11 @@ fn check_apply(demo: &Demo) {
 fn check_maintenance_commands(demo: &Demo) {
     assert!(demo.text(&["pause", "--for", "5m", "--reason", "a test"]).contains("paused"));
     assert!(demo.text(&["status"]).contains("a test"));
-    demo.text(&["pause", "--for", "5m", "--reason", &format!("x\nOWNER\u{1b}[2J{}", "y".repeat(9_000))]);
+    let paused =
+        demo.json(&["pause", "--for", "5m", "--reason", &format!("x\nOWNER\u{1b}[2J{}", "y".repeat(9_000))]);
     let status = demo.json(&["status"]);
     assert!(!status.to_string().contains(&"y".repeat(4_096)), "the stored reason is shortened");
-    let revision = status["revision"].as_u64().unwrap();
+    let revision = paused["revision"].as_u64().unwrap();
     let event = demo.first_line(&["watch", "--since", &(revision - 1).to_string()]);
     for text in [demo.text(&["status"]), demo.text(&["explain"]), event] {
         assert!(text.contains(r"x\nOWNER\u{1b}[2J") && !text.contains(&"y".repeat(256)), "{text}");

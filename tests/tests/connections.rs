@@ -6,9 +6,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{ClusterShape, Layout, METRICS_PORT, NetworkMode, StoreChoice};
-use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, owner, tracked_connections, wait_until};
+use twinsite_tests::{
+    PersistentLab, in_namespace, lab_is_possible, owner, time_limit, tracked_connections, wait_until,
+};
 
 const SOON: Duration = Duration::from_secs(60);
+/// Time from the loss of a host until its clients are reset.
+const RESET_MAX: Duration = Duration::from_secs(13);
 /// A close frame with the status 1012, "Service Restart", as a server sends it.
 const SERVICE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
@@ -101,10 +105,12 @@ fn listen(mut stream: TcpStream, timeout: Duration) -> (Vec<u8>, Option<CloseKin
 /// an idle participant would wait for its own timeout.
 #[test]
 fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
-    if !lab_is_possible("clients of a lost host") {
+    if !lab_is_possible() {
         return;
     }
-    for (setting, end) in [("on", Some(CloseKind::Reset)), ("off", None)] {
+    for (setting, end, timeout) in
+        [("on", Some(CloseKind::Reset), time_limit(RESET_MAX)), ("off", None, RESET_MAX)]
+    {
         let running = LabFixture::start(&[("TWINSITE_TICKLE_ACKS", setting)]);
         let lost = running.lab.owner();
         let participant = running.participant();
@@ -112,7 +118,7 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
         running.lab.done("cut", &[&lost]);
         let cut = Instant::now();
         let listening = thread::spawn(move || {
-            let heard = listen(participant, Duration::from_secs(13));
+            let heard = listen(participant, timeout);
             (heard.1, cut.elapsed())
         });
         running.lab.wait("another owner", |status| owner(status).is_some_and(|owner| owner != lost));
@@ -127,7 +133,7 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
 /// is the old host blocked.
 #[test]
 fn a_participant_is_notified_of_a_planned_move() {
-    if !lab_is_possible("a planned move in a lab") {
+    if !lab_is_possible() {
         return;
     }
     let running = LabFixture::start(&[]);
@@ -147,7 +153,7 @@ fn a_participant_is_notified_of_a_planned_move() {
 /// A host outside the cluster has the address. The conflict is reported with its hardware address, and has no other effect.
 #[test]
 fn an_address_conflict_is_reported() {
-    if !lab_is_possible("an address that another host has too") {
+    if !lab_is_possible() {
         return;
     }
     let running = LabFixture::start(&[]);

@@ -11,7 +11,8 @@ use std::time::Duration;
 use tempfile::TempDir;
 use twinsite_testbed::lab::process_identity::ProcessIdentity;
 use twinsite_tests::{
-    CommandOutput, lab_is_possible, lab_namespaces, left_out, program, retry, run, run_command,
+    CommandOutput, assert_drill_holds, lab_is_possible, lab_namespaces, profile, program, retry, run,
+    run_command, skip,
 };
 
 /// Timeout for any expected effect.
@@ -146,7 +147,7 @@ fn a_drill_is_run_kept_and_shown_in_every_format() {
     };
     assert_eq!(output.code, code, "{output:?}");
     assert_eq!((&report["origin"], &report["version"]), (&"loopback".into(), &1.into()));
-    assert_eq!(report["audit"]["dual_answer_ms"], 0, "{report:#}");
+    assert_drill_holds(&report);
     let spans = &report["runs"][0]["spans"];
     let phases: Vec<_> =
         spans["phases"].as_array().unwrap().iter().map(|span| span["phase"].as_str().unwrap()).collect();
@@ -205,7 +206,7 @@ fn xml_is_right(file: &Path, passed: bool) {
                   print('failed' if failed else 'passed')";
     let parsed = Command::new("python3").args(["-c", script]).arg(file).output();
     let Ok(parsed) = parsed else {
-        left_out("reading JUnit XML with another program's parser", "python3 is not installed");
+        skip("python3 is not installed");
         return;
     };
     let stdout = String::from_utf8_lossy(&parsed.stdout);
@@ -216,7 +217,7 @@ fn xml_is_right(file: &Path, passed: bool) {
 /// without an explicit step, as a real host's supervisor would.
 #[test]
 fn a_node_killed_by_its_guardian_is_restarted() {
-    if !lab_is_possible("a whole host that stands still and wakes") {
+    if !lab_is_possible() {
         return;
     }
     let reports = Reports::new();
@@ -229,9 +230,16 @@ fn a_node_killed_by_its_guardian_is_restarted() {
                 [[step]]\ndo.wait = { until = \"healthy\", within = \"30s\" }\n\
                 [expect]\nowner = \"changed\"\n";
     fs::write(&file, text).unwrap();
-    let output = reports.ask(&["run", file.to_str().unwrap(), "--embedded", "--json"]);
+    let output = reports.ask(&[
+        "run",
+        file.to_str().unwrap(),
+        "--embedded",
+        "--json",
+        "--profile",
+        &profile().to_string(),
+    ]);
     let report = output.json();
-    assert_eq!((output.code, &report["broken"]), (0, &Value::Array(Vec::new())), "{}", output.err);
+    assert_drill_holds(&report);
     let timeline = report["runs"][0]["timeline"].as_array().unwrap();
     let started = timeline
         .iter()
@@ -356,7 +364,7 @@ fn ctrl_c_aborts_cleanly_and_a_second_one_exits() {
 
 #[test]
 fn a_lab_is_cleaned_up_after_a_killed_runner() {
-    if !lab_is_possible("what the killed runner of a drill leaves") {
+    if !lab_is_possible() {
         return;
     }
     let reports = Reports::new();
@@ -391,12 +399,13 @@ fn a_lab_is_cleaned_up_after_a_killed_runner() {
 
 #[test]
 fn as_root_a_drill_runs_in_a_lab() {
-    if !lab_is_possible("a drill in a lab") {
+    if !lab_is_possible() {
         return;
     }
     let reports = Reports::new();
     let output = reports.ask(&["run", "switchover", "--embedded", "--profile", "wan", "--json"]);
     let report = output.json();
+    assert_drill_holds(&report);
     assert_eq!(output.code == 0, report["verdict"] == "pass", "{output:?}");
     assert_eq!(
         (&report["origin"], &report["audit"]["two_hosts_ms"]),

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{ClusterShape, Family, Layout, NetworkMode, StoreChoice};
-use twinsite_tests::{CommandOutput, LoneNode, lab_is_possible, program, run_command};
+use twinsite_tests::{CommandOutput, LoneNode, lab_is_possible, program, require, run_command};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -19,7 +19,7 @@ struct Host {
 impl Host {
     /// Creates the host. If that is impossible, records the test as skipped and returns `None`.
     fn new(name: &str, family: Family) -> Option<Self> {
-        if !lab_is_possible(&format!("a host that lacks something: {name}")) {
+        if !lab_is_possible() {
             return None;
         }
         let shape = ClusterShape { family, ..ClusterShape::default() };
@@ -88,7 +88,7 @@ impl Host {
         let floating = self.node.layout.floating.ip().to_string();
         let shown = run_command(self.command(&[], &["ip", "-oneline", "address", "show", "dev", "eth0"]));
         assert!(!shown.out.contains(&format!("{floating}/")), "{}", shown.out);
-        if Command::new("nft").arg("-v").output().is_ok() {
+        if require("nft").is_some() {
             assert_eq!(run_command(self.command(&[], &["nft", "list", "ruleset"])).out, "");
         }
     }

@@ -9,10 +9,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_model::Profile;
 use twinsite_testbed::layout::{ClusterShape, HTTPS_PORT, METRICS_PORT, StoreChoice};
 use twinsite_testbed::process::ProcessName;
-use twinsite_tests::{TestCluster, metric, owner, retry, wait_until};
+use twinsite_tests::{TestCluster, metric, owner, profile, retry, wait_until};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -56,7 +55,7 @@ fn unable(status: &serde_json::Value) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_is_resumed_with_the_node_that_took_over() {
     let shape = ClusterShape { https: true, ..ClusterShape::default() };
-    let mut lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Lan, shape).await;
+    let mut lab = TestCluster::start_shaped(StoreChoice::Embedded, profile(), shape).await;
     let root = lab.cluster.directory().to_owned();
     let config = trusting(&root.join("ca.pem"));
     let at = SocketAddr::new(lab.cluster.layout().floating.ip(), HTTPS_PORT);

@@ -8,8 +8,8 @@ use tokio::task::JoinSet;
 use twinsite_api::{Client, v1};
 use twinsite_model::UpstreamName;
 use twinsite_testbed::layout::StoreChoice;
-use twinsite_testbed::process::{Launcher, ProcessName};
-use twinsite_tests::{TestCluster, count, left_out, owner, wait_until};
+use twinsite_testbed::process::ProcessName;
+use twinsite_tests::{TestCluster, count, owner, require, wait_until};
 
 /// Timeout for the cluster to recover.
 const BACK: Duration = Duration::from_secs(30);
@@ -23,8 +23,7 @@ async fn kills_lose_no_acknowledged_command() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kills_lose_no_acknowledged_command_with_redis() {
-    if !Launcher::new("").has_redis() {
-        left_out("kill -9 of processes, Redis among them", "redis-server is not installed");
+    if require("redis-server").is_none() {
         return;
     }
     kill_again_and_again(StoreChoice::OwnRedis, 0x7265_6469).await;

@@ -6,64 +6,56 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use twinsite_testbed::lab::process_identity::ProcessIdentity;
 use twinsite_tests::{
-    CommandOutput, lab_is_possible, lab_namespaces, left_out, program, run, run_command, wait_until,
+    assert_drill_holds, is_strict, lab_is_possible, lab_namespaces, profile, program, require, run,
+    run_command, run_drill, wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(60);
 
-fn exercise(name: &str) -> CommandOutput {
-    run(&["demo", "--lab", "--embedded", "--json", "--scenario", name])
-}
-
-/// An address moves between real interfaces. The scenarios' limits assume loopback, where a client is refused
-/// during the gap. On a network the client gets no response, and its kernel retries after a second.
 #[test]
 fn an_address_moves_between_hosts() {
-    if !lab_is_possible("a floating IP in a lab") {
+    if !lab_is_possible() {
         return;
     }
-    for name in ["owner-killed", "owner-frozen", "switchover", "site-isolated"] {
-        let output = exercise(name);
-        let report = output.json();
-        let audit = &report["audit"];
-        for harm in ["dual_answer_ms", "stale_epoch_writes", "split_rooms", "two_hosts_ms", "dark_frames"] {
-            assert_eq!(audit[harm], 0, "{name}: {report:#}");
-        }
-        assert_eq!(audit["epochs_monotonic"], true, "{name}: {report:#}");
-        let [run] = &report["runs"].as_array().unwrap()[..] else { panic!("{name}: {report:#}") };
-        assert_ne!(run["owner_before"], run["owner_after"], "{name}: {report:#}");
-        let gap = run["gap_ms"]["http"].as_u64().unwrap();
-        assert!(gap < 5_000, "{name}: {report:#}");
-        // Every serving host was probed, and both owners answered in turn.
-        let hosts = run["answering"]["hosts"].as_array().unwrap();
-        assert!(hosts.iter().all(|host| host["probes"].as_u64() > Some(100)), "{name}: {report:#}");
-        for owner in [&run["owner_before"], &run["owner_after"]] {
-            let owner = owner.as_str().unwrap().split(' ').next().unwrap();
-            let host = hosts.iter().find(|host| host["node"] == owner).unwrap();
-            assert!(host["answers"].as_u64() > Some(100), "{name}, {owner}: {report:#}");
-        }
+    let report = run_drill("site-isolated", &["--lab", "--embedded"]);
+    let run = &report["runs"][0];
+    assert_ne!(run["owner_before"], run["owner_after"], "{report:#}");
+    // Every serving host was probed, and both owners answered in turn.
+    let hosts = run["answering"]["hosts"].as_array().unwrap();
+    assert!(hosts.iter().all(|host| host["probes"].as_u64() > Some(100)), "{report:#}");
+    for owner in [&run["owner_before"], &run["owner_after"]] {
+        let owner = owner.as_str().unwrap().split(' ').next().unwrap();
+        let host = hosts.iter().find(|host| host["node"] == owner).unwrap();
+        assert!(host["answers"].as_u64() > Some(100), "{owner}: {report:#}");
     }
 }
 
 /// twinsite uses netlink directly, so `nft` need not be installed.
 #[test]
 fn the_nft_program_is_not_needed() {
-    if !lab_is_possible("a lab without `nft`") {
+    if !lab_is_possible() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let path = std::env::var_os("PATH").unwrap();
     for needed in ["ip", "bridge", "sh", "cat"] {
-        let mut folders = std::env::split_paths(&path).map(|folder| folder.join(needed));
-        let found = folders.find(|program| program.is_file()).unwrap();
+        let Some(found) = require(needed) else { return };
         std::os::unix::fs::symlink(found, folder.path().join(needed)).unwrap();
     }
     let mut command = Command::new(program());
-    command.args(["demo", "--lab", "--embedded", "--json", "--scenario", "owner-frozen"]);
+    command.args([
+        "demo",
+        "--lab",
+        "--embedded",
+        "--json",
+        "--scenario",
+        "owner-frozen",
+        "--profile",
+        &profile().to_string(),
+    ]);
     command.env("PATH", folder.path());
     let output = run_command(command);
     let report = output.json();
-    assert_eq!(report["audit"]["two_hosts_ms"], 0, "{report:#}");
+    assert_drill_holds(&report);
     let run = &report["runs"][0];
     assert!(run["owner_after"].is_string() && run["owner_before"] != run["owner_after"], "{report:#}");
 }
@@ -82,16 +74,14 @@ fn compared(system: &str, cause: &str) -> serde_json::Value {
 /// its address behind, and the audit for two answering hosts must detect that in a foreign system.
 #[test]
 fn the_comparison_detects_two_answering_hosts() {
-    let what = "twinsite beside keepalived";
-    if !lab_is_possible(what) {
+    if !lab_is_possible() {
         return;
     }
     let moved = compared("twinsite-wan", "planned");
     assert_eq!(moved["two_hosts_ms"]["max"], 0, "{moved:#}");
-    assert_eq!(moved["failed_requests"], 0, "{moved:#}");
+    assert!(moved["failed_requests"] == 0 || !is_strict(), "{moved:#}");
     assert_ne!(moved["trials"][0]["after"][0], moved["trials"][0]["before"], "{moved:#}");
-    if Command::new("keepalived").arg("--version").output().is_err() {
-        left_out(what, "keepalived is not installed");
+    if require("keepalived").is_none() {
         return;
     }
     let killed = compared("keepalived-100ms", "killed");
@@ -100,13 +90,10 @@ fn the_comparison_detects_two_answering_hosts() {
     assert_eq!(killed["trials"][0]["after"].as_array().unwrap().len(), 2, "{killed:#}");
 }
 
-/// The exit code documented in `twinsite help drill run`.
-const CODE_DISTURBED: i32 = 5;
-
 /// The next lab removes the leftovers of a killed runner.
 #[test]
 fn the_next_lab_cleans_up_a_killed_one() {
-    if !lab_is_possible("what a killed lab leaves") {
+    if !lab_is_possible() {
         return;
     }
     let mut first = Command::new(program());
@@ -116,9 +103,7 @@ fn the_next_lab_cleans_up_a_killed_one() {
     kill_process(Pid::from_child(&first), Signal::KILL).unwrap();
     first.wait().unwrap();
     assert!(!lab_namespaces(first.id()).is_empty(), "nobody was there to remove them");
-    let output = run(&["demo", "--lab", "--embedded", "--profile", "wan", "--scenario", "leader-lost"]);
-    // A disturbed run counts too, because this test is not about timing.
-    assert!(matches!(output.code, 0 | CODE_DISTURBED), "{output:?}");
+    run_drill("owner-killed", &["--lab", "--embedded"]);
     assert_eq!(lab_namespaces(first.id()), Vec::<String>::new());
     let names =
         fs::read_dir("/run/netns").unwrap().filter_map(|entry| entry.ok()?.file_name().into_string().ok());

@@ -32,6 +32,7 @@ fn scenario(lab: &TestCluster, name: &str, rest: &str) -> String {
 
 async fn start() -> TestCluster {
     let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
+    lab.settle_leader();
     lab.wait_supervised("all is well", SOON, is_well);
     lab
 }

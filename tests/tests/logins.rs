@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use twinsite_testbed::process::ProcessName;
 use twinsite_testbed::wan;
-use twinsite_tests::{REDIS_COMMAND_TIMEOUT, SocketIo, TestCluster, admitted, count};
+use twinsite_tests::{REDIS_COMMAND_TIMEOUT, SocketIo, TestCluster, admitted, count, is_strict, time_limit};
 
 /// Number of concurrent users. Each request is two or three Redis commands.
 const VISITORS: usize = 20;
@@ -58,7 +58,7 @@ struct Visits {
 
 fn visit(address: SocketAddr, stop: &AtomicBool) -> Visits {
     let mut stream = BufReader::new(TcpStream::connect(address).unwrap());
-    stream.get_ref().set_read_timeout(Some(REDIS_COMMAND_TIMEOUT * 4)).unwrap();
+    stream.get_ref().set_read_timeout(Some(time_limit(REDIS_COMMAND_TIMEOUT * 4))).unwrap();
     let (mut seen, mut cookie) = (Visits::default(), String::new());
     while !stop.load(Ordering::Relaxed) {
         let began = Instant::now();
@@ -119,15 +119,14 @@ enum RedisFault {
 async fn inject(lab: &mut TestCluster, fault: RedisFault) {
     let primary = lab.redis_pair();
     let server = ProcessName::ManagedRedis(primary.clone());
-    let rest = || std::thread::sleep(Duration::from_secs(1));
     match fault {
         RedisFault::Killed => {
             lab.cluster.kill(&server).await.unwrap();
-            rest();
+            lab.wait_for_other_primary(&primary);
         }
         RedisFault::Frozen => {
             lab.cluster.freeze(&server).unwrap();
-            rest();
+            lab.wait_for_other_primary(&primary);
             lab.cluster.thaw(&server).unwrap();
         }
         RedisFault::Restarted => lab.cluster.terminate(&server).await.unwrap(),
@@ -145,7 +144,7 @@ async fn inject(lab: &mut TestCluster, fault: RedisFault) {
                     lab.cluster.set_link(&site, other, shape).unwrap();
                     lab.cluster.set_link(other, &site, shape).unwrap();
                 }
-                rest();
+                lab.wait_for_other_primary(&primary);
             }
         }
     }
@@ -155,9 +154,8 @@ async fn inject(lab: &mut TestCluster, fault: RedisFault) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_survive_every_redis_fault() {
-    let what = "people who are logged in through the loss of a Redis";
-    let Some(programs) = SocketIo::installed(what) else { return };
-    let Some(mut lab) = TestCluster::start_with_managed_redis(what).await else { return };
+    let Some(programs) = SocketIo::installed() else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
     lab.redis_pair();
     // Use a host without a Redis server, like most hosts.
     let mut logins = LoginServer::start(&programs, lab.endpoint("sbg-2"));
@@ -173,7 +171,7 @@ async fn logins_survive_every_redis_fault() {
                 lab.ask(&["redis", "show", "--json"]).json()["moves"].as_array().unwrap().clone()
             };
             let (before, stop) = (moves(&lab).last().cloned(), Arc::new(AtomicBool::new(false)));
-            let sim_clients: Vec<_> = (0..VISITORS)
+            let sim_clients: Vec<_> = (0..if is_strict() { VISITORS } else { VISITORS / 4 })
                 .map(|_| {
                     let (address, stop) = (logins.address, Arc::clone(&stop));
                     std::thread::spawn(move || visit(address, &stop))
@@ -188,7 +186,7 @@ async fn logins_survive_every_redis_fault() {
 
             let longest = seen.iter().map(|visits| visits.longest).max().unwrap();
             assert!(
-                longest <= REDIS_COMMAND_TIMEOUT + Duration::from_millis(100),
+                longest <= time_limit(REDIS_COMMAND_TIMEOUT + Duration::from_millis(100)),
                 "{fault:?}: a request took {longest:?}"
             );
             let forgotten: Vec<_> = seen.iter().flat_map(|visits| &visits.forgotten).copied().collect();

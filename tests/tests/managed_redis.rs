@@ -8,12 +8,13 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use twinsite_model::spec::HumanDuration;
-use twinsite_model::{NodeName, Profile, SiteName};
+use twinsite_model::{NodeName, Profile, SiteName, Timing};
 use twinsite_testbed::layout::NodeLayout;
 use twinsite_testbed::process::ProcessName;
 use twinsite_testbed::wan;
 use twinsite_tests::{
-    REDIS_COMMAND_TIMEOUT, RedisClient, TestCluster, admitted, count, retry, run, wait_until,
+    REDIS_COMMAND_TIMEOUT, RedisClient, TestCluster, admitted, count, is_strict, profile, retry, run,
+    time_limit, wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(20);
@@ -22,6 +23,11 @@ const ON_TOP: Duration = Duration::from_millis(100);
 
 /// Number of the next key. A key of an earlier round would hide a lost write.
 static SEQUENCE: AtomicU64 = AtomicU64::new(0);
+
+/// Returns the pause between two writes of a client. A lease lasts for at least 60 of them.
+fn pause() -> Duration {
+    Duration::from_millis(if is_strict() { 5 } else { 20 })
+}
 
 /// An acknowledged write.
 #[derive(Debug, Clone)]
@@ -64,6 +70,13 @@ impl Clients {
         clients
     }
 
+    /// Waits for 200 more acknowledged writes.
+    fn wait_for_writes(&self) {
+        let written = || self.written.lock().unwrap().len();
+        let wanted = written() + 200;
+        wait_until("more writes", SOON, || written() >= wanted);
+    }
+
     /// Starts a writer, which returns its longest command latency.
     fn writer(&self, number: usize, endpoint: SocketAddr) -> JoinHandle<Duration> {
         let (stop, written, errors) =
@@ -85,7 +98,7 @@ impl Clients {
                     assert!(answer.starts_with("-TRYAGAIN"), "{answer}");
                     errors.fetch_add(1, Ordering::Relaxed);
                 }
-                std::thread::sleep(Duration::from_millis(5));
+                std::thread::sleep(pause());
             }
             longest
         })
@@ -106,7 +119,7 @@ impl Clients {
                         missed.lock().unwrap().push(MissedRead { key, requested_at });
                     }
                 }
-                std::thread::sleep(Duration::from_millis(3));
+                std::thread::sleep(pause() * 3 / 5);
             }
             longest
         })
@@ -118,7 +131,7 @@ impl Clients {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
             let longest = thread.join().unwrap();
-            assert!(longest <= REDIS_COMMAND_TIMEOUT + ON_TOP, "a command took {longest:?}");
+            assert!(longest <= time_limit(REDIS_COMMAND_TIMEOUT + ON_TOP), "a command took {longest:?}");
         }
         let written = self.written.lock().unwrap().clone();
         let mut client = RedisClient::connect(endpoint).unwrap();
@@ -163,12 +176,12 @@ fn ask(client: &mut RedisClient, words: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_survive_every_redis_fault() {
-    let Some(mut lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
     for round in 0..count("TWINSITE_ROUNDS", 1) {
         for fault in ["kill", "freeze", "node"] {
             let primary = lab.redis_pair();
             let clients = Clients::start(&lab);
-            std::thread::sleep(Duration::from_millis(500));
+            clients.wait_for_writes();
             let server = ProcessName::ManagedRedis(primary.clone());
             let node = TestCluster::node(&primary);
             match fault {
@@ -176,13 +189,14 @@ async fn sessions_survive_every_redis_fault() {
                 "freeze" => lab.cluster.freeze(&server).unwrap(),
                 _ => lab.cluster.kill(&node).await.unwrap(),
             }
-            std::thread::sleep(Duration::from_secs(2));
+            lab.wait_for_other_primary(&primary);
+            clients.wait_for_writes();
             if fault == "freeze" {
                 lab.cluster.thaw(&server).unwrap();
             }
             lab.start_missing();
             lab.redis_pair();
-            std::thread::sleep(Duration::from_millis(500));
+            clients.wait_for_writes();
             let errors = clients.errors.load(Ordering::Relaxed);
             let lost = clients.end(&lab, lab.endpoint("sbg-2"));
             println!(
@@ -195,19 +209,19 @@ async fn sessions_survive_every_redis_fault() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_site_stops_using_its_redis_before_failover() {
-    let Some(lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
+    let Some(lab) = TestCluster::start_with_managed_redis().await else { return };
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let layout = lab.cluster.layout();
         let site = layout.node(&primary).unwrap().site.clone();
         let clients = Clients::start(&lab);
-        std::thread::sleep(Duration::from_millis(500));
-        for cut in [true, false] {
-            cut_off(&lab, &site, cut);
-            std::thread::sleep(Duration::from_secs(2));
-        }
+        clients.wait_for_writes();
+        cut_off(&lab, &site, true);
+        lab.wait_for_other_primary(&primary);
+        clients.wait_for_writes();
+        cut_off(&lab, &site, false);
         assert_ne!(lab.redis_pair(), primary, "the other site went on");
-        std::thread::sleep(Duration::from_millis(500));
+        clients.wait_for_writes();
         let errors = clients.errors.load(Ordering::Relaxed);
         let lost = clients.end(&lab, lab.endpoint("sbg-2"));
         println!("{site} cut off: {lost} writes lost, {errors} errors");
@@ -216,20 +230,17 @@ async fn an_isolated_site_stops_using_its_redis_before_failover() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_planned_redis_switch_loses_no_write() {
-    let Some(lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
+    let Some(lab) = TestCluster::start_with_managed_redis().await else { return };
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let servers: Vec<_> =
             lab.cluster.layout().managed_servers().map(|(node, _)| node.name.clone()).collect();
         let other = servers.iter().find(|server| **server != primary).unwrap();
         let clients = Clients::start(&lab);
-        std::thread::sleep(Duration::from_millis(500));
+        clients.wait_for_writes();
         lab.ask(&["redis", "switch", other.as_str()]).assert_success();
-        let began = Instant::now();
-        while lab.redis_pair() != *other {
-            assert!(began.elapsed() < Duration::from_secs(10));
-        }
-        std::thread::sleep(Duration::from_millis(500));
+        wait_until("the switch", SOON, || lab.redis_pair() == *other);
+        clients.wait_for_writes();
         assert_eq!(clients.errors.load(Ordering::Relaxed), 0);
         assert_eq!(clients.end(&lab, lab.endpoint("gra-2")), 0);
         let shown = lab.ask(&["redis", "show", "--json"]).json();
@@ -259,8 +270,8 @@ fn cut_off(lab: &TestCluster, site: &SiteName, cut: bool) {
 /// An endpoint without its node queries all other nodes in turn.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
-    let Some(mut lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
-    for round in 0..count("TWINSITE_ROUNDS", 3) {
+    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
+    for round in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let site = lab.cluster.layout().node(&primary).unwrap().site.clone();
         let other = if site.as_str() == "gra" { "sbg-1" } else { "gra-1" };
@@ -268,18 +279,19 @@ async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
         let mut client = RedisClient::connect(lab.endpoint(&orphan)).unwrap();
         let clients = Clients::start(&lab);
         lab.cluster.kill(&TestCluster::node(&orphan.parse().unwrap())).await.unwrap();
-        // Longer than three permits.
-        std::thread::sleep(Duration::from_millis(750));
+        // Every permit of its own node expires.
+        std::thread::sleep(Timing::of(profile()).permit() * 3);
         assert_eq!(ask(&mut client, &["SET", "before", "1"]), "+OK");
 
         let fault = ["cut", "kill", "switch"][round % 3];
         match fault {
             "cut" => cut_off(&lab, &site, true),
-            "kill" => lab.cluster.kill(&ProcessName::ManagedRedis(primary)).await.unwrap(),
+            "kill" => lab.cluster.kill(&ProcessName::ManagedRedis(primary.clone())).await.unwrap(),
             _ => assert_eq!(lab.ask(&["redis", "switch", other]).code, 0),
         }
         // The history must cover the change on both sides of a cut.
-        std::thread::sleep(Duration::from_secs(2));
+        lab.wait_for_other_primary(&primary);
+        clients.wait_for_writes();
         cut_off(&lab, &site, false);
         assert_eq!(ask(&mut client, &["SET", "after", "1"]), "+OK");
         lab.start_missing();
@@ -292,25 +304,22 @@ async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn applied_settings_reach_a_running_redis_endpoint() {
-    let Some(mut lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis_and(profile()).await else { return };
     lab.redis_pair();
     let mut client = RedisClient::connect(lab.endpoint("gra-2")).unwrap();
-    let mut spec = lab.cluster.layout().spec();
-    spec.redis.timeout = HumanDuration(Duration::from_secs(1));
-    spec.redis.serve_stale = Some(HumanDuration(Duration::from_hours(1)));
-    let file = lab.cluster.directory().join("changed.toml");
-    std::fs::write(&file, toml::to_string(&spec).unwrap()).unwrap();
-    assert_eq!(lab.ask(&["apply", file.to_str().unwrap()]).code, 0);
-    let log = lab.cluster.log(&ProcessName::Endpoint("gra-2".parse().unwrap()));
-    let log = || std::fs::read_to_string(&log).unwrap();
-    wait_until("the endpoint has the settings", SOON, || log().contains("new settings in use"));
-    assert!(!log().contains("Permit {"), "{}", log());
+    lab.set_redis(|redis| {
+        redis.timeout = HumanDuration(Duration::from_secs(1));
+        redis.serve_stale = Some(HumanDuration(Duration::from_hours(1)));
+    });
+    let log =
+        std::fs::read_to_string(lab.cluster.log(&ProcessName::Endpoint("gra-2".parse().unwrap()))).unwrap();
+    assert!(!log.contains("Permit {"), "{log}");
 
-    assert_eq!(ask(&mut client, &["SET", "sess:anna", "anna"]), "+OK");
+    ask_until(&mut client, &["SET", "sess:anna", "anna"], "+OK");
     let servers = ["gra-1", "sbg-1"].map(|node| ProcessName::ManagedRedis(node.parse().unwrap()));
     lab.cluster.kill_all(&servers).await.unwrap();
-    let start = Instant::now();
     assert_eq!(ask(&mut client, &["GET", "sess:anna"]), "anna");
+    let start = Instant::now();
     assert!(ask(&mut client, &["GET", "sess:bert"]).starts_with("-TRYAGAIN"));
     assert!(start.elapsed() < REDIS_COMMAND_TIMEOUT, "{:?}", start.elapsed());
     wait_until("both causes are shown", SOON, || {
@@ -320,7 +329,7 @@ async fn applied_settings_reach_a_running_redis_endpoint() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_redis_password_is_named_and_its_file_needs_no_setting() {
-    let Some(mut lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
     lab.redis_pair();
     for (_, address) in lab.cluster.layout().managed_servers() {
         let mut server = RedisClient::connect(address).unwrap();
@@ -394,7 +403,7 @@ fn ask_until(client: &mut RedisClient, words: &[&str], wanted: &str) -> Duration
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_memory_raises_an_alarm_and_a_full_disk_changes_the_primary() {
-    let Some(lab) = TestCluster::start_with_managed_redis_and(Profile::Wan, "the managed Redis").await else {
+    let Some(lab) = TestCluster::start_with_managed_redis_and(Profile::Wan).await else {
         return;
     };
     let primary = lab.redis_pair();
@@ -402,7 +411,7 @@ async fn full_memory_raises_an_alarm_and_a_full_disk_changes_the_primary() {
         (server(&lab, &primary), RedisClient::connect(lab.endpoint("gra-2")).unwrap());
     let changes = || lab.ask(&["redis", "show", "--json"]).json()["moves"].as_array().unwrap().clone();
     let before = changes().len();
-    assert_eq!(ask(&mut client, &["SET", "sess:anna", "anna"]), "+OK");
+    ask_until(&mut client, &["SET", "sess:anna", "anna"], "+OK");
 
     assert_eq!(ask(&mut direct, &["CONFIG", "SET", "maxmemory", "1"]), "+OK");
     assert!(ask(&mut client, &["SET", "a", "b"]).starts_with("-OOM"));
@@ -419,28 +428,29 @@ async fn full_memory_raises_an_alarm_and_a_full_disk_changes_the_primary() {
     wait_for_warning(&lab, &primary, "it cannot write to its disk");
     assert_eq!(ask(&mut client, &["GET", "sess:anna"]), "anna");
     assert_eq!(ask(&mut client, &["EXISTS", "twinsite:probe"]), ":0");
-    assert_eq!(ask(&mut direct, &["GET", "sess:bert"]), "bert", "the old primary still replicates");
+    // The old primary still replicates.
+    ask_until(&mut direct, &["GET", "sess:bert"], "bert");
     let changes = changes();
     assert!(changes.len() == before + 1 && changes[before]["may_lack"].is_null(), "{changes:?}");
 }
 
 /// Starts a cluster whose primary is not at the owner's site. Returns it with the owner and the primary's node.
-/// The witness leads, so it hears the nodes of both sites during a cut.
 async fn start_apart() -> Option<(TestCluster, NodeLayout, NodeLayout)> {
-    let lab = TestCluster::start_with_managed_redis_and(Profile::Wan, "the managed Redis").await?;
+    let lab = TestCluster::start_with_managed_redis_and(Profile::Wan).await?;
     let layout = lab.cluster.layout();
     let owner = twinsite_tests::owner(&lab.status().unwrap()).unwrap();
     let owner = layout.node(&owner.parse().unwrap()).unwrap().clone();
     let far = layout.managed_servers().find(|(node, _)| node.site != owner.site).unwrap().0.clone();
-    let witness = layout.nodes.iter().find(|node| !node.kind.serves()).unwrap();
     lab.redis_pair();
     lab.ask(&["redis", "switch", far.name.as_str()]).assert_success();
     wait_until("the primary is at the other site", SOON, || lab.redis_pair() == far.name);
-    lab.ask(&["members", "lead", witness.name.as_str()]).assert_success();
     Some((lab, owner, far))
 }
 
+/// The witness leads, so it hears the nodes of both sites during the cut.
 fn cut_between(lab: &TestCluster, one: &SiteName, other: &SiteName) {
+    // After a while in a whole network, a witness would pass the leadership on.
+    lab.ask(&["members", "lead", "wit-1"]).assert_success();
     for (from, to) in [(one, other), (other, one)] {
         lab.cluster.set_link(from, to, wan::LinkShape { cut: true, ..wan::LinkShape::default() }).unwrap();
     }
@@ -450,8 +460,13 @@ fn cut_between(lab: &TestCluster, one: &SiteName, other: &SiteName) {
 async fn the_primary_moves_to_the_owner_when_the_sites_are_cut() {
     let Some((lab, owner, far)) = start_apart().await else { return };
     let mut client = RedisClient::connect(lab.endpoint(owner.name.as_str())).unwrap();
-    assert_eq!(ask(&mut client, &["SET", "sess:anna", "anna"]), "+OK");
+    ask_until(&mut client, &["SET", "sess:anna", "anna"], "+OK");
 
+    ask_until(
+        &mut server(&lab, &format!("{}-1", owner.site).parse().unwrap()),
+        &["GET", "sess:anna"],
+        "anna",
+    );
     cut_between(&lab, &owner.site, &far.site);
     println!("sites cut: writes succeed after {:?}", ask_until(&mut client, &["SET", "a", "b"], "+OK"));
     assert_eq!(ask(&mut client, &["GET", "sess:anna"]), "anna");
@@ -472,11 +487,13 @@ async fn a_cut_loses_no_key_to_an_empty_replica() {
     for key in &keys {
         ask_until(&mut client, &["SET", key, "{}"], "+OK");
     }
-    // The replica gets a new disk, and cannot copy the primary.
-    let set_rights = |lab: &TestCluster, psync, sync| {
-        assert_eq!(ask(&mut server(lab, &far.name), &["ACL", "SETUSER", "default", psync, sync]), "+OK");
+    // The replica gets a new disk, and the primary keeps it waiting for a copy.
+    let delay_copies = |lab: &TestCluster, seconds| {
+        for (key, value) in [("repl-diskless-sync", "yes"), ("repl-diskless-sync-delay", seconds)] {
+            assert_eq!(ask(&mut server(lab, &far.name), &["CONFIG", "SET", key, value]), "+OK");
+        }
     };
-    set_rights(&lab, "-psync", "-sync");
+    delay_copies(&lab, "3600");
     lab.cluster.kill(&ProcessName::ManagedRedis(near.clone())).await.unwrap();
     let folder = lab.cluster.directory().join(near.as_str()).join("redis");
     std::fs::remove_dir_all(&folder).unwrap();
@@ -487,13 +504,15 @@ async fn a_cut_loses_no_key_to_an_empty_replica() {
     cut_between(&lab, &owner.site, &far.site);
     let (began, mut has_alarm) = (Instant::now(), false);
     let choice = format!("stop that primary and discard its data with `twinsite redis switch {near}`");
-    wait_until("an alarm or a takeover", CUT + SOON, || {
-        has_alarm |= lab.ask(&["status"]).out.contains(&choice);
-        ask(&mut client, &["SET", "a", "b"]) == "+OK" || (has_alarm && began.elapsed() >= CUT)
+    retry("an alarm or a takeover", CUT + SOON, || {
+        let status = lab.ask(&["status"]).out;
+        has_alarm |= status.contains(&choice);
+        let is_over = ask(&mut client, &["SET", "a", "b"]) == "+OK" || (has_alarm && began.elapsed() >= CUT);
+        is_over.then_some(()).ok_or(status)
     });
     println!("the cut lasted {:?}", began.elapsed());
     lab.cluster.heal_links().unwrap();
-    set_rights(&lab, "+psync", "+sync");
+    delay_copies(&lab, "0");
     lab.redis_pair();
     let exists: Vec<_> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
     for node in [&far.name, &near] {

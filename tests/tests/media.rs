@@ -73,7 +73,7 @@ impl Cluster {
 
 #[test]
 fn media_reaches_its_instance_before_and_after_a_move() {
-    if !lab_is_possible("media through a floating IP") {
+    if !lab_is_possible() {
         return;
     }
     let cluster = Cluster(PersistentLab::up("media", &[], &[]));

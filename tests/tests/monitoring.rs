@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
-use twinsite_model::Profile;
 use twinsite_testbed::layout::{ClusterShape, METRICS_PORT, StoreChoice};
-use twinsite_tests::{TestCluster, http_get, left_out, retry, run_command};
+use twinsite_tests::{TestCluster, http_get, profile, require, retry, run_command};
 
 const ALERTS: &str = include_str!("../../deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../deploy/grafana/twinsite.json");
@@ -101,7 +100,7 @@ async fn alerts_and_dashboard_ask_for_what_a_node_exports() {
     assert_eq!(alerts.len(), ALERTS.matches("- alert: ").count());
     assert!(dashboard.len() > 20, "{dashboard:?}");
     let shape = ClusterShape { https: true, managed_redis: true, ..ClusterShape::default() };
-    let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Lan, shape).await;
+    let lab = TestCluster::start_shaped(StoreChoice::Embedded, profile(), shape).await;
     let nodes: Vec<_> =
         lab.cluster.layout().nodes.iter().map(|node| SocketAddr::new(node.ip, METRICS_PORT)).collect();
     // Nodes read certificates and probe upstreams shortly after their start, so some metrics appear late.
@@ -140,16 +139,22 @@ fn each_alert_names_its_section_of_the_guide() {
 
 #[test]
 fn each_alert_fires_for_what_it_is_about() {
-    if Command::new("promtool").arg("--version").output().is_err() {
-        left_out("tests of the alerts", "promtool of the Debian package prometheus is not installed");
+    if require("promtool").is_none() {
         return;
     }
-    for arguments in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts_test.yml"]] {
+    for arguments in [
+        ["check", "rules", "alerts.yml"],
+        ["test", "rules", "alerts_test.yml"],
+        ["test", "rules", "alerts_day_test.yml"],
+    ] {
         let mut command = Command::new("promtool");
         command.args(arguments).current_dir(DEPLOY);
         run_command(command).assert_success();
     }
-    let tested = include_str!("../../deploy/prometheus/alerts_test.yml");
+    let tested = concat!(
+        include_str!("../../deploy/prometheus/alerts_test.yml"),
+        include_str!("../../deploy/prometheus/alerts_day_test.yml")
+    );
     let alert = Regex::new(r"- alert: (\w+)").unwrap();
     for found in alert.captures_iter(ALERTS) {
         assert!(

@@ -21,7 +21,7 @@ use twinsite_model::Profile;
 use twinsite_testbed::layout::{API_PORT, HTTP_PORT, METRICS_PORT, PEER_PORT};
 use twinsite_tests::{CommandOutput, LoneNode, count, metric, program, run};
 
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_secs(60);
 /// The upstream's response time.
 const WORK: Duration = Duration::from_millis(100);
 /// The clients' timeout.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{ClusterName, NodeId};
-use twinsite_tests::{DebianContainer, left_out, program, run_command};
+use twinsite_tests::{DebianContainer, program, run_command, run_command_within, skip};
 
 /// A cluster of one node, with the names of the example's `node.toml`.
 const CLUSTER: &str = r#"
@@ -115,10 +115,7 @@ fn write_configuration(folder: &Path) {
 #[test]
 fn the_package_installs_runs_upgrades_and_purges_cleanly() {
     let Some(root) = DebianContainer::root() else {
-        left_out(
-            "the Debian package",
-            "there is no Debian to try it in; `cargo xtask test --all` makes one, as root",
-        );
+        skip("there is no Debian to try it in; `cargo xtask accept packages` makes one, as root");
         return;
     };
     let shared = tempfile::tempdir().unwrap();
@@ -128,7 +125,7 @@ fn the_package_installs_runs_upgrades_and_purges_cleanly() {
     let mut lintian = Command::new("lintian");
     lintian.args(["--allow-root", "--fail-on", "error,warning"]);
     lintian.arg(shared.path().join(package.trim_start_matches("/mnt/")));
-    let output = run_command(lintian);
+    let output = run_command_within(lintian, std::time::Duration::from_mins(20));
     assert!(output.code == 0, "{}{}", output.out, output.err);
 
     let machine = DebianContainer::boot("gra-1", &root, shared.path());
@@ -148,9 +145,8 @@ fn the_image_runs_the_demo() {
     let Some(root) =
         DebianContainer::root().filter(|_| Command::new("buildah").arg("--version").output().is_ok())
     else {
-        return left_out(
-            "the container image",
-            "it needs buildah and a Debian root; `cargo xtask test --all` provides both, as root",
+        return skip(
+            "it needs buildah and a Debian root; `cargo xtask accept packages` provides both, as root",
         );
     };
     let (context, storage) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

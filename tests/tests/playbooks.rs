@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{ClusterName, NodeId};
-use twinsite_tests::{CommandOutput, DebianContainer, in_namespace, left_out, run_command};
+use twinsite_tests::{CommandOutput, DebianContainer, in_namespace, require, run_command, skip};
 
 const PLAYBOOKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/ansible");
 const CLUSTER: &str = include_str!("../../deploy/example/cluster.toml");
@@ -36,17 +36,9 @@ fn ansible(arguments: &[&str]) -> Command {
     command
 }
 
-fn ansible_is_here(what: &str) -> bool {
-    let here = Command::new("ansible-playbook").arg("--version").stdout(Stdio::null()).status().is_ok();
-    if !here {
-        left_out(what, "ansible-playbook of the Debian package ansible-core is not installed");
-    }
-    here
-}
-
 #[test]
 fn the_playbooks_are_well_formed() {
-    if ansible_is_here("the playbooks") {
+    if require("ansible-playbook").is_some() {
         run_command(ansible(&["--syntax-check", "site.yml", "upgrade.yml"])).assert_success();
     }
 }
@@ -172,12 +164,11 @@ fn ask() -> io::Result<String> {
 
 #[test]
 fn five_bare_machines_become_a_cluster_and_are_upgraded_while_it_serves() {
-    let what = "the playbooks on five machines";
     let Some(root) = DebianContainer::root() else {
-        left_out(what, "there is no Debian to try them on; `cargo xtask test --all` makes one, as root");
+        skip("there is no Debian to try them on; `cargo xtask accept packages` makes one, as root");
         return;
     };
-    if !ansible_is_here(what) {
+    if require("ansible-playbook").is_none() {
         return;
     }
     let shared = tempfile::tempdir().unwrap();

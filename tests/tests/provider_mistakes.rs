@@ -65,7 +65,7 @@ fn wait_for_nodes(lab: &PersistentLab, what: &str, wanted: impl Fn(&Value) -> bo
 }
 
 fn mistakes_cost_no_move(api: SimulatedProvider, provider: ProviderKind, keys: &str) {
-    if !lab_is_possible("mistakes at a strict provider") {
+    if !lab_is_possible() {
         return;
     }
     let lab = PersistentLab::up(

@@ -11,8 +11,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{ClusterShape, StoreChoice};
-use twinsite_testbed::process::{Launcher, ProcessName};
-use twinsite_tests::{TestCluster, installed_scripts, left_out, retry};
+use twinsite_testbed::process::ProcessName;
+use twinsite_tests::{TestCluster, installed_scripts, require, retry, skip};
 
 const SOON: Duration = Duration::from_secs(60);
 const LIBRARIES: [&str; 6] = ["redis-3", "redis-4", "redis-5", "redis-6", "ioredis-5", "ioredis-6"];
@@ -66,12 +66,9 @@ fn check(programs: &mut [Program], command: &str, is_right: impl Fn(&Value) -> b
 }
 
 /// Returns the folder with the programs and their packages. Records the test as skipped if a prerequisite is missing.
-fn installed(what: &str) -> Option<PathBuf> {
-    if !Launcher::new("").has_redis() {
-        left_out(what, "it needs redis-server");
-        return None;
-    }
-    installed_scripts("redis-clients", what)
+fn installed() -> Option<PathBuf> {
+    require("redis-server")?;
+    installed_scripts("redis-clients")
 }
 
 async fn cluster() -> TestCluster {
@@ -125,14 +122,14 @@ fn working_pairs(folder: &Path) -> Vec<Vec<&'static str>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_client_that_works_at_redis_works_at_the_endpoint() {
-    let Some(folder) = installed("the table of Redis clients") else { return };
+    let Some(folder) = installed() else { return };
     let pairs = working_pairs(&folder);
     let mut cluster = cluster().await;
     let endpoint = cluster.endpoint("sbg-2");
     let mut programs = Vec::new();
     for (library, versions) in LIBRARIES.iter().zip(&pairs) {
         if versions.is_empty() {
-            left_out(&format!("the client {library}"), "it does not work with this version of Node.js");
+            skip(&format!("{library} does not work with this version of Node.js"));
         } else {
             programs.push(Program::start(library, &mut node_logins(&folder, library, endpoint, versions)));
         }
@@ -191,7 +188,7 @@ async fn every_client_that_works_at_redis_works_at_the_endpoint() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_socketio_adapter_and_a_rate_limiter_outlive_a_change_of_primary() {
-    let Some(folder) = installed("Socket.IO's Redis adapter") else { return };
+    let Some(folder) = installed() else { return };
     let mut cluster = cluster().await;
     let endpoints = ["gra-2", "sbg-2"].map(|node| cluster.endpoint(node).to_string());
     let start = |library| {

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use twinsite_tests::{left_out, run};
+use twinsite_tests::{require, run, skip};
 
 fn rendered(what: &str, name: &str) -> String {
     let example =
@@ -31,7 +31,7 @@ fn a_firewall_is_loaded_and_loaded_again() {
         status.is_ok_and(|status| status.success())
     };
     if Command::new("nft").arg("-v").output().is_err() || !netns("add") {
-        left_out("the rendered firewall", "it needs root, `ip` and `nft`");
+        skip("it needs root, `ip` and `nft`");
         return;
     }
     let nft = |arguments: &[&str], text: &str| {
@@ -55,8 +55,7 @@ fn a_firewall_is_loaded_and_loaded_again() {
 
 #[test]
 fn prometheus_finds_the_nodes() {
-    if Command::new("promtool").arg("--version").output().is_err() {
-        left_out("the rendered jobs of Prometheus", "`promtool` is not installed");
+    if require("promtool").is_none() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
@@ -71,8 +70,7 @@ fn prometheus_finds_the_nodes() {
 
 #[test]
 fn node_reads_the_configuration_of_a_meeting_server() {
-    if Command::new("node").arg("--version").output().is_err() {
-        left_out("the rendered config.js", "`node` is not installed");
+    if require("node").is_none() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
@@ -97,8 +95,7 @@ fn node_reads_the_configuration_of_a_meeting_server() {
 /// The examples in the rendered page can be copied as commands.
 #[test]
 fn a_man_page_shows_its_examples_as_they_are_typed() {
-    if Command::new("groff").arg("--version").output().is_err() {
-        left_out("the manual pages", "`groff` is not installed");
+    if require("groff").is_none() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();

@@ -14,7 +14,7 @@ use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{self, ProviderKind, ServerName};
-use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible};
+use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, profile};
 
 const ADDRESS: &str = "198.51.100.7";
 
@@ -159,12 +159,12 @@ fn is_routed_to_its_owner(ip: &Value) -> bool {
 
 #[test]
 fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
-    if !lab_is_possible("an address that a provider routes") {
+    if !lab_is_possible() {
         return;
     }
     let lab = PersistentLab::up(
         "routed",
-        &["--nodes-per-site", "1", "--instances-per-site", "1", "--profile", "lan"],
+        &["--nodes-per-site", "1", "--instances-per-site", "1", "--profile", &profile().to_string()],
         &[],
     );
     let provider = Provider::start(&lab);
@@ -198,7 +198,7 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     for node in [first.as_str(), "wit-1"] {
         lab.done("freeze", &[node]);
     }
-    sleep(Duration::from_secs(5));
+    sleep(twinsite_model::Timing::of(profile()).lease + Duration::from_secs(5));
     assert_eq!(client.end(), (vec![other.clone()], 0));
     for node in [first.as_str(), "wit-1"] {
         // The holder of the lab's own floating IP has been killed by its guardian.

@@ -4,9 +4,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-use twinsite_testbed::process::Launcher;
-use twinsite_tests::{LoneNode, RedisClient, left_out};
+use std::time::Duration;
+use twinsite_tests::{LoneNode, RedisClient, require, wait_until};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -33,18 +32,15 @@ pub(crate) fn redis(arguments: &[&str], port: u16) -> ChildGuard {
     running
 }
 
-fn wait(what: &str, so: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !so() {
-        assert!(begun.elapsed() < SOON, "{what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+#[track_caller]
+fn wait(what: &str, condition: impl Fn() -> bool) {
+    wait_until(what, SOON, condition);
 }
 
 #[test]
 fn the_endpoint_follows_the_sentinels() {
-    if !Launcher::new("").has_redis() {
-        return left_out("an endpoint that follows Sentinels", "redis-server is not installed");
+    if require("redis-server").is_none() {
+        return;
     }
     let lone = LoneNode::standard();
     let folder = lone.folder.path().display().to_string();
@@ -56,7 +52,7 @@ fn the_endpoint_follows_the_sentinels() {
     lone.write(
         "sentinel.conf",
         &format!(
-            "sentinel monitor meet 127.0.0.1 {first} 1\nsentinel down-after-milliseconds meet 500\n\
+            "sentinel monitor meet 127.0.0.1 {first} 1\nsentinel down-after-milliseconds meet 2000\n\
              sentinel failover-timeout meet 5000\n"
         ),
     );
@@ -103,8 +99,8 @@ fn the_endpoint_follows_the_sentinels() {
 
 #[test]
 fn sentinels_and_servers_may_need_tls_and_different_passwords() {
-    if !Launcher::new("").has_redis() {
-        return left_out("Sentinels with TLS and passwords", "redis-server is not installed");
+    if require("redis-server").is_none() {
+        return;
     }
     let lone = LoneNode::standard();
     let certificate = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();

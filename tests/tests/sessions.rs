@@ -2,11 +2,10 @@
 
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
-use twinsite_model::Profile;
+use std::time::Duration;
 use twinsite_testbed::layout::{ClusterShape, StoreChoice};
 use twinsite_testbed::load::{LoadGenerator, LoadPlan, ParticipantEntry};
-use twinsite_tests::TestCluster;
+use twinsite_tests::{TestCluster, profile, time_limit, wait_until};
 
 const ROOMS: usize = 8;
 const PARTICIPANTS: usize = 24;
@@ -22,7 +21,7 @@ fn participants() -> LoadPlan {
         participants: PARTICIPANTS,
         rooms: ROOMS,
         say_every: ms(100),
-        silence_max: ms(2_000),
+        silence_max: time_limit(ms(2_000)),
         reconnect: ms(50),
         reconnect_max: ms(500),
         entry: ParticipantEntry::AllNodes,
@@ -44,13 +43,10 @@ fn seen(lab: &TestCluster, site: &str) -> (u64, usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn rooms_go_to_the_other_site_one_after_the_other() {
     let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 2, ..ClusterShape::default() };
-    let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Lan, shape).await;
+    let lab = TestCluster::start_shaped(StoreChoice::Embedded, profile(), shape).await;
     let load = LoadGenerator::start(&participants(), lab.cluster.layout());
     let whole = (PARTICIPANTS as u64, ROOMS);
-    let begun = Instant::now();
-    while seen(&lab, "gra") != whole {
-        assert!(begun.elapsed() < SOON, "{:?}", seen(&lab, "gra"));
-    }
+    wait_until("all are at gra", SOON, || seen(&lab, "gra") == whole);
 
     let moving = ["sessions", "move", "--to", "sbg", "--within", "1s", "--over", "2s", "--json"];
     let output = lab.ask(&moving);
@@ -59,10 +55,7 @@ async fn rooms_go_to_the_other_site_one_after_the_other() {
         "ended": 0, "moved": ROOMS, "lost": 0, "left": 0, "people_moved": PARTICIPANTS,
     });
     assert_eq!(output.json(), expected);
-    let begun = Instant::now();
-    while seen(&lab, "sbg") != whole {
-        assert!(begun.elapsed() < SOON, "{:?}", seen(&lab, "sbg"));
-    }
+    wait_until("all are at sbg", SOON, || seen(&lab, "sbg") == whole);
     for room in 0..ROOMS {
         let tunnels = load.recorder().tunnels();
         let there = tunnels.iter().filter(|tunnel| tunnel.room == room && tunnel.lost.is_none());

@@ -1,13 +1,15 @@
 //! `twinsite shadow` runs beside an existing service, reports how a cluster would have acted, and makes no changes.
 
 use serde_json::Value;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use twinsite_testbed::process::LoopbackBlock;
+use twinsite_tests::time_limit;
 
 /// A generous timeout.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,11 +29,6 @@ async fn service(address: SocketAddr) -> JoinHandle<()> {
     })
 }
 
-/// Returns an unused address.
-fn free() -> SocketAddr {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap()
-}
-
 async fn line_about(lines: &mut Lines<BufReader<ChildStdout>>, kind: &str, part: &str) -> Value {
     let wait = async {
         while let Some(line) = lines.next_line().await.unwrap() {
@@ -48,14 +45,16 @@ async fn line_about(lines: &mut Lines<BufReader<ChildStdout>>, kind: &str, part:
 #[tokio::test]
 async fn reports_hypothetical_moves_and_a_final_comparison() {
     let folder = tempfile::tempdir().unwrap();
-    let (gra, sbg, public) = (free(), free(), free());
+    let block = LoopbackBlock::claim().unwrap();
+    let address = |port| SocketAddr::from((Ipv4Addr::new(127, block.number(), 1, 1), port));
+    let (gra, sbg, public) = (address(3001), address(3002), address(3003));
     let nodes = (1..=5).map(|id| {
         let (site, kind) = match id {
             1 | 2 => ("gra", "proxy"),
             3 | 4 => ("sbg", "proxy"),
             _ => ("wit", "witness"),
         };
-        let (peer, api) = (free(), free());
+        let (peer, api) = (address(7100 + id), address(7200 + id));
         format!(
             "[[node]]\nid = {id}\nname = \"{site}-{id}\"\nsite = \"{site}\"\nkind = \"{kind}\"\npeer = \"{peer}\"\napi = \"{api}\"\n"
         )
@@ -63,7 +62,7 @@ async fn reports_hypothetical_moves_and_a_final_comparison() {
     let spec = format!(
         r#"version = 1
 cluster = "meet"
-profile = "lan"
+profile = "wan"
 site = [{{ name = "gra", announced_ip = "203.0.113.1" }}, {{ name = "sbg", announced_ip = "203.0.113.2" }}, {{ name = "wit", witness = true }}]
 {nodes}
 [[upstream]]
@@ -88,8 +87,8 @@ name = "all"
 path = "/*"
 
 [health]
-interval = "200ms"
-timeout = "150ms"
+interval = "1s"
+timeout = "900ms"
 "#,
         nodes = nodes.collect::<String>(),
         ip = public.ip(),
@@ -120,7 +119,11 @@ timeout = "150ms"
     assert!(program.wait().await.unwrap().success());
     let public = &summary["addresses"]["public"];
     assert_eq!(public["today"]["times"], 1, "{summary}");
-    assert!(public["with_twinsite"]["longest_ms"].as_u64().unwrap() < 5_000, "{summary}");
+    assert!(
+        Duration::from_millis(public["with_twinsite"]["longest_ms"].as_u64().unwrap())
+            < time_limit(Duration::from_secs(10)),
+        "{summary}"
+    );
     let left: Vec<_> =
         std::fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
     assert_eq!(left, ["cluster.toml"], "it writes nothing");

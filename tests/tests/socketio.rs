@@ -18,7 +18,8 @@ use std::time::{Duration, Instant, SystemTime};
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{ClusterShape, Layout, METRICS_PORT, NetworkMode, StoreChoice};
 use twinsite_tests::{
-    PersistentLab, SocketIo, in_namespace, lab_is_possible, retry, tracked_connections, wait_until,
+    PersistentLab, SocketIo, in_namespace, lab_is_possible, retry, time_limit, tracked_connections,
+    wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -228,6 +229,7 @@ fn lost_host(programs: &SocketIo, tickle_acks: &str) -> Vec<u64> {
         })
         .collect();
     assert_eq!(reasons.len(), PARTICIPANTS, "each has lost its connection: {reasons:?}");
+    assert_eq!(reasons.values().any(|reason| *reason == "ping timeout"), tickle_acks == "off", "{reasons:?}");
     let mut without: Vec<_> = returns(&events, cut).values().map(|back| back - cut).collect();
     without.sort_unstable();
     let (median, p95, max) = (percentile(&without, 50), percentile(&without, 95), percentile(&without, 100));
@@ -243,21 +245,24 @@ fn percentile(sorted: &[u64], percent: usize) -> u64 {
 }
 
 /// Returns the programs of a test that needs them and a lab.
-fn programs(what: &str) -> Option<SocketIo> {
-    lab_is_possible(what).then(|| SocketIo::installed(what))?
+fn programs() -> Option<SocketIo> {
+    lab_is_possible().then(SocketIo::installed)?
 }
 
 #[test]
 fn participants_of_a_lost_host_are_soon_back_in_their_rooms() {
-    let Some(programs) = programs("real Socket.IO clients of a lost host") else { return };
+    let Some(programs) = programs() else { return };
     let gaps = lost_host(&programs, "on");
-    assert!(percentile(&gaps, 95) <= GAP_MAX_MS, "{gaps:?}");
+    assert!(
+        Duration::from_millis(percentile(&gaps, 95)) <= time_limit(Duration::from_millis(GAP_MAX_MS)),
+        "{gaps:?}"
+    );
 }
 
 /// A client that only listens keeps a dead connection for 20 to 45 s, until the server's ping is overdue.
 #[test]
 fn without_tickle_acks_participants_wait_for_their_timeout() {
-    let Some(programs) = programs("real Socket.IO clients without tickle ACKs") else { return };
+    let Some(programs) = programs() else { return };
     let gaps = lost_host(&programs, "off");
     assert!(percentile(&gaps, 50) > 2 * GAP_MAX_MS, "{gaps:?}");
 }

@@ -83,7 +83,7 @@ fn assert_gone(name: &str, pid: u32, lived: &[ProcessIdentity]) {
 
 #[test]
 fn a_lab_is_created_inspected_entered_broken_and_removed() {
-    if !lab_is_possible("a lab that stands by itself") {
+    if !lab_is_possible() {
         return;
     }
     let lab = Lab::up("whole", &[], &[]);
@@ -295,7 +295,7 @@ fn invalid_control_requests_are_refused(lab: &Lab) {
 
 #[test]
 fn a_killed_lab_is_reported_and_can_be_removed() {
-    if !lab_is_possible("a lab whose keeper was killed") {
+    if !lab_is_possible() {
         return;
     }
     let lab = Lab::up("killed", &["--nodes-per-site", "1", "--instances-per-site", "1"], &[]);
@@ -319,7 +319,7 @@ fn a_killed_lab_is_reported_and_can_be_removed() {
 /// An interrupted start and a failed start are both cleaned up completely.
 #[test]
 fn a_failed_start_is_cleaned_up() {
-    if !lab_is_possible("a lab that does not come up") {
+    if !lab_is_possible() {
         return;
     }
     let name = Lab::name("stopped");
@@ -359,7 +359,7 @@ fn a_failed_start_is_cleaned_up() {
 
 #[test]
 fn two_labs_and_a_demo_do_not_touch_each_other() {
-    if !lab_is_possible("several labs at once") {
+    if !lab_is_possible() {
         return;
     }
     let small = ["--nodes-per-site", "1", "--instances-per-site", "1"];

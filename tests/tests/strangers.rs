@@ -14,7 +14,7 @@ use tonic_prost::ProstCodec;
 use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{NodeId, PersonName, Role};
 use twinsite_testbed::layout::{PEER_PORT, StoreChoice};
-use twinsite_tests::{TestCluster, all_are_reporting, owner};
+use twinsite_tests::{TestCluster, all_are_reporting, owner, time_limit};
 
 const SOON: Duration = Duration::from_secs(20);
 /// Duration of the connection flood.
@@ -49,6 +49,7 @@ async fn ask(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unauthorised_clients_are_rejected_and_the_cluster_holds() {
     let lab = TestCluster::start(StoreChoice::Embedded).await;
+    lab.settle_leader();
     foreign_certificates_get_no_answer(&lab).await;
     a_replayed_call_has_no_effect(&lab).await;
     a_flood_of_connections_keeps_no_operator_out(&lab).await;
@@ -126,7 +127,7 @@ async fn a_replayed_call_has_no_effect(lab: &TestCluster) {
     let paused = twinsite_tests::run(&["pause", "--for", "10m", "--client", client.to_str().unwrap()]);
     assert_eq!(paused.code, 0, "{paused:?}");
     assert_eq!(lab.ask(&["resume"]).code, 0);
-    let before = lab.wait("it is over", SOON, |status| status["paused"].is_null());
+    let before = lab.wait("it is over", SOON, |status| status["paused_until_ms"].is_null());
 
     let mut again = TcpStream::connect(api).await.unwrap();
     let words = recording.lock().unwrap().clone();
@@ -135,14 +136,18 @@ async fn a_replayed_call_has_no_effect(lab: &TestCluster) {
     let mut answer = Vec::new();
     drop(timeout(SOON, again.read_to_end(&mut answer)).await.unwrap());
     let after = lab.status().unwrap();
-    assert_eq!((&after["paused"], owner(&after)), (&before["paused"], owner(&before)), "{after:#}");
+    assert_eq!(
+        (&after["paused_until_ms"], owner(&after)),
+        (&before["paused_until_ms"], owner(&before)),
+        "{after:#}"
+    );
 }
 
 /// Opens connections as fast as possible, sends junk on every second one, and keeps them open.
 async fn flood(from: SocketAddr, to: Vec<SocketAddr>, until: Instant) -> usize {
     let mut kept = Vec::new();
     let mut opened = 0;
-    while Instant::now() < until {
+    while Instant::now() < until || (opened <= 1_000 && Instant::now() < until + SOON) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(from).unwrap();
         let connecting = timeout(Duration::from_millis(200), socket.connect(to[opened % to.len()]));
@@ -174,7 +179,7 @@ async fn a_flood_of_connections_keeps_no_operator_out(lab: &TestCluster) {
         let began = Instant::now();
         let status = lab.status().expect("a quorum answers");
         assert_eq!(status["floating_ips"][0]["owner"]["token"], before["floating_ips"][0]["owner"]["token"]);
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+        assert!(began.elapsed() < time_limit(Duration::from_secs(5)), "{:?}", began.elapsed());
     }
     for stranger in strangers {
         let opened = stranger.await.unwrap();

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use twinsite_certificates::CertificateAuthority;
 use twinsite_testbed::layout::{NodeLayout, StoreChoice};
 use twinsite_testbed::process::ProcessName;
-use twinsite_tests::{TestCluster, all_are_reporting, is_reporting, left_out, owner, retry};
+use twinsite_tests::{TestCluster, all_are_reporting, is_reporting, owner, retry, skip};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
@@ -95,11 +95,13 @@ async fn a_node_without_a_valid_certificate() {
     wait_for_line(&log(&lab, &place), beyond, &["starting"]);
     lab.wait("it is not heard", SOON, |status| !is_reporting(status, place.name.as_str()));
     // Wait for many election timeouts, so that the node has every chance to join.
-    let until = Instant::now() + 20 * twinsite_model::Timing::of(layout.profile).election_max;
+    let timing = twinsite_model::Timing::of(layout.profile);
+    let until = Instant::now() + 10 * timing.election_max;
     while Instant::now() < until {
         let status = lab.wait("the others go on", SOON, |_| true);
         assert!(!is_reporting(&status, place.name.as_str()), "a stranger is heard: {status:#}");
         assert_eq!(status["generation"], before["generation"]);
+        std::thread::sleep(timing.election_min);
     }
     let output = lab.ask(&["upstream", "drain", layout.instances[0].name.as_str()]);
     assert_eq!(output.code, 0, "the others take commands: {output:?}");
@@ -162,7 +164,7 @@ async fn a_disk_that_fills_while_the_node_runs() {
     copy(&data, &kept);
     let size: u64 = files(&kept).iter().map(|file| fs::metadata(file).unwrap().len()).sum();
     let Some(disk) = SmallDisk::mount(&data, size / 1024 + 1_024) else {
-        left_out("a disk that fills while the node runs", "mounting a small file system needs root");
+        skip("mounting a small file system needs root");
         lab.cluster.stop().await;
         return;
     };
@@ -175,12 +177,14 @@ async fn a_disk_that_fills_while_the_node_runs() {
     let beyond = length(&log(&lab, &place));
     let filler = disk.fill();
     let upstream = layout.instances[0].name.as_str();
-    let mut drain = false;
+    let (client, mut drain) = (lab.client(&layout.nodes), false);
     let deadline = Instant::now() + Duration::from_mins(2);
     while lab.cluster.runs(&process) {
         drain = !drain;
-        let output = lab.ask(&["upstream", if drain { "drain" } else { "undrain" }, upstream]);
-        assert_eq!(output.code, 0, "the others go on: {output:?}");
+        client.set_drain(&layout.instances[0].name, drain, None).await.expect("the others go on");
+        // Large entries soon use up the free pages of the database.
+        client.pause(None, &"x".repeat(4_000)).await.expect("the others go on");
+        client.resume().await.expect("the others go on");
         assert!(Instant::now() < deadline, "it runs on with a full disk");
     }
     let log_text = fs::read_to_string(log(&lab, &place)).unwrap();

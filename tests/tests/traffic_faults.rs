@@ -116,7 +116,7 @@ impl Drop for Namespace {
 
 #[test]
 fn used_up_ports_raise_an_alarm_and_change_no_vote() {
-    if !lab_is_possible("used-up ports") {
+    if !lab_is_possible() {
         return;
     }
     let namespace = Namespace(format!("twinsite-ports-{}", std::process::id()));

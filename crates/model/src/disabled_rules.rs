@@ -1,5 +1,5 @@
 //! Seeded bugs that each disable one safety rule, to show that the tests and the simulation detect the
-//! omission. Without `--cfg seeded_faults` no rule is disabled, and the checks have no cost.
+//! omission. Without the feature `seeded-faults` no rule is disabled, and the checks have no cost.
 
 use std::cell::Cell;
 
@@ -209,8 +209,8 @@ thread_local! {
 pub struct DisabledRules(Option<DisabledRule>);
 
 impl DisabledRules {
-    /// Whether this build can disable rules: true in a checkout, false in releases and after `cargo install --git`.
-    pub const AVAILABLE: bool = cfg!(seeded_faults);
+    /// Whether this build can disable rules. Tests can, and a plain `cargo build --release` cannot.
+    pub const AVAILABLE: bool = cfg!(feature = "seeded-faults");
 
     /// Sets the disabled rule of this thread. Only tests and the simulation call this.
     pub fn set_for_thread(fault: Option<DisabledRule>) {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use twinsite_model::Profile;
 use twinsite_model::spec::{AnnounceMode, ClusterSpec, from_toml, to_toml};
 use twinsite_testbed::layout::{ClusterShape, HTTP_PORT, StoreChoice};
-use twinsite_tests::{CommandOutput, TestCluster, left_out, program, retry, run_command, wait_until};
+use twinsite_tests::{CommandOutput, TestCluster, program, retry, run_command, skip, wait_until};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const COMMON_REQUESTS: &str = include_str!("comparison/requests.txt");
@@ -138,7 +138,7 @@ async fn caddy_and_twinsite_answer_alike() {
         .output()
         .is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains("2.6."))
     {
-        return left_out("the comparison with Caddy", "caddy 2.6 is not installed");
+        return skip("caddy 2.6 is not installed");
     }
     let shape = ClusterShape {
         nodes_per_site: 1,

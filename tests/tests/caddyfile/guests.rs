@@ -7,6 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
+use twinsite_tests::time_limit;
 
 /// One guest per Socket.IO transport mode and node.
 const GUESTS: usize = 6;
@@ -59,7 +60,7 @@ impl Guests {
 
     /// Waits until all guests are (re)united: two per transport mode, with different addresses and nodes.
     pub(crate) fn together(&self) -> RoomReport {
-        let report = self.reports.recv_timeout(SOON);
+        let report = self.reports.recv_timeout(time_limit(SOON));
         let together = report.unwrap_or_else(|error| panic!("the guests are not together: {error}"));
         let ways: Vec<_> = together.guests.iter().map(|guest| guest.transport.as_str()).collect();
         assert_eq!(ways, ["polling", "websocket", "websocket"].repeat(2));

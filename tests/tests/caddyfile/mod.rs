@@ -247,6 +247,13 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     let verdicts = [("gra-1", "healthy"), ("gra-2", "healthy"), ("sbg-1", "unhealthy"), ("sbg-2", "healthy")];
     service.wait_for_verdicts(&verdicts);
     let [one, other] = service.nodes();
+    // A node may use a verdict later than the leader shows it.
+    let deadline = Instant::now() + Duration::from_mins(1);
+    for node in [one, other] {
+        while service.through(node, "/").await.instance() != service.place("gra-1").name.as_str() {
+            assert!(Instant::now() < deadline, "{node} does not use the first upstream");
+        }
+    }
     let (probes_before, known_well) = (probes(&service.through(one, "/").await), Instant::now());
     let [first, second] = ["gra-1", "gra-2"].map(|name| service.place(name).clone());
     let (first_name, second_name) = (first.name.to_string(), second.name.to_string());

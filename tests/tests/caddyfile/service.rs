@@ -18,7 +18,7 @@ use twinsite_testbed::layout::{ClusterShape, HTTP_PORT, HTTPS_PORT, InstanceLayo
 use twinsite_testbed::load::http::connect;
 use twinsite_testbed::meeting::ResponseMode;
 use twinsite_testbed::process::{ClusterOptions, Launcher, MeetingProgram};
-use twinsite_tests::{CommandOutput, SocketIo, TestCluster, left_out, program, run_command};
+use twinsite_tests::{CommandOutput, SocketIo, TestCluster, program, run_command, skip};
 
 /// Timeout for any response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,11 +40,10 @@ impl Service {
     /// Starts a cluster whose nodes resolve these upstream names. If this machine cannot, records the test as
     /// skipped and returns `None`.
     pub(crate) async fn start(domain: &'static str, upstreams: &[&'static str]) -> Option<Self> {
-        let what = "the service's Caddyfiles in front of real Socket.IO instances";
-        let programs = SocketIo::installed(what)?;
+        let programs = SocketIo::installed()?;
         let unshare = Command::new("unshare").args(["--mount", "true"]).stderr(Stdio::null()).status();
         if !unshare.is_ok_and(|status| status.success()) {
-            left_out(what, "names of its own need root, and `unshare`");
+            skip("names of its own need root, and `unshare`");
             return None;
         }
         let folder = tempfile::tempdir().unwrap();

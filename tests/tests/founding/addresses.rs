@@ -8,7 +8,7 @@ const ADDRESS: &str = "203.0.113.10";
 
 #[test]
 fn a_node_leaves_no_rules_of_a_former_address() {
-    if !hosts::are_possible("the rules of a former floating IP") {
+    if !hosts::are_possible() {
         return;
     }
     let hosts = Hosts::new();

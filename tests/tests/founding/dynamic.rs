@@ -8,7 +8,7 @@ use twinsite_tests::retry;
 
 #[test]
 fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
-    if !hosts::are_possible("dynamic upstreams") {
+    if !hosts::are_possible() {
         return;
     }
     let hosts = Hosts::new();

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use twinsite_tests::{lab_is_possible, left_out, program};
+use twinsite_tests::{lab_is_possible, program, require_file};
 
 pub(super) const HOSTS: [&str; 5] = ["10.1.0.1", "10.1.0.2", "10.2.0.1", "10.2.0.2", "10.3.0.1"];
 /// Address of a host that joins later.
@@ -46,13 +46,9 @@ for unit in "$@"; do
 done
 "#;
 
-/// Whether this machine can run hosts. Records the test as left out otherwise.
-pub(super) fn are_possible(test: &str) -> bool {
-    if !(Path::new(SFTP_SERVER).exists() && Path::new("/usr/bin/scp").exists()) {
-        left_out(test, "it needs the packages openssh-client and openssh-sftp-server");
-        return false;
-    }
-    lab_is_possible(test)
+/// Whether this machine can run hosts. Skips the test otherwise.
+pub(super) fn are_possible() -> bool {
+    [SFTP_SERVER, "/usr/bin/scp"].iter().all(|file| require_file(file).is_some()) && lab_is_possible()
 }
 
 /// Hosts on one switch, each with its own folders.
@@ -140,7 +136,7 @@ impl Hosts {
             .env("PATH", format!("{}:{path}", self.folder.path().join("bin").display()))
             .env("HOSTS", self.folder.path())
             .env("UNITS", units)
-            .env("SFTP_SERVER", SFTP_SERVER)
+            .envs(require_file(SFTP_SERVER).map(|path| ("SFTP_SERVER", path)))
             .env("RUST_LOG", "error")
             .output()
             .unwrap()
@@ -173,7 +169,7 @@ impl Drop for Hosts {
 /// Commands replace files in `/etc`, so none may run without its overlay.
 #[test]
 fn a_failed_mount_stops_the_command() {
-    if !lab_is_possible("a failed mount on a host") {
+    if !lab_is_possible() {
         return;
     }
     let hosts = Hosts::new();

@@ -95,7 +95,7 @@ fn commands(heading: &str) -> Vec<String> {
 
 #[test]
 fn the_guide_leads_from_nothing_to_a_cluster() {
-    if !hosts::are_possible("a cluster by the guide's own commands") {
+    if !hosts::are_possible() {
         return;
     }
     let hosts = Hosts::new();

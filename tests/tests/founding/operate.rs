@@ -179,7 +179,7 @@ impl Operator {
 
 #[test]
 fn the_operators_page_works_as_typed() {
-    if !hosts::are_possible("the commands of the operator's page") {
+    if !hosts::are_possible() {
         return;
     }
     let hosts = Hosts::new();

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 use twinsite_testbed::layout::HTTPS_PORT;
-use twinsite_tests::{SocketIo, TestCluster};
+use twinsite_tests::{SocketIo, TestCluster, time_limit};
 
 /// Timeout of conditions that have no limit of their own.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
@@ -74,6 +74,7 @@ impl Browsers {
         timeout: Duration,
         holds: impl Fn(&[Participant]) -> bool,
     ) -> Vec<Participant> {
+        let timeout = time_limit(timeout);
         let deadline = Instant::now() + timeout;
         loop {
             let all = self.run("state");
@@ -81,7 +82,7 @@ impl Browsers {
                 return all;
             }
             assert!(Instant::now() < deadline, "{what}: not within {timeout:?}: {all:?}");
-            std::thread::sleep(Duration::from_millis(50));
+            std::thread::sleep(Duration::from_millis(100));
         }
     }
 

@@ -18,7 +18,9 @@ use twinsite_model::Profile;
 use twinsite_model::spec::ProbeKind;
 use twinsite_testbed::layout::{ClusterShape, StoreChoice};
 use twinsite_testbed::process::{ClusterOptions, Launcher, MeetingProgram, ProcessName};
-use twinsite_tests::{RedisClient, SocketIo, TestCluster, count, left_out, owner, program, wait_until};
+use twinsite_tests::{
+    RedisClient, SocketIo, TestCluster, count, is_strict, owner, program, require, time_limit, wait_until,
+};
 
 const PARTICIPANTS: usize = 12;
 const ROOMS: usize = 4;
@@ -210,7 +212,7 @@ impl Service {
         }
         let longest = after.iter().map(|one| one.absence_ms).max().unwrap();
         println!("{}: switchover and restart: all back after {longest} ms", self.name);
-        assert!(longest <= 2_000, "{after:?}");
+        assert!(Duration::from_millis(longest) <= time_limit(Duration::from_secs(2)), "{after:?}");
     }
 
     async fn log_in_20_times(&mut self) {
@@ -247,16 +249,15 @@ impl Service {
     }
 }
 
-/// Runs a test with all setups concurrently, because the clusters mostly wait.
-fn with_every_setup(test: impl AsyncFn(&mut Service) + Sync) {
-    let what = "meetings of real Socket.IO clients";
-    let Some(programs) = SocketIo::installed(what) else { return };
-    if !Launcher::new("").has_redis() {
-        return left_out(what, "redis-server is not installed");
+/// Runs a test with the setup named `sample`. A strict run takes all setups concurrently, because the clusters mostly wait.
+fn with_setups(sample: &str, test: impl AsyncFn(&mut Service) + Sync) {
+    let Some(programs) = SocketIo::installed() else { return };
+    if require("redis-server").is_none() {
+        return;
     }
     let (programs, test) = (&programs, &test);
     std::thread::scope(|scope| {
-        for setup in SETUPS {
+        for setup in SETUPS.into_iter().filter(|setup| is_strict() || setup.name == sample) {
             let run = move || {
                 let runtime = tokio::runtime::Runtime::new().unwrap();
                 runtime.block_on(async { test(&mut Service::start(programs, setup).await).await });
@@ -268,7 +269,7 @@ fn with_every_setup(test: impl AsyncFn(&mut Service) + Sync) {
 
 #[test]
 fn meetings_survive_redis_outages_upgrades_and_short_freezes() {
-    with_every_setup(async |service| {
+    with_setups(SETUPS[2].name, async |service| {
         for _ in 0..count("TWINSITE_ROUNDS", 1) {
             service.log_in_20_times().await;
             let sessions = service.sessions();
@@ -283,7 +284,7 @@ fn meetings_survive_redis_outages_upgrades_and_short_freezes() {
 
 #[test]
 fn meetings_of_a_lost_instance_continue_together_elsewhere() {
-    with_every_setup(async |service| {
+    with_setups(SETUPS[0].name, async |service| {
         for _ in 0..count("TWINSITE_ROUNDS", 1) {
             let turn = PROCESSORS.lock().await;
             service.lose_instance(false, Duration::from_secs(5)).await;

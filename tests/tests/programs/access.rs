@@ -1,6 +1,6 @@
 //! The limits of a valid certificate, and the end of a withdrawn one.
 
-use super::{JsonClient, SOON, cluster, leader_and_followers};
+use super::{JsonClient, SOON, WAITING_DRILL, cluster, leader_and_followers};
 use crate::api::channel;
 use serde_json::{Value, json};
 use std::fs;
@@ -14,9 +14,6 @@ use twinsite_api::v1::drill_service_client::DrillServiceClient;
 use twinsite_tests::{retry, run_command};
 
 const CHECK: &str = "MaintenanceService/CheckSpec";
-/// A drill that waits for a condition that never holds.
-const WAITING_DRILL: &str = "version = 1\nname = 'wait'\ndescription = 'Waits'\n\
-    [[step]]\ndo.wait = { until = 'owner-at-other-site', within = '50s' }\n[limits]\nhttp_gap = '10s'\n";
 
 /// Sends a body with these options of curl, and returns the error.
 fn error_for(api: &JsonClient<'_>, body: &str, options: &[&str]) -> Value {
@@ -26,10 +23,11 @@ fn error_for(api: &JsonClient<'_>, body: &str, options: &[&str]) -> Value {
     run_command(curl).json()["error"].take()
 }
 
-/// Sends 15 MiB of a body that ends when the child's input is closed.
+/// Sends 15 MiB of a body that ends when the child's input is closed. While curl waits for input, it would miss
+/// the pings of HTTP/2.
 fn unfinished_request(api: &JsonClient<'_>) -> Child {
     let mut curl = api.curl(CHECK);
-    curl.args(["--http2", "-X", "POST", "-H", "Content-Type: application/json", "-T", "-"]);
+    curl.args(["--http1.1", "-X", "POST", "-H", "Content-Type: application/json", "-T", "-"]);
     let mut child = curl.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     child.stdin.as_mut().unwrap().write_all(&vec![b' '; 15 << 20]).unwrap();
     child

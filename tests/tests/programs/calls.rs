@@ -1,6 +1,6 @@
 //! Changes and reads at any node, with their safeguards.
 
-use super::{JsonClient, SOON, cluster, leader_and_followers};
+use super::{JsonClient, SOON, WAITING_DRILL, cluster, leader_and_followers};
 use crate::api::channel;
 use serde_json::{Value, json};
 use tonic::metadata::MetadataValue;
@@ -27,6 +27,7 @@ async fn a_follower_serves_every_call_with_its_safeguards() {
     a_dry_run_changes_nothing(&api);
     wrong_requests_get_their_reasons(&api);
     a_move_can_be_awaited(&api, &other);
+    lab.settle_leader();
     a_drill_is_followed_at_any_node_and_runs_once(&api, &other);
     a_body_may_have_several_lines(&api);
     lab.cluster.stop().await;
@@ -157,14 +158,18 @@ fn a_move_can_be_awaited(api: &JsonClient<'_>, other: &JsonClient<'_>) {
 
 fn a_drill_is_followed_at_any_node_and_runs_once(api: &JsonClient<'_>, other: &JsonClient<'_>) {
     assert!(api.ok("DrillService/ListScenarios", json!({})).to_string().contains("leader-handover"));
-    let request = json!({ "mutation": { "request_id": "drill-1" }, "scenario": "leader-handover" });
-    // The caller disconnects after a second.
+    let request = json!({ "mutation": { "request_id": "drill-1" }, "scenario_toml": WAITING_DRILL });
+    // The caller disconnects, and the drill goes on.
     let drill = retry("the drill starts", SOON, || {
-        let lines = api.stream(RUN_DRILL, request.clone(), 1);
+        let lines = api.stream(RUN_DRILL, request.clone(), |line| line["accepted"].is_object());
         lines.get(1).map(|line| line["accepted"]["drill"].clone()).ok_or(format!("{lines:?}"))
     });
     assert!(other.refused("DRILL_RUNNING", RUN_DRILL, request.clone())["retry_after_ms"].is_null());
-    let lines = other.stream("DrillService/FollowDrill", json!({ "drill": drill }), 120);
+    let abort = std::sync::Once::new();
+    let lines = other.stream("DrillService/FollowDrill", json!({ "drill": drill }), |_| {
+        abort.call_once(|| drop(api.lab.ask(&["drill", "abort", "--live"]).assert_success()));
+        false
+    });
     assert!(lines[0]["progress"]["phase"].is_string(), "{lines:?}");
     assert_eq!(lines.last().unwrap()["finished"]["drill"]["id"], drill, "{lines:?}");
     assert_eq!(other.refused("DRILL_FINISHED", RUN_DRILL, request)["metadata"]["drill"], drill.to_string());

@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use twinsite_tests::{TestCluster, installed_scripts, left_out, owner, retry, run_command};
+use twinsite_tests::{TestCluster, installed_scripts, owner, require, retry, run_command};
 
 const MANUAL: &str = include_str!("../../../docs/api.md");
 
@@ -84,7 +84,7 @@ fn wait_for_progress(sessions: &[Session]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_lose_nothing_while_two_leaders_die() {
-    let Some(packages) = installed_scripts("api-clients", "API clients in other languages") else { return };
+    let Some(packages) = installed_scripts("api-clients") else { return };
     let mut lab = cluster().await;
     let home = ClientFolder::new(&lab, packages);
     the_examples_of_the_manual_run(&lab, &home);
@@ -130,8 +130,7 @@ fn the_examples_of_the_manual_run(lab: &TestCluster, home: &ClientFolder) {
         ("bash", &["bash", "-e"], "example.sh"),
         ("go", &["go", "run"], "example.go"),
     ] {
-        if language == "go" && Command::new("go").arg("version").output().is_err() {
-            left_out("the API example in Go", "go is not installed; `cargo xtask test --all` does that");
+        if language == "go" && require("go").is_none() {
             continue;
         }
         let example = MANUAL.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
@@ -145,7 +144,7 @@ fn the_examples_of_the_manual_run(lab: &TestCluster, home: &ClientFolder) {
 
 #[test]
 fn the_public_api_only_grows() {
-    let Some(packages) = installed_scripts("api-clients", "the compatibility of the API") else { return };
+    let Some(packages) = installed_scripts("api-clients") else { return };
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto");
     let breaking = |input: &Path| {
         let mut buf = Command::new(packages.join("node_modules/.bin/buf"));

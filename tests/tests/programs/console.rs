@@ -6,18 +6,12 @@ use serde_json::{Map, json};
 use std::fs::{self, File};
 use std::io::Write;
 use std::process::{Command, Stdio};
-use twinsite_tests::{TestCluster, installed_scripts, left_out, owner, program, retry, run_command};
+use twinsite_tests::{TestCluster, installed_scripts, owner, program, require, retry, run_command};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_works_in_a_browser() {
-    let what = "the console in a browser";
-    let Some(packages) = installed_scripts("browser", what) else { return };
-    let mut places =
-        std::env::split_paths(&std::env::var_os("PATH").unwrap()).collect::<Vec<_>>().into_iter();
-    let Some(chromium) = places.find_map(|place| Some(place.join("chromium")).filter(|path| path.is_file()))
-    else {
-        return left_out(what, "chromium is not installed");
-    };
+    let Some(packages) = installed_scripts("browser") else { return };
+    let Some(chromium) = require("chromium") else { return };
     let lab = cluster().await;
     let folder = lab.cluster.directory();
     let admin = fs::read_to_string(folder.join("client.toml")).unwrap();

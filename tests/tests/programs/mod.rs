@@ -8,17 +8,23 @@ mod edge;
 mod watches;
 
 use serde_json::{Value, json};
-use std::process::Command;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 use twinsite_model::{Format, Profile};
 use twinsite_testbed::layout::{NodeLayout, StoreChoice};
-use twinsite_tests::{TestCluster, retry, run_command};
+use twinsite_tests::{LoneNode, TestCluster, retry};
 
 const SOON: Duration = Duration::from_secs(30);
+
+/// A drill that waits for a condition that never holds.
+const WAITING_DRILL: &str = "version = 1\nname = 'wait'\ndescription = 'Waits'\n\
+    [[step]]\ndo.wait = { until = 'owner-at-other-site', within = '50s' }\n[limits]\nhttp_gap = '10s'\n";
 
 /// Starts a cluster, and waits for the format that forwards calls.
 async fn cluster() -> TestCluster {
     let lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
+    lab.settle_leader();
     for node in &lab.cluster.layout().nodes {
         retry("the newest format", SOON, || {
             let response = JsonClient::at(&lab, node)
@@ -36,6 +42,20 @@ fn leader_and_followers(lab: &TestCluster) -> (NodeLayout, Vec<NodeLayout>) {
     let (mut leaders, followers): (Vec<_>, _) =
         nodes.partition(|node| status["leader"] == node.name.as_str());
     (leaders.remove(0), followers)
+}
+
+/// Returns a program's lines of JSON up to the first one that `is_last` accepts, and then terminates the program.
+fn json_lines(mut command: Command, mut is_last: impl FnMut(&Value) -> bool) -> Vec<Value> {
+    let (mut child, mut lines) = (command.stdout(Stdio::piped()).spawn().unwrap(), Vec::new());
+    for line in BufReader::new(child.stdout.take().unwrap()).lines() {
+        lines.push(serde_json::from_str(&line.unwrap()).unwrap());
+        if lines.last().is_some_and(&mut is_last) {
+            break;
+        }
+    }
+    LoneNode::end(&mut child);
+    assert!(!lines.is_empty(), "{command:?} printed nothing");
+    lines
 }
 
 /// Calls one node by HTTP/JSON, with curl.
@@ -59,17 +79,15 @@ impl<'a> JsonClient<'a> {
         curl
     }
 
-    /// Returns the lines of a response that arrive within a time.
-    fn stream(&self, method: &str, request: Value, seconds: u32) -> Vec<Value> {
+    /// Returns the lines of a response up to the first one that `is_last` accepts, and then disconnects.
+    fn stream(&self, method: &str, request: Value, is_last: impl FnMut(&Value) -> bool) -> Vec<Value> {
         let mut curl = self.curl(method);
-        curl.args(["--json", &request.to_string(), "--max-time", &seconds.to_string()]);
-        let output = run_command(curl);
-        assert!(!output.out.is_empty(), "{method}: {output:?}");
-        output.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        curl.args(["--json", &request.to_string(), "--max-time", "90"]);
+        json_lines(curl, is_last)
     }
 
     fn call(&self, method: &str, request: Value) -> Value {
-        self.stream(method, request, 60).remove(0)
+        self.stream(method, request, |_| true).remove(0)
     }
 
     #[track_caller]

@@ -1,7 +1,7 @@
 //! Watches: their filters, their ends, and their cost.
 #![allow(clippy::print_stdout, reason = "a test prints what it measured")]
 
-use super::{JsonClient, SOON, cluster, leader_and_followers};
+use super::{JsonClient, SOON, cluster, json_lines, leader_and_followers};
 use crate::api::{channel, endpoint};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use twinsite_api::v1::{self, cluster_service_client::ClusterServiceClient, watch_response::Message};
 use twinsite_api::{ApiError, ErrorReason};
 use twinsite_testbed::layout::NodeLayout;
-use twinsite_tests::{TestCluster, count, retry, run_command};
+use twinsite_tests::{TestCluster, count, retry};
 
 const WATCH: &str = "ClusterService/Watch";
 
@@ -17,11 +17,13 @@ const WATCH: &str = "ClusterService/Watch";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_never_ends_or_idles_without_its_reason() {
     let mut lab = cluster().await;
-    let (leader, followers) = leader_and_followers(&lab);
+    let (_, followers) = leader_and_followers(&lab);
     let api = JsonClient::at(&lab, &followers[0]);
     filters_select_events_with_names(&api);
+    lab.settle_leader();
     a_revision_of_another_history_is_rejected(&api);
     a_slow_reader_gets_its_reason(&api).await;
+    let (leader, followers) = leader_and_followers(&lab);
     a_lost_quorum_is_reported(&mut lab, &leader, &followers).await;
     lab.cluster.stop().await;
 }
@@ -36,10 +38,15 @@ fn filters_select_events_with_names(api: &JsonClient<'_>) {
     api.ok("MaintenanceService/Pause", json!({}));
     api.ok("MaintenanceService/Resume", json!({}));
     api.lab.ask(&["switchover"]).assert_success();
-    let owner = api.state()["floating_ips"][0]["owner"].take();
+    let after = api.state();
+    let owner = after["floating_ips"][0]["owner"].clone();
+    let is_current = |line: &Value| line["bookmark"]["revision"].as_u64() >= after["revision"].as_u64();
 
-    let lines =
-        api.stream(WATCH, json!({ "from_revision": from, "kinds": ["operation_began", "owner_changed"] }), 2);
+    let lines = api.stream(
+        WATCH,
+        json!({ "from_revision": from, "kinds": ["operation_began", "owner_changed"] }),
+        is_current,
+    );
     let [began, changed] = events(&lines)[..] else { panic!("{lines:?}") };
     assert_eq!(
         (&began["operation_began"]["target_name"], &changed["owner_changed"]["owner"]),
@@ -53,7 +60,7 @@ fn filters_select_events_with_names(api: &JsonClient<'_>) {
     );
 
     let request = json!({ "from_revision": from, "floating_ips": [ip], "excluded_kinds": ["step_started"] });
-    let selected = json!(events(&api.stream(WATCH, request, 1))).to_string();
+    let selected = json!(events(&api.stream(WATCH, request, is_current))).to_string();
     assert!(
         selected.contains("\"fenced\"") && !selected.contains("step_started") && !selected.contains("paused"),
         "{selected}"
@@ -61,7 +68,7 @@ fn filters_select_events_with_names(api: &JsonClient<'_>) {
     api.refused("INVALID_ARGUMENT", WATCH, json!({ "kinds": ["owner-changed"] }));
 
     let mut watch = std::process::Command::new("timeout");
-    watch.arg("2").arg(twinsite_tests::program()).args([
+    watch.arg("90").arg(twinsite_tests::program()).args([
         "watch",
         "--json",
         "--since",
@@ -69,7 +76,7 @@ fn filters_select_events_with_names(api: &JsonClient<'_>) {
         "--client",
     ]);
     watch.arg(api.lab.cluster.directory().join("client.toml"));
-    let printed = run_command(watch).out;
+    let printed = json!(json_lines(watch, |line| line.to_string().contains("resumed"))).to_string();
     assert!(printed.contains(r#""kind":"resumed""#) && printed.contains(r#""expired":false"#), "{printed}");
 }
 
@@ -92,7 +99,7 @@ async fn a_slow_reader_gets_its_reason(api: &JsonClient<'_>) {
     }
     writer.resume().await.unwrap();
     // The limit is a time without reading, so no condition can be awaited.
-    tokio::time::sleep(Duration::from_secs(11)).await;
+    tokio::time::sleep(Duration::from_secs(13)).await;
     let end = loop {
         match watch.message().await {
             Ok(Some(v1::WatchResponse { message: Some(Message::Bookmark(_)) }) | None) => {
@@ -128,7 +135,7 @@ async fn a_lost_quorum_is_reported(lab: &mut TestCluster, leader: &NodeLayout, f
         api.refused("NO_QUORUM", "MaintenanceService/Pause", json!({}));
         let lost_ms = u64::try_from(lost_at.elapsed().as_millis()).unwrap();
         let bookmark = retry("a bookmark", SOON, || {
-            let lines = api.stream(WATCH, local.clone(), 2);
+            let lines = api.stream(WATCH, local.clone(), |line| line["bookmark"].is_object());
             lines.get(1).map(|line| line["bookmark"].clone()).ok_or("none".to_owned())
         });
         assert_eq!(bookmark["has_quorum"], false);
@@ -183,9 +190,7 @@ async fn measure_changes(lab: &TestCluster, leader: &NodeLayout, label: &str) ->
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_watchers_get_every_change() {
     let lab = cluster().await;
-    // The cluster would transfer the leadership away from the owner's site during the measurement.
-    let leader = lab.cluster.layout().nodes.iter().rfind(|node| node.kind.may_own()).unwrap().clone();
-    lab.ask(&["members", "lead", leader.name.as_str()]).assert_success();
+    let (leader, _) = leader_and_followers(&lab);
     measure_changes(&lab, &leader, "without watchers").await;
     let mut watchers = JoinSet::new();
     // Each node has 20 connections with 10 watches.

@@ -351,7 +351,9 @@ impl Cluster {
         let command = self.on_its_host(process, command);
         self.children.spawn(process, command, &log, with_stdin)?;
         if let ProcessName::Node(_) | ProcessName::Guardian(_) = process {
-            self.children.change_nice(process, OWN_HOST_NICE_STEP);
+            // A caller that has this priority itself shares it with the nodes.
+            let own = rustix::process::getpriority_process(None).unwrap_or_default();
+            self.children.change_nice(process, (OWN_HOST_NICE_STEP - own).clamp(OWN_HOST_NICE_STEP, 0));
         }
         Ok(())
     }

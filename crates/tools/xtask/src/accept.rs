@@ -3,14 +3,14 @@
 
 use crate::child::capture;
 use crate::drills::{self, RUN_TIME};
-use crate::evaluation::CODE_DISTURBED;
-use crate::prerequisites::{for_clusters, lab};
+use crate::prerequisites::{self, lab};
 use crate::results::{self, reports};
 use crate::run::{
-    TaskError, about, build, cargo, describe, found, output, root, run, run_within, settle_disk, target,
-    time_limit,
+    TaskError, about, build, cargo, describe, output, root, run, run_within, settle_disk, target, time_limit,
 };
 use crate::simulate::{timed_sweep, unused_seed};
+use crate::test::{nextest, take_skipped};
+use crate::tools::found;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -23,8 +23,8 @@ use twinsite_machine::CpuIdleInhibitor;
 /// Arguments of `cargo xtask accept`.
 #[derive(Args)]
 pub struct AcceptArguments {
-    /// Run only this part: exercises, scenarios, availability, stress, provider, rooms, logins, meetings,
-    /// https, kills, overload, freezes, flips, fuzz, simulation; all parts if omitted
+    /// Run only this part: strict, packages, exercises, scenarios, availability, stress, provider, rooms, logins, meetings,
+    /// https, kills, overload, freezes, flips, fuzz, models, simulation; all parts if omitted
     name: Option<String>,
     /// Freeze each holder of an address this many times, in the part `freezes`
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
@@ -66,13 +66,16 @@ const AVAILABILITY: [&str; 9] = [
 /// The scenario in which every path loses packets for a minute. Its 20 runs in the part `availability` take 20 minutes.
 const LOSSY: &str = "light-loss-everywhere";
 
+/// The exit code of a drill during which the machine stalled.
+const CODE_DISTURBED: i32 = 5;
+
 /// Selects the end-to-end tests.
-const E2E: &[&str] = &["--test", "e2e"];
+const E2E: &str = "binary(e2e)";
+/// Selects the tests of the package, the image and the playbooks.
+const PACKAGES: &str = "(binary(e2e) & test(/^(package|playbooks)::/))";
 
 /// Time that the part `simulation` gives to new seeds.
 const SIMULATION_TIME: Duration = Duration::from_hours(1);
-/// Expected duration of the separate build for the parts `fuzz` and `flips`.
-const OPTIMISED_BUILD_TIME: Duration = Duration::from_mins(45);
 
 /// The report of one part.
 #[derive(Default, Serialize, Deserialize)]
@@ -124,12 +127,14 @@ enum JobKind {
     /// A drill, whose standard output is a JSON report to be kept.
     Drill,
     Tests,
-    Simulation,
+    Other,
 }
 
 /// Runs the parts.
 pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     let parts = [
+        "strict",
+        "packages",
         "exercises",
         "scenarios",
         "availability",
@@ -144,6 +149,7 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         "freezes",
         "flips",
         "fuzz",
+        "models",
         "simulation",
     ];
     let wanted: Vec<_> = match &arguments.name {
@@ -154,7 +160,10 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         }
         None => parts.to_vec(),
     };
-    for_clusters();
+    prerequisites::for_tests()?;
+    if wanted.contains(&"packages") {
+        prerequisites::for_packages();
+    }
     let mut planned = Vec::new();
     for part in wanted {
         let (report, mut jobs) = (Report::open(part, arguments.again), jobs(part, arguments.freezes)?);
@@ -169,7 +178,7 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     run(&mut build())?;
     if planned.iter().flat_map(|(_, _, jobs)| jobs).any(|job| job.kind == JobKind::Tests) {
         // The deadline of an item does not include a build.
-        run(build().args(["--test", "e2e", "--test", "netlink"]))?;
+        run(build().arg("--all-targets"))?;
     }
     settle_disk()?;
     let _awake = CpuIdleInhibitor::keep();
@@ -185,10 +194,7 @@ fn run_part(part: &str, mut report: Report, jobs: Vec<Job>) -> Result<usize, Tas
         let (command, limit) = (describe(&job.command), time_limit(job.expected));
         anstream::println!("{part}: {}: {command} ({}) ...", job.item, about(job.expected));
         let began = Instant::now();
-        let left_out = target().join("left-out.txt");
-        // Remove the previous item's list. A missing file is not an error.
-        fs::remove_file(&left_out).ok();
-        job.command.env("TWINSITE_LEFT_OUT", &left_out);
+        take_skipped();
         let times = target().join("measured.jsonl");
         fs::remove_file(&times).ok();
         job.command.env("TWINSITE_MEASURED", &times);
@@ -211,10 +217,9 @@ fn run_part(part: &str, mut report: Report, jobs: Vec<Job>) -> Result<usize, Tas
         let seconds = began.elapsed().as_secs_f64();
         let word = if passed { "passed" } else { "FAILED" };
         anstream::println!("{part}: {}: {word} in {seconds:.1} s", job.item);
-        let left_out: Vec<_> =
-            fs::read_to_string(&left_out).unwrap_or_default().lines().map(str::to_owned).collect();
+        let left_out = take_skipped();
         for line in &left_out {
-            anstream::println!("{part}: {}: left out: {line}", job.item);
+            anstream::println!("{part}: {}: skipped {line}", job.item);
         }
         report.items.insert(job.item, Item { passed, seconds, command, left_out, disturbed, measured });
         report.save(part)?;
@@ -253,6 +258,16 @@ fn measured_by_tests(file: &Path) -> Option<serde_json::Value> {
 
 fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
     Ok(match part {
+        "strict" => {
+            vec![strict_tests("every test alone, with strict times", &format!("all() - {PACKAGES}"), 80)]
+        }
+        "packages" => vec![strict_tests("package, image and playbooks", PACKAGES, 15)],
+        "models" => {
+            let mut command = cargo(&["test", "--manifest-path", "crates/tools/models/Cargo.toml"]);
+            command.env("CARGO_TARGET_DIR", target().join("models"));
+            let item = "every state of both models".to_owned();
+            vec![Job { item, command, kind: JobKind::Other, expected: Duration::from_mins(5) }]
+        }
         "exercises" => demo_drills()?,
         "scenarios" => scenarios(DRILL_RUNS, |_| true)?,
         "availability" => {
@@ -298,44 +313,41 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
             ("TWINSITE_OVERLOAD_SECONDS", "60"),
             2,
         )],
-        "fuzz" => vec![optimised(Job {
-            item: "3,000,000 inputs for every decoder".to_owned(),
-            command: {
-                let mut command =
-                    cargo(&["test", "--profile=quick", "--workspace", "--lib", "--bins", "--", "fuzz_"]);
-                command.env("PROPTEST_CASES", "3000000");
-                command
+        "fuzz" => vec![
+            tests(
+                "3,000,000 new inputs for every decoder",
+                "all()",
+                "fuzz_",
+                ("PROPTEST_CASES", "3000000"),
+                180,
+            ),
+            Job {
+                item: "four readers with `cargo fuzz`, 10 minutes each".to_owned(),
+                command: cargo(&["xtask", "fuzz"]),
+                kind: JobKind::Other,
+                expected: Duration::from_mins(55),
             },
-            kind: JobKind::Tests,
-            expected: Duration::from_mins(5),
-        })],
+        ],
         "freezes" => {
             let count = freezes.to_string();
             let item =
                 format!("{count} frozen holders of an address of each kind, with each layer of the dead-man");
             vec![tests(
                 &item,
-                &["--test", "netlink"],
+                "binary(netlink)",
                 "frozen",
                 ("TWINSITE_FREEZES", &count),
                 freezes.div_ceil(5).into(),
             )]
         }
-        "flips" => vec![optimised(tests("every byte", &["--lib"], "flip", ("TWINSITE_FLIPS", "all"), 15))],
+        "flips" => vec![tests("every byte", "kind(lib)", "flip", ("TWINSITE_FLIPS", "all"), 30)],
         _ => vec![Job {
             item: "new seeds for an hour".to_owned(),
             command: timed_sweep(SIMULATION_TIME, unused_seed()),
-            kind: JobKind::Simulation,
+            kind: JobKind::Other,
             expected: SIMULATION_TIME,
         }],
     })
-}
-
-/// Builds in a separate directory, because `cargo xtask test` leaves unoptimised unit tests in the usual one.
-fn optimised(mut job: Job) -> Job {
-    job.command.env("CARGO_TARGET_DIR", target().join("optimised")).env("CARGO_PROFILE_QUICK_OPT_LEVEL", "2");
-    job.expected += OPTIMISED_BUILD_TIME;
-    job
 }
 
 fn demo_drills() -> Result<Vec<Job>, TaskError> {
@@ -396,29 +408,19 @@ fn numbers(mut measured: serde_json::Value) -> serde_json::Value {
     measured
 }
 
-/// Builds a job that runs tests with their full count instead of a sample. It selects the whole workspace,
-/// because a single package would be rebuilt with only its own features.
-fn tests(item: &str, targets: &[&str], filter: &str, (variable, count): (&str, &str), minutes: u64) -> Job {
-    let mut command = if found("cargo-nextest") {
-        let mut command = cargo(&[
-            "nextest",
-            "run",
-            "--cargo-profile=quick",
-            "--profile",
-            "accept",
-            "--workspace",
-            "--no-tests=fail",
-        ]);
-        command.args(targets).arg(filter);
-        command
-    } else {
-        let mut command = cargo(&["test", "--profile=quick", "--workspace"]);
-        // One cluster at a time, as .config/nextest.toml has it.
-        command.args(targets).args([filter, "--", "--test-threads=1"]);
-        command
-    };
-    command.env(variable, count);
+/// Builds a job that runs tests one at a time, with strict times and new random inputs.
+fn strict_tests(item: &str, filter: &str, minutes: u64) -> Job {
+    let mut command = nextest();
+    command.args(["--profile=accept", "--filterset", filter]);
+    command.env("TWINSITE_STRICT", "1").env("PROPTEST_RNG_SEED", unused_seed().to_string());
     Job { item: item.to_owned(), command, kind: JobKind::Tests, expected: Duration::from_mins(minutes) }
+}
+
+/// Builds a job that runs the tests with `name` in their name, with their full count instead of a sample.
+fn tests(item: &str, binaries: &str, name: &str, (variable, count): (&str, &str), minutes: u64) -> Job {
+    let mut job = strict_tests(item, &format!("{binaries} & test({name})"), minutes);
+    job.command.env(variable, count);
+    job
 }
 
 impl Report {

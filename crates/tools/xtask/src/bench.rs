@@ -3,12 +3,13 @@
 use crate::accept::{machine, revision};
 use crate::child::capture;
 use crate::dist::{build_program, build_tool};
-use crate::prerequisites::{ensure, lab};
+use crate::prerequisites::lab;
 use crate::results::{publish_plots, publish_table, reports};
 use crate::run::{
     TaskError, about, cargo, describe, make_folder, output, run, run_within, settle_disk, target, time_limit,
     write,
 };
+use crate::tools::ensure;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -41,7 +42,7 @@ impl BuildProfile {
     fn build(self) -> Result<PathBuf, TaskError> {
         if self == Self::Release {
             anstream::eprintln!("building with `release`; a first build takes about 35 min on two cores");
-            run(&mut cargo(&["build", "--release", "--workspace"]))?;
+            run(&mut cargo(&["build", "--release", "--workspace", "--no-default-features"]))?;
             return Ok(target().join("release"));
         }
         anstream::eprintln!("building with `dist`; with its training, that takes about an hour on two cores");
@@ -152,7 +153,6 @@ struct Cell {
 #[derive(Debug, Deserialize)]
 struct Numbers {
     median: u64,
-    p99: u64,
     max: u64,
 }
 
@@ -293,7 +293,6 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
         "system",
         "runs",
         "gap: median",
-        "p99",
         "max",
         "at the repair: median",
         "two hosts: median",
@@ -310,7 +309,6 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
             in_words(&cell.system).to_owned(),
             cell.trials.len().to_string(),
             format!("{} ms", cell.gap_ms.median),
-            format!("{} ms", cell.gap_ms.p99),
             format!("{} ms", cell.gap_ms.max),
             format!("{} ms", cell.return_gap_ms.median),
             format!("{} ms", cell.two_hosts_ms.median),
@@ -324,7 +322,7 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
         ]);
     }
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
-    let widths: [usize; 10] = std::array::from_fn(width);
+    let widths: [usize; 9] = std::array::from_fn(width);
     let mut text = String::new();
     for row in &rows {
         for (column, (cell, width)) in row.iter().zip(widths).enumerate() {
@@ -368,7 +366,7 @@ mod tests {
 
     #[test]
     fn the_table_has_a_row_for_each_cell_and_equal_lines() {
-        let numbers = |median| Numbers { median, p99: median + 1, max: median + 2 };
+        let numbers = |median| Numbers { median, max: median + 2 };
         let cell = |cause: &str, median| Cell {
             system: "twinsite-lan".to_owned(),
             cause: cause.to_owned(),

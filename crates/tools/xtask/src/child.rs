@@ -16,6 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub fn status(command: &mut Command, limit: Duration) -> Result<ExitStatus, TaskError> {
     let program = describe(command);
     let failed = |source| TaskError::Start { program: program.clone(), source };
+    crate::tools::offer_to(command);
     // The child stays in this process group, so that Ctrl-C reaches it.
     let mut child = command.stdin(Stdio::null()).spawn().map_err(failed)?;
     if let Some(status) = wait(&mut child, limit).map_err(failed)? {

@@ -3,8 +3,8 @@
 //! An instrumented build runs the benchmarks, and its counts guide the real build. Both need the same settings, because the
 //! counts refer to functions by their symbol names.
 
-use crate::prerequisites::ensure_all;
 use crate::run::{TaskError, build, cargo, cargo_home, output, root, run, target};
+use crate::tools::ensure_all;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,7 +15,7 @@ const COUNTS_VARIABLE: &str = "TWINSITE_PROFDATA";
 const CASES: &str =
     "small small-half 64k 10m small-tls 64k-tls small-h2 handshakes-browser ws-64 ws-16k ws-64-tls";
 
-/// A cargo command in the profile `dist`. Its output contains no path of this machine, and cannot leave out safety rules.
+/// A cargo command in the profile `dist`. Its output contains no path of this machine.
 fn cargo_dist(arguments: &[&str], pgo_flag: String) -> Command {
     // The folder of a registry is named after its host.
     let registries = fs::read_dir(cargo_home().join("registry/src")).into_iter().flatten().flatten();
@@ -55,7 +55,7 @@ pub fn build_program(flags: &[&str]) -> Result<PathBuf, TaskError> {
 pub fn build_tool(package: &str) -> Result<PathBuf, TaskError> {
     // With all three packages, the dependencies have the same features as for the program.
     let packages = ["--package=twinsite", "--package=twinsite-tools", "--package=twinsite-bench"];
-    run(cargo_optimised(&["build", "--bin", package])?.args(packages))?;
+    run(cargo_optimised(&["build", "--no-default-features", "--bin", package])?.args(packages))?;
     Ok(target().join("dist").join(package))
 }
 

@@ -2,9 +2,9 @@
 
 use crate::run::{TaskError, root, target};
 use serde::Deserialize;
+use std::fs;
 use std::process::Command;
 use std::time::Duration;
-use std::{fmt, fs};
 
 /// Usual duration of one run of a drill, with its return to a healthy cluster.
 pub const RUN_TIME: Duration = Duration::from_secs(30);
@@ -26,32 +26,6 @@ const CORE: [&str; 14] = [
     "upstream-down",
     "witness-lost",
 ];
-/// The core drills that `cargo xtask test` runs with both stores. It runs the others with Redis only.
-const WITH_BOTH_STORES: [&str; 4] = ["owner-killed", "site-loss", "switchover", "upstream-down"];
-/// The non-core drills that `cargo xtask test` runs: one of each kind. `cargo xtask accept` runs all.
-const ALSO_IN_SAMPLE: [&str; 21] = [
-    "breaker-open",
-    "carrier-lost",
-    "firewall-flushed",
-    "gateway-drops-owner",
-    "guardian-killed",
-    "host-cut",
-    "host-frozen",
-    "ipv6-host-cut",
-    "node-paused",
-    "owners-killed",
-    "policy-changed",
-    "port-dropped",
-    "provider-foreign-move",
-    "provider-witness-only",
-    "resolver-silent",
-    "sessions-redis-killed",
-    "sessions-redis-outage",
-    "sessions-site-loss",
-    "standby-no-route",
-    "upstream-truncated",
-    "upstreams-unreachable",
-];
 
 /// A scenario with one session store, as `twinsite demo` runs it.
 pub struct Drill {
@@ -65,8 +39,6 @@ pub struct Drill {
     pub needs_lab: bool,
     /// Whether it is a core drill.
     pub is_core: bool,
-    /// Whether `cargo xtask test` runs it.
-    pub is_in_sample: bool,
 }
 
 /// The fields of a scenario that this module reads.
@@ -171,23 +143,15 @@ pub fn all() -> Result<Vec<Drill>, TaskError> {
             (false, false) => &["embedded"],
         };
         let name = scenario.name.as_str();
-        let in_both = !is_core || WITH_BOTH_STORES.contains(&name);
         drills.extend(stores.iter().map(|store| Drill {
             name: name.to_owned(),
             store,
             own_timings: scenario.topology.profile.is_some(),
             needs_lab,
             is_core,
-            is_in_sample: (is_core || ALSO_IN_SAMPLE.contains(&name)) && (in_both || *store == "redis"),
         }));
     }
     Ok(drills)
-}
-
-impl fmt::Display for Drill {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "drill {}, {}", self.name, self.store)
-    }
 }
 
 impl Drill {
@@ -213,14 +177,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_in_a_list_is_a_drill() {
+    fn every_core_name_is_a_drill() {
         let all = all().unwrap();
         let named = |name: &str| all.iter().find(|drill| drill.name == name);
-        for name in CORE.iter().chain(&WITH_BOTH_STORES).chain(&ALSO_IN_SAMPLE) {
+        for name in CORE {
             assert!(named(name).is_some(), "{name}");
         }
-        assert!(WITH_BOTH_STORES.iter().all(|name| CORE.contains(name)));
-        let in_sample = |name: &str| all.iter().any(|one| one.name == *name && one.is_in_sample);
-        assert!(CORE.iter().chain(&ALSO_IN_SAMPLE).all(|name| in_sample(name)));
     }
 }

@@ -4,13 +4,11 @@
 
 mod accept;
 mod bench;
-mod checks;
 mod child;
-mod compile;
 mod dist;
 mod drills;
-mod evaluation;
-mod nextest;
+mod fuzz;
+mod lint;
 mod package;
 mod prerequisites;
 mod release;
@@ -19,6 +17,7 @@ mod run;
 mod sbom;
 mod simulate;
 mod test;
+mod tools;
 
 use clap::{Parser, Subcommand};
 use std::process::ExitCode;
@@ -36,8 +35,12 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run format, lints, unit, property, simulation and end-to-end tests, and a sample of every long check
+    /// Run the tests of logic, whole processes, labs and real peers; fetches the tools that they need
     Test(test::TestArguments),
+    /// Check format, lints, licences and the sources of dependencies
+    Lint,
+    /// Fuzz the readers of HTTP/1, RESP, Caddyfiles and TOML with `cargo fuzz`
+    Fuzz(fuzz::FuzzArguments),
     /// Run the long checks in full; resumes an earlier run of the same revision; reports in target/reports
     Accept(accept::AcceptArguments),
     /// Compare with other programs, in the same run; reports in target/reports
@@ -59,7 +62,9 @@ enum Task {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().task {
-        Task::Test(arguments) => test::run_all(arguments),
+        Task::Test(arguments) => test::run_all(&arguments),
+        Task::Lint => lint::run_all(),
+        Task::Fuzz(arguments) => fuzz::run_all(&arguments),
         Task::Accept(arguments) => accept::run_parts(&arguments),
         Task::Bench(arguments) => bench::measure(&arguments),
         Task::Dist => dist::build_program(&[]).map(|program| anstream::println!("{}", program.display())),

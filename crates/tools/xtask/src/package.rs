@@ -2,8 +2,8 @@
 //! debhelper, like Debian's own packages.
 
 use crate::dist::{build_program, build_tool};
-use crate::prerequisites::ensure;
 use crate::run::{TaskError, make_folder, output, root, run, target, write};
+use crate::tools::ensure;
 use clap::Args;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,7 @@
-//! The tests' prerequisites other than Rust, installed from Debian packages where possible.
+//! The tests' prerequisites other than Rust.
 
-use crate::run::{TaskError, cargo_home, found, make_folder, output, root, run, target};
+use crate::run::{TaskError, make_folder, output, root, run, target};
+use crate::tools::{CARGO_NEXTEST, ensure, ensure_all, ensure_cargo_tool};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -12,49 +13,16 @@ const DEBIAN: &str = "bookworm";
 const DEBIAN_PACKAGES: [&str; 6] =
     ["systemd", "systemd-sysv", "ca-certificates", "nftables", "python3", "python3-apt"];
 
-/// Returns whether `program` is available. Installs `package` if the program is missing and we are root on
-/// Debian, and prints the action.
-pub fn ensure(program: &str, package: &str) -> bool {
-    ensure_all(&[(program, package)])
-}
-
-/// Like [`ensure`] for several programs, with one run of the package manager.
-pub fn ensure_all(wanted: &[(&str, &str)]) -> bool {
-    let (programs, packages): (Vec<_>, Vec<_>) =
-        wanted.iter().copied().filter(|(program, _)| !found(program)).unzip();
-    if programs.is_empty() {
-        return true;
-    }
-    let (program, package) = (programs.join(", "), packages.join(" "));
-    let root = output(Command::new("id").arg("-u")).as_deref() == Some("0");
-    if !(root && found("apt-get")) {
-        anstream::println!("missing: {program}; `apt-get install {package}` (as root) provides it");
-        return false;
-    }
-    anstream::println!("missing: {program}; installing {package}");
-    let install = || {
-        let mut command = Command::new("apt-get");
-        command.env("DEBIAN_FRONTEND", "noninteractive");
-        // The service that the package would start is not wanted; tests start their own.
-        command
-            .env("RUNLEVEL", "1")
-            .args(["install", "--yes", "--quiet", "--no-install-recommends"])
-            .args(&packages);
-        run(&mut command)
-    };
-    let installed = install().is_ok()
-        || (run(Command::new("apt-get").args(["update", "--quiet"])).is_ok() && install().is_ok());
-    installed && programs.into_iter().all(found)
-}
-
-/// Installs the programs that cluster tests use. A test that misses its program reports that it was left out.
-pub fn for_clusters() {
+/// Fetches the programs that tests use. A test that still misses its program is skipped, which fails under `CI`.
+pub fn for_tests() -> Result<(), TaskError> {
+    ensure_cargo_tool(CARGO_NEXTEST)?;
+    let faketime = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
     ensure_all(&[
         ("redis-server", "redis-server"),
         ("ip", "iproute2"),
         ("nft", "nftables"),
         ("keepalived", "keepalived"),
-        ("faketime", "faketime"),
+        (&faketime, "libfaketime"),
         ("pebble", "pebble"),
         ("curl", "curl"),
         ("jq", "jq"),
@@ -69,21 +37,25 @@ pub fn for_clusters() {
         ("groff", "groff-base"),
         ("scp", "openssh-client"),
         ("/usr/lib/openssh/sftp-server", "openssh-sftp-server"),
-    ]);
-    if let Err(why) = npm_packages("socketio").and(npm_packages("redis-clients")).and(python_redis()) {
-        anstream::println!("tests with real Socket.IO and Redis clients will be left out: {why}");
-    }
-}
-
-/// Installs the browser, and the gRPC clients of other languages.
-pub fn for_api_clients() {
-    // Without a font, the browser draws no text.
-    ensure_all(&[
+        ("promtool", "prometheus"),
+        ("h2load", "nghttp2-client"),
+        ("go", "golang-go"),
         ("chromium", "chromium"),
+        // Without a font, the browser draws no text.
         ("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core"),
     ]);
-    if let Err(why) = npm_packages("browser").and(npm_packages("api-clients")).and(python_grpc()) {
-        anstream::println!("tests with a browser and with real API clients will be left out: {why}");
+    let npm = ["socketio", "redis-clients", "browser", "api-clients"].map(npm_packages);
+    for why in npm.into_iter().chain([python_redis(), python_grpc()]).filter_map(Result::err) {
+        anstream::println!("tests with real clients will be skipped: {why}");
+    }
+    Ok(())
+}
+
+/// Fetches what the tests of the package, the image and the playbooks need.
+pub fn for_packages() {
+    ensure_all(&[("ansible-playbook", "ansible-core"), ("buildah", "buildah")]);
+    if let Err(why) = debian_root() {
+        anstream::println!("the tests of the Debian package will be skipped: {why}");
     }
 }
 
@@ -151,7 +123,7 @@ fn npm_packages(name: &str) -> Result<(), String> {
 
 /// Creates a minimal Debian root in the target folder, for testing the package. The root is never modified
 /// afterwards. Returns the reason on failure.
-pub fn debian_root() -> Result<(), String> {
+fn debian_root() -> Result<(), String> {
     if output(Command::new("id").arg("-u")).as_deref() != Some("0") {
         return Err("testing the package needs root".to_owned());
     }
@@ -202,30 +174,4 @@ pub fn lab() -> Result<(), &'static str> {
         return Err("/dev/net/tun cannot be opened here");
     }
     Ok(())
-}
-
-/// Whether `cargo deny fetch db` was ever run here. Tests do not use the network.
-pub fn advisories() -> bool {
-    holds_advisories(&cargo_home().join("advisory-dbs"))
-}
-
-/// Whether cargo-deny's folder holds a database. Its lock file proves no database, because even a failed lookup creates it.
-fn holds_advisories(folder: &Path) -> bool {
-    let inside = fs::read_dir(folder).into_iter().flatten().flatten();
-    inside.into_iter().any(|database| database.path().join("crates").is_dir())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lock_is_no_database_of_advisories() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(!holds_advisories(&folder.path().join("advisory-dbs")));
-        fs::write(folder.path().join("db.lock"), "").unwrap();
-        assert!(!holds_advisories(folder.path()));
-        fs::create_dir_all(folder.path().join("advisory-db-3157b0e258782691/crates")).unwrap();
-        assert!(holds_advisories(folder.path()));
-    }
 }

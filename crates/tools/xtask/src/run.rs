@@ -6,9 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// Number of attempts for a check that a stalled or busy machine can disturb.
-pub const TRIES: u32 = 3;
-
 /// Deadline of a program without a closer one. An optimised build on a slow machine takes half of it.
 pub const TIME_LIMIT: Duration = Duration::from_hours(2);
 
@@ -39,12 +36,6 @@ pub enum TaskError {
         /// The time that it had.
         limit: Duration,
     },
-    /// The result is inconclusive, because the machine stalled.
-    #[error("{0}")]
-    Disturbed(String),
-    /// A timing-dependent check failed, which a busy machine may explain. No safety property was violated.
-    #[error("{0}")]
-    Late(String),
     /// Some checks failed.
     #[error("{0}")]
     Failed(String),
@@ -107,7 +98,7 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command.args(arguments).current_dir(root());
     // The variable replaces the flags of `.cargo/config.toml`, which the simulation needs.
     if let Ok(flags) = std::env::var("RUSTFLAGS") {
-        command.env("RUSTFLAGS", flags + " --cfg tokio_unstable --cfg seeded_faults");
+        command.env("RUSTFLAGS", flags + " --cfg tokio_unstable");
     }
     // Remove the package variables that `cargo run` sets. Otherwise, build scripts that track them would
     // rerun after each manual cargo call, and all their dependents would be rebuilt.
@@ -161,22 +152,6 @@ pub fn build() -> Command {
     cargo(&["build", "--workspace", "--profile=quick"])
 }
 
-/// Gives property and fuzz tests the same inputs in every run, so that a change fails only by its own fault.
-pub const FIXED_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
-
-/// Like [`cargo`], and compiles test executables with clippy and without optimisation.
-pub fn cargo_for_tests(arguments: &[&str]) -> Command {
-    let mut command = cargo(arguments);
-    command.env("RUSTC_WRAPPER", root().join(".cargo/rustc-for-tests"));
-    command
-}
-
-/// Whether a program is on the path.
-pub fn found(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
-}
-
 /// Formats a command as a person would type it in the project's folder.
 pub fn describe(command: &Command) -> String {
     let program = Path::new(command.get_program());
@@ -195,12 +170,18 @@ mod tests {
 
     /// Cargo names a folder after each unit before it compiles any, so a compiler that fails is enough.
     #[test]
+    #[ignore = "runs cargo"]
     fn the_demo_the_tools_and_one_test_share_their_build() {
         let folder = tempfile::tempdir().unwrap();
         let wrapper = folder.path().join("wrapper");
         write(&wrapper, "#!/bin/sh\ncase \"$*\" in *--emit*) exit 1 ;; esac\nexec \"$@\"\n").unwrap();
         run(Command::new("chmod").arg("+x").arg(&wrapper)).unwrap();
-        for selection in ["build --bin twinsite", "build --workspace", "test --workspace --test e2e"] {
+        for selection in [
+            "build --bin twinsite --features testing",
+            "build --workspace",
+            "test --workspace --test e2e",
+            "test -p twinsite -p twinsite-controller",
+        ] {
             let mut command = cargo(&selection.split(' ').collect::<Vec<_>>());
             command.args(["--offline", "--profile=quick", "--target-dir"]).arg(folder.path());
             assert_eq!(output(command.env("RUSTC_WRAPPER", &wrapper)), None);
@@ -210,17 +191,23 @@ mod tests {
         }
     }
 
-    /// Different features of a package cause a rebuild of all its dependents. That once added half to the
-    /// total time, unnoticed.
+    /// Different features of a package cause a rebuild of all its dependents. A plain build has no seeded faults.
     #[test]
-    fn the_program_and_its_tests_ask_for_the_same_features() {
+    #[ignore = "runs cargo"]
+    fn the_demo_and_the_tests_ask_for_the_same_features() {
         let packages = |arguments: &[&str]| -> BTreeSet<String> {
             let mut command =
                 cargo(&["tree", "--offline", "--locked", "--prefix", "none", "--format", "{p} {f}"]);
             let printed = output(command.args(arguments)).unwrap();
             printed.lines().map(|line| line.trim_end_matches(" (*)").trim_end().to_owned()).collect()
         };
-        let run = packages(&["--edges", "no-dev", "--package", "twinsite"]);
+        let plain = packages(&["--edges", "no-dev"]);
+        assert_eq!(
+            plain.iter().find(|line| line.contains("seeded-faults") || line.contains("test-util")),
+            None
+        );
+        let mut run = packages(&["--edges", "no-dev", "--package", "twinsite", "--features", "testing"]);
+        run.retain(|line| !line.starts_with("twinsite "));
         let build = packages(&["--edges", "no-dev", "--workspace"]);
         let test = packages(&["--workspace"]);
         assert!(run.len() > 100);

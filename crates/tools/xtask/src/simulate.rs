@@ -1,8 +1,6 @@
 //! `cargo xtask sim` and `cargo xtask mistakes`: build and run the simulation.
 
-use crate::run::{
-    TaskError, build, cargo_for_tests, describe, run as run_program, run_within, target, time_limit,
-};
+use crate::run::{TaskError, build, cargo, describe, run as run_program, run_within, target, time_limit};
 use clap::Args;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::process::Command;
@@ -46,9 +44,8 @@ fn sim(arguments: &[&str]) -> Command {
 }
 
 /// Builds the command for a range of seeds. The range is in its arguments, so that the printed command repeats the run.
-/// The limit for one seed allows for the lowest priority.
-pub fn sweep(seeds: u64, first: u64) -> Command {
-    sim(&["--seeds", &seeds.to_string(), "--first", &first.to_string(), "--seed-timeout", "20m"])
+fn sweep(seeds: u64, first: u64) -> Command {
+    sim(&["--seeds", &seeds.to_string(), "--first", &first.to_string()])
 }
 
 /// Builds the command that runs seeds for this long.
@@ -73,7 +70,7 @@ pub fn run(arguments: &SimulateArguments) -> Result<(), TaskError> {
 
 /// Searches a seed for each seeded bug that its stored seed no longer exposes, and rewrites `mistakes.json`.
 pub fn find_seeds(filter: Option<&str>) -> Result<(), TaskError> {
-    let mut command = cargo_for_tests(&["test", "--profile=quick", "--workspace", "--test", "mistakes"]);
-    command.args(["--", "--nocapture"]).env("TWINSITE_UPDATE_SEEDS", "1");
+    let mut command = cargo(&["test", "--profile=quick", "--workspace", "--test", "mistakes"]);
+    command.args(["--", "--nocapture", "--include-ignored"]).env("TWINSITE_UPDATE_SEEDS", "1");
     run_program(command.envs(filter.map(|filter| ("TWINSITE_MISTAKE", filter)))).map(drop)
 }

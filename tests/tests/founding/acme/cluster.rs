@@ -9,10 +9,9 @@ use serde_json::Value;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_tests::{in_namespace, left_out, retry};
+use twinsite_tests::{in_namespace, require, retry};
 
 pub(super) const NAME: &str = "meet.example.org";
 pub(super) const FLOATING: &str = "203.0.113.10";
@@ -51,12 +50,9 @@ pub(super) fn fetch(name: &str, root: &str) -> io::Result<String> {
 
 impl AcmeCluster {
     /// Runs `init` and starts the authority; `None` if this machine cannot run the test.
-    pub(super) fn create(test: &str, lifetime: Duration) -> Option<Self> {
-        if ["pebble", "curl"].iter().any(|program| Command::new(program).arg("-h").output().is_err()) {
-            left_out(test, "it needs the packages pebble and curl");
-            return None;
-        }
-        let hosts = hosts::are_possible(test).then(Hosts::new)?;
+    pub(super) fn create(lifetime: Duration) -> Option<Self> {
+        require("pebble").and(require("curl"))?;
+        let hosts = hosts::are_possible().then(Hosts::new)?;
         let authority = Authority::start(&hosts, FLOATING, lifetime);
         hosts.run(
             DESK,

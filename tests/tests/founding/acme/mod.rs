@@ -21,7 +21,7 @@ fn other_than(node: &str) -> &'static str {
 
 #[test]
 fn init_leads_to_https_and_keys_reach_only_serving_nodes() {
-    let Some(lab) = AcmeCluster::create("automatic HTTPS from init", SIX_DAYS) else { return };
+    let Some(lab) = AcmeCluster::create(SIX_DAYS) else { return };
     // The authority asks for an early renewal of the first certificate, and the next order names it.
     lab.authority.front().urges_renewal = true;
     lab.start();
@@ -76,7 +76,7 @@ fn init_leads_to_https_and_keys_reach_only_serving_nodes() {
 /// Each round stops a renewal at another step, and kills the node that is issuer, leader and owner.
 #[test]
 fn a_renewal_survives_a_kill_at_each_step_with_one_order() {
-    let Some(lab) = AcmeCluster::create("renewals during failovers", SIX_DAYS) else { return };
+    let Some(lab) = AcmeCluster::create(SIX_DAYS) else { return };
     lab.set("challenges = ['tls-alpn-01']");
     lab.start();
     let mut serial = lab.wait_for_new("");
@@ -108,7 +108,7 @@ fn a_renewal_survives_a_kill_at_each_step_with_one_order() {
 
 #[test]
 fn an_order_waits_for_the_next_owner_and_the_next_leader() {
-    let Some(lab) = AcmeCluster::create("an order without owner or leader", SIX_DAYS) else { return };
+    let Some(lab) = AcmeCluster::create(SIX_DAYS) else { return };
     lab.allow_failovers();
     lab.start();
     let mut serial = lab.wait_for_new("");
@@ -153,7 +153,7 @@ fn an_order_waits_for_the_next_owner_and_the_next_leader() {
 /// The lifetime is 30 seconds in place of days. The schedule's own tests cover outages of real length.
 #[test]
 fn an_outage_of_the_authority_raises_the_alarm_and_heals_by_itself() {
-    let Some(lab) = AcmeCluster::create("an outage of the authority", Duration::from_secs(30)) else {
+    let Some(lab) = AcmeCluster::create(Duration::from_secs(30)) else {
         return;
     };
     lab.allow_failovers();
@@ -209,7 +209,7 @@ echo "$request" | sed 's/"name":"\([^"]*\)"/"host":"\1."/' | curl -sf --noproxy 
 #[test]
 fn wrong_dns_is_explained_and_a_program_proves_a_wildcard() {
     const WRONG: &str = "wrong.example.org";
-    let Some(lab) = AcmeCluster::create("wrong DNS, and DNS challenges", SIX_DAYS) else { return };
+    let Some(lab) = AcmeCluster::create(SIX_DAYS) else { return };
     let program = lab.hosts.folder.path().join("dns-program");
     fs::write(&program, DNS_PROGRAM).unwrap();
     let dns = |path: &str, json: &str| {
@@ -251,7 +251,7 @@ fn wrong_dns_is_explained_and_a_program_proves_a_wildcard() {
 
 #[test]
 fn changes_between_files_import_and_acme_fail_no_request() {
-    let Some(lab) = AcmeCluster::create("the change between files and ACME", SIX_DAYS) else { return };
+    let Some(lab) = AcmeCluster::create(SIX_DAYS) else { return };
     let folder = lab.hosts.folder.path();
     let [own, imported] = ["own", "imported"].map(|name| {
         let made = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap();
@@ -324,7 +324,7 @@ fn changes_between_files_import_and_acme_fail_no_request() {
 
 #[test]
 fn a_cluster_that_lost_all_keys_orders_again() {
-    let Some(lab) = AcmeCluster::create("the loss of all keys", SIX_DAYS) else { return };
+    let Some(lab) = AcmeCluster::create(SIX_DAYS) else { return };
     lab.allow_failovers();
     lab.start();
     let first = lab.wait_for_new("");

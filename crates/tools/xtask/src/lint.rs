@@ -1,0 +1,48 @@
+//! `cargo xtask lint`: rustfmt, clippy and cargo-deny.
+
+use crate::run::{TaskError, cargo, cargo_home, run, target};
+use crate::tools::{self, CARGO_DENY};
+use std::fs;
+use std::path::Path;
+
+/// The product's workspace, and the packages that have their own.
+const MANIFESTS: [&str; 3] =
+    ["Cargo.toml", "crates/tools/models/Cargo.toml", "crates/tools/fuzz/targets/Cargo.toml"];
+
+/// Runs the checks until one fails.
+pub fn run_all() -> Result<(), TaskError> {
+    for manifest in MANIFESTS {
+        run(&mut cargo(&["fmt", "--all", "--check", "--manifest-path", manifest]))?;
+        let mut clippy = cargo(&["clippy", "--workspace", "--all-targets", "--manifest-path", manifest]);
+        run(clippy.arg("--target-dir").arg(target()).args(["--", "--deny", "warnings"]))?;
+    }
+    tools::ensure_cargo_tool(CARGO_DENY)?;
+    run(&mut cargo(&["deny", "--log-level", "error", "check", "licenses", "bans", "sources"]))?;
+    if holds_advisories(&cargo_home().join("advisory-dbs")) {
+        run(&mut cargo(&["deny", "--offline", "check", "advisories"]))?;
+    } else {
+        anstream::println!("known vulnerabilities were not checked; `cargo deny fetch db` brings their list");
+    }
+    Ok(())
+}
+
+/// Whether cargo-deny's folder holds a database. Its lock file proves no database, because even a failed lookup creates it.
+fn holds_advisories(folder: &Path) -> bool {
+    let inside = fs::read_dir(folder).into_iter().flatten().flatten();
+    inside.into_iter().any(|database| database.path().join("crates").is_dir())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_is_no_database_of_advisories() {
+        let folder = tempfile::tempdir().unwrap();
+        assert!(!holds_advisories(&folder.path().join("advisory-dbs")));
+        fs::write(folder.path().join("db.lock"), "").unwrap();
+        assert!(!holds_advisories(folder.path()));
+        fs::create_dir_all(folder.path().join("advisory-db-3157b0e258782691/crates")).unwrap();
+        assert!(holds_advisories(folder.path()));
+    }
+}
