@@ -431,7 +431,7 @@ mod tests {
         }
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(start_paused = true)]
     async fn leadership_gained_before_the_start_is_detected() {
         let raft = start_single_node(&Arc::new(MemoryDisk::new(1))).await;
         raft.initialize(&[(ME, "127.0.0.1:1".to_owned())].into()).await.unwrap();
@@ -439,7 +439,7 @@ mod tests {
         wait_for_leader_term(&start_controller(&raft)).await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(start_paused = true)]
     async fn controller_waits_for_the_new_generation_after_recovery() {
         let disk = Arc::new(MemoryDisk::new(1));
         let raft = start_single_node(&disk).await;

@@ -1,10 +1,14 @@
 //! Abstraction of the runtime and the clocks that the tasks use.
 
+#[cfg(test)]
+use crate::single_node::boot_now;
 use futures_util::FutureExt;
 use std::future::Future;
 use std::sync::OnceLock;
 use tokio::runtime::Handle;
 use twinsite_consensus::{AsyncRuntime, TokioRuntime};
+#[cfg(not(test))]
+use twinsite_floating_ip::boot_now;
 use twinsite_model::{BootTime, WallTime};
 
 /// An async runtime with the clocks of its machine.
@@ -41,7 +45,7 @@ pub fn urgent_runtime() -> Handle {
 
 impl NodeRuntime for TokioRuntime {
     fn boot_now() -> BootTime {
-        twinsite_floating_ip::boot_now()
+        boot_now()
     }
 
     fn spawn_urgent<T>(future: T) -> Self::JoinHandle<T::Output>

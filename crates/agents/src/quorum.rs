@@ -130,7 +130,7 @@ mod tests {
     use twinsite_consensus::TokioRuntime;
     use twinsite_model::{Incarnation, Profile};
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(start_paused = true)]
     async fn a_sole_voter_has_a_quorum_while_it_leads() {
         let (lead, timing) = (SingleNode::start(Incarnation(1), |_| {}).await, Timing::of(Profile::Lan));
         // No proposal is made meanwhile, so no acknowledgement refreshes the quorum.

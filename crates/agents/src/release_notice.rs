@@ -111,7 +111,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_silent_peer_does_not_block_the_others() {
         let peers = FailoverPeers::default();
         let release = Release {

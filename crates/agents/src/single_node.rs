@@ -1,7 +1,7 @@
 //! Single-node cluster for testing the tasks that run on top of Raft.
 
 use crate::peers::{PeerRpc, ReleaseAck, ReportAck};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_consensus::grpc::GrpcTransport;
@@ -9,14 +9,21 @@ use twinsite_consensus::{Consensus, LogIndex, MemoryDisk, RaftOptions, TokioRunt
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
-    ClusterSpec, Command, Effect, FloatingIpName, Format, Incarnation, NodeId, OperationId, Outcome, Profile,
-    Proposal, Refusal, Step, StepResult, Timing, WallTime,
+    BootTime, ClusterSpec, Command, Effect, FloatingIpName, Format, Incarnation, NodeId, OperationId,
+    Outcome, Profile, Proposal, Refusal, Step, StepResult, Timing, WallTime,
 };
 
 /// Timeout for every wait in these tests.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) type Raft = Consensus<TokioRuntime>;
+
+/// Reads the lease clock of this crate's tests. It follows tokio's clock, which a test can pause.
+pub(crate) fn boot_now() -> BootTime {
+    static FIRST_READING: LazyLock<Instant> = LazyLock::new(Instant::now);
+    // Each test has its own clock, which may be behind the first reading.
+    BootTime(Instant::now() + Duration::from_hours(24) - *FIRST_READING)
+}
 
 /// Peer client of a cluster without other nodes.
 #[derive(Clone)]

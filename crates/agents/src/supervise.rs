@@ -101,7 +101,7 @@ mod tests {
         Some(failed.to_string())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_first_exit_or_panic_is_reported() {
         for (task, expected) in [
             (async { panic!("the sky fell") }.boxed(), "the brain panicked (the sky fell)"),
@@ -115,7 +115,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_finished_or_stopped_task_is_not_a_failure() {
         let stop = CancellationToken::new();
         let supervisor = Supervisor::new(stop.clone());

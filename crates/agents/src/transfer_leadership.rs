@@ -89,7 +89,7 @@ mod tests {
     use crate::single_node::{NoPeers, SingleNode};
     use twinsite_model::Incarnation;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(start_paused = true)]
     async fn no_transfer_begins_without_a_large_message() {
         let node = SingleNode::start(Incarnation(1), |_| {}).await;
         let to = node.raft.node();

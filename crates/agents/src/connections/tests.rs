@@ -318,7 +318,7 @@ impl LossyTransport {
 }
 
 /// Runs the real task over a lossy network. It needs no store and no quorum, and the replicas outlive the owner.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replication_survives_message_loss_and_the_owner_stopping() {
     let others = [NodeId(2), NodeId(3)].map(|node| (node, Mutex::default()));
     let way = LossyTransport { others: Arc::new(others.into()), sent: Arc::default() };

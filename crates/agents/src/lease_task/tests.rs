@@ -131,7 +131,7 @@ impl Drop for LeaseFixture {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_new_driver_starts_after_the_old_one_has_released() {
     let (old, new) = (RecordingDriver::new(false), RecordingDriver::new(true));
     let alone = LeaseFixture::start(&old).await;
@@ -158,7 +158,7 @@ async fn a_new_driver_starts_after_the_old_one_has_released() {
     assert!(!old.holds(second), "the old hands were used again");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_token_that_cannot_be_held_is_released() {
     let ip_driver = RecordingDriver::new(true);
     let alone = LeaseFixture::start(&ip_driver).await;

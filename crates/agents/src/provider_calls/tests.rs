@@ -52,7 +52,7 @@ impl RoutedApi for FakeProvider {
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>> {
         Box::pin(async move {
-            assert!(twinsite_floating_ip::boot_now() < until, "its time is over");
+            assert!(TokioRuntime::boot_now() < until, "its time is over");
             self.calls.lock().unwrap().push(call.id);
             let mut hangs = self.hangs.subscribe();
             drop(hangs.wait_for(|hangs| !hangs).await);
@@ -160,7 +160,7 @@ async fn lead() -> SingleNode {
 }
 
 /// An earlier query would use the default timeout and could block further polls for ten seconds.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn provider_is_not_polled_without_a_specification() {
     let away = RunnerFixture::run(lead().await);
     // On a single thread, every task that was ready has run after the yield.
@@ -170,7 +170,7 @@ async fn provider_is_not_polled_without_a_specification() {
     wait_until("a look", || away.status().routing.is_some()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_call_is_made_once_and_later_polls_show_it() {
     let away = RunnerFixture::start().await;
     wait_until("a look", || away.status().routing.is_some_and(|seen| seen.to.is_none())).await;
@@ -186,7 +186,7 @@ async fn a_call_is_made_once_and_later_polls_show_it() {
     assert_eq!(away.provider.calls(), [call], "once");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn timeouts_and_rejections_are_reported() {
     let away = RunnerFixture::start().await;
     away.provider.hangs.send_replace(true);
@@ -201,7 +201,7 @@ async fn timeouts_and_rejections_are_reported() {
 }
 
 /// The node learns of a call only after it was cancelled, and must not make it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn cancelled_or_revoked_calls_are_not_made() {
     let away = RunnerFixture::start().await;
     away.provider.hangs.send_replace(true);
@@ -244,7 +244,7 @@ async fn cancelled_or_revoked_calls_are_not_made() {
     assert_eq!(away.provider.calls().len(), 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_failed_read_keeps_the_last_routing_across_a_rejected_call() {
     let away = RunnerFixture::start().await;
     wait_until("a read", || away.status().routing.is_some()).await;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::{Effect, NodeId};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn three_nodes_commit_and_notify_subscribers_in_order() {
     let cluster = Cluster::start(3).await;
     let (state, mut changes) = cluster.nodes[&2].subscribe();
@@ -27,7 +27,7 @@ async fn three_nodes_commit_and_notify_subscribers_in_order() {
     assert_eq!(cluster.nodes[&1].state(), cluster.nodes[&3].state());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_repeated_request_is_recognised() {
     let cluster = Cluster::start(3).await;
     let first = cluster.propose("same").await;
@@ -35,7 +35,7 @@ async fn a_repeated_request_is_recognised() {
     assert_eq!(second.result, Ok(Effect::Repeated(first.revision)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_follower_names_the_leader() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await.node();
@@ -47,7 +47,7 @@ async fn a_follower_names_the_leader() {
     assert_eq!(follower.read_index().await, Err(ReadError::NotLeader { leader: Some(leader) }));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_death_of_the_leader_loses_nothing_acknowledged() {
     let mut cluster = Cluster::start(3).await;
     for round in 0..3 {
@@ -63,7 +63,7 @@ async fn the_death_of_the_leader_loses_nothing_acknowledged() {
 }
 
 /// A node that is not ready never becomes leader, even as the only voter.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_prepared_node_participates_only_when_ready() {
     let (net, disk) = (Net::new(), Arc::new(MemoryDisk::new(1)));
     let first = Node::start(options(1), Arc::clone(&disk) as Arc<dyn Disk>, net.end(1)).await.unwrap();
@@ -80,7 +80,7 @@ async fn a_prepared_node_participates_only_when_ready() {
     wait_for(&second, "leading", |status| status.is_leader).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_restart_of_all_nodes_keeps_acknowledged_commands() {
     let mut cluster = Cluster::start(3).await;
     for request in 0..20 {
@@ -100,7 +100,7 @@ async fn a_restart_of_all_nodes_keeps_acknowledged_commands() {
     assert!(cluster.leader().await.state().revision > before.revision);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_isolated_leader_answers_no_read_and_commits_nothing() {
     let cluster = Cluster::start(3).await;
     let old = cluster.leader().await;
@@ -118,7 +118,7 @@ async fn an_isolated_leader_answers_no_read_and_commits_nothing() {
     assert!(!super::harness::has_applied(&old, "lost"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_command_caught_in_a_change_of_leader_has_an_unknown_outcome() {
     let cluster = Cluster::start(3).await;
     cluster.propose("ready").await;
@@ -136,7 +136,7 @@ async fn a_command_caught_in_a_change_of_leader_has_an_unknown_outcome() {
     assert_eq!(outcome.unwrap_err(), ProposeError::OutcomeUnknown);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_read_index_covers_earlier_acknowledged_writes() {
     let cluster = Cluster::start(3).await;
     let applied = cluster.propose("written").await;
@@ -152,7 +152,7 @@ async fn a_read_index_covers_earlier_acknowledged_writes() {
     assert_eq!(waited, Err(WaitError::TimedOut));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_lagging_subscriber_gets_an_error_and_can_resubscribe() {
     let cluster = Cluster::start_with(1, |options| options.subscription_capacity = 4).await;
     let (_, mut changes) = cluster.nodes[&1].subscribe();
@@ -169,7 +169,7 @@ async fn a_lagging_subscriber_gets_an_error_and_can_resubscribe() {
     assert!(change.revision > state.revision);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_transfers_to_the_chosen_node() {
     let cluster = Cluster::start(3).await;
     for _ in 0..3 {
@@ -183,7 +183,7 @@ async fn leadership_transfers_to_the_chosen_node() {
 }
 
 // On a single thread, the first proposal cannot finish before the second is made.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn excess_proposals_are_rejected_without_affecting_others() {
     let cluster = Cluster::start_with(1, |options| options.proposals_max = 1).await;
     let node = &cluster.nodes[&1];
@@ -194,7 +194,7 @@ async fn excess_proposals_are_rejected_without_affecting_others() {
     assert_eq!(second, Err(ProposeError::Busy));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_decision_of_an_earlier_term_is_refused_even_by_the_same_leader() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -212,7 +212,7 @@ async fn a_decision_of_an_earlier_term_is_refused_even_by_the_same_leader() {
 }
 
 /// Twenty entries are far fewer than a snapshot needs, but together they exceed the size limit of the log.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_log_of_large_entries_is_replaced_by_a_snapshot() {
     let mut cluster = Cluster::start_with(3, |options| options.snapshot_after = 1_000).await;
     let absent = cluster.others(cluster.leader().await.node().0)[0];

@@ -24,7 +24,7 @@ async fn leader_and_followers(cluster: &Cluster) -> (u64, Vec<u64>) {
 }
 
 /// When a leader dies, the first node in the order succeeds it, long before openraft's own timer would expire.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nodes_stand_for_election_in_turn() {
     let mut cluster = Cluster::start(5).await;
     for round in 0..6 {
@@ -45,9 +45,8 @@ async fn nodes_stand_for_election_in_turn() {
 }
 
 /// A leader whose first heartbeats are slow is not deposed by the next node in the order, which voted for it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_voter_waits_for_the_new_leaders_first_heartbeat() {
-    // Long enough that a stall of a quarter of a second is not mistaken for a premature candidacy.
     const HEARTBEAT: Duration = Duration::from_millis(300);
     const ELECTION_MAX: Duration = Duration::from_millis(1_200);
     let cluster = Cluster::start_with(5, |options| {
@@ -75,7 +74,7 @@ async fn a_voter_waits_for_the_new_leaders_first_heartbeat() {
 
 /// A candidate may be rejected because others received a later heartbeat. It retries long before openraft's
 /// own timer would expire.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_rejected_candidate_retries() {
     const ELECTION_MIN: Duration = Duration::from_millis(1_900);
     let cluster = Cluster::start_with(3, |options| {

@@ -57,7 +57,7 @@ async fn stop_reason(node: &Node) -> RaftStopReason {
     tokio::time::timeout(DEADLINE, node.stopped()).await.expect("the node continues")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_founder_that_a_peer_knows_with_another_disk_stops_permanently() {
     for is_older in [false, true] {
         let mut cluster = founder_without_disk().await;
@@ -73,7 +73,7 @@ async fn a_founder_that_a_peer_knows_with_another_disk_stops_permanently() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_founder_waits_for_a_majority() {
     let mut cluster = founder_without_disk().await;
     cluster.net.cut(1, &[2], true);
@@ -84,7 +84,7 @@ async fn a_founder_waits_for_a_majority() {
     assert_eq!(stop_reason(&founder).await, RaftStopReason::LostDisk { peer: NodeId(2) });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_founder_joins_the_history_of_a_peer_that_never_met_it() {
     for is_older in [false, true] {
         let mut cluster = Cluster::without_nodes(first_founds);
@@ -101,7 +101,7 @@ async fn a_founder_joins_the_history_of_a_peer_that_never_met_it() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_second_history_never_mixes_and_the_minority_stops() {
     for is_unnamed in [false, true] {
         let mut cluster = founder_without_disk().await;
@@ -129,7 +129,7 @@ async fn a_second_history_never_mixes_and_the_minority_stops() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_recovery_chooses_the_first_history() {
     let mut cluster = founder_without_disk().await;
     found_again(&mut cluster).await;
@@ -143,7 +143,7 @@ async fn a_recovery_chooses_the_first_history() {
     assert!(matches!(stop_reason(&cluster.nodes[&1]).await, RaftStopReason::Superseded { .. }));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_stray_node_that_knows_all_former_disks_stops_no_member() {
     for is_unnamed in [false, true] {
         let mut cluster = Cluster::start(3).await;
@@ -174,7 +174,7 @@ async fn a_stray_node_that_knows_all_former_disks_stops_no_member() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_of_an_older_program_learns_the_founding_after_its_upgrade() {
     let mut cluster = Cluster::without_nodes(first_founds);
     cluster.net.set_older(2, true);
@@ -190,7 +190,7 @@ async fn a_node_of_an_older_program_learns_the_founding_after_its_upgrade() {
     assert_eq!(upgraded.history(), cluster.nodes[&1].history());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn several_founders_found_one_cluster() {
     let mut cluster = Cluster::without_nodes(|options| options.founding = Some(plan()));
     for node in 1..=3 {

@@ -15,7 +15,7 @@ fn rare_heartbeats(options: &mut crate::RaftOptions) {
 /// openraft stamps a heartbeat when it is sent and compares with `>` (`SendStamp`, `handle_get_linearizer`,
 /// `PendingReadQueue::drain_satisfied` in 0.10.0-alpha.37). The response to a heartbeat sent before the read
 /// must not confirm the read, even if it arrives later.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_answer_to_an_earlier_heartbeat_does_not_answer_a_later_read() {
     let cluster = Cluster::start_with(3, rare_heartbeats).await;
     cluster.propose("ready").await;
@@ -62,7 +62,7 @@ async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> 
     early.is_ok()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_read_sends_heartbeats_of_its_own() {
     let cluster = Cluster::start_with(3, rare_heartbeats).await;
     cluster.propose("ready").await;
@@ -77,7 +77,7 @@ async fn every_read_sends_heartbeats_of_its_own() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn concurrent_reads_share_heartbeats() {
     let cluster = Cluster::start_with(3, rare_heartbeats).await;
     cluster.propose("ready").await;

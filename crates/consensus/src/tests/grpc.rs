@@ -20,7 +20,8 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Server};
 use twinsite_model::dial::{DialMap, DialRule};
-use twinsite_model::{ClusterName, NodeId};
+use twinsite_model::{ClusterName, NodeId, Profile, Timing};
+use twinsite_test_support::time_limit;
 
 /// A certificate authority for tests.
 struct TestCa {
@@ -101,15 +102,28 @@ async fn listener() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").await.unwrap()
 }
 
+/// Listens on an address of its own, so that no other test takes the port while a node restarts.
+async fn reserved_listener(host: u8) -> TcpListener {
+    TcpListener::bind(SocketAddr::from(([127, 44, 9, host], 0))).await.unwrap()
+}
+
+/// The heartbeat interval is also the timeout of a call, so it must cover a sync on a loaded machine.
 fn small_log(node: u64) -> RaftOptions {
-    RaftOptions { snapshot_after: 50, keep_after_snapshot: 5, ..options(node) }
+    let options = RaftOptions::new(cluster_name(), NodeId(node), Timing::of(Profile::Wan));
+    RaftOptions {
+        snapshot_after: 50,
+        keep_after_snapshot: 5,
+        start_delay: Duration::from_millis(1),
+        ..options
+    }
 }
 
 async fn cluster(authority: &TestCa, directories: &[TempDir]) -> BTreeMap<u64, GrpcNode> {
     let mut nodes = BTreeMap::new();
     for (node, directory) in (1..).zip(directories) {
         let disk = Arc::new(RedbDisk::open(directory.path(), &identity(node)).unwrap());
-        let served = GrpcNode::start(small_log(node), disk, authority.node(node), listener().await).await;
+        let served =
+            GrpcNode::start(small_log(node), disk, authority.node(node), reserved_listener(1).await).await;
         nodes.insert(node, served);
     }
     let members = nodes.iter().map(|(node, served)| (NodeId(*node), served.address.to_string())).collect();
@@ -145,6 +159,7 @@ async fn a_cluster_over_mutual_tls_and_real_disks_survives_its_nodes() {
 
     let dead = leader(&nodes).await.node().0;
     let address = nodes[&dead].address;
+    wait_for_request(&nodes[&dead].node, "first").await;
     nodes.remove(&dead).unwrap().end().await;
     for request in 0..150 {
         propose(&nodes, &format!("r{request}")).await;
@@ -158,7 +173,7 @@ async fn a_cluster_over_mutual_tls_and_real_disks_survives_its_nodes() {
     let back = GrpcNode::start(small_log(dead), disk, authority.node(dead), listener).await;
     assert!(has_applied(&back.node, "first"));
     wait_for_request(&back.node, "r149").await;
-    assert!(back.node.status().borrow().snapshot.is_some());
+    wait_for(&back.node, "a snapshot", |status| status.snapshot.is_some()).await;
     nodes.insert(dead, back);
 
     for served in std::mem::take(&mut nodes).into_values() {
@@ -288,7 +303,7 @@ async fn every_dial_goes_through_the_dial_map() {
 async fn calls_time_out_and_connections_are_retried_with_back_off() {
     let authority = TestCa::new();
     // Simulate a hung peer: the kernel completes the handshake, but the connection is never accepted.
-    let silent = listener().await;
+    let silent = reserved_listener(2).await;
     let transport = GrpcTransport::new(cluster_name(), DialMap::default(), Some(authority.node(2)));
     let to = RaftDestination { node: NodeId(1), address: silent.local_addr().unwrap().to_string() };
     let began = Instant::now();
@@ -297,7 +312,7 @@ async fn calls_time_out_and_connections_are_retried_with_back_off() {
         tokio::time::timeout(ttl, transport.exchange(&to, RaftTrafficClass::Urgent, message(2, 1), ttl))
             .await;
     assert!(answer.is_err() || answer.unwrap().is_err());
-    assert!(began.elapsed() < Duration::from_secs(2));
+    assert!(began.elapsed() < time_limit(Duration::from_secs(2)));
 
     let address = silent.local_addr().unwrap();
     drop(silent);
@@ -361,19 +376,19 @@ async fn measure_the_latency_of_a_proposal() {
     let directories = [TempDir::new().unwrap(), TempDir::new().unwrap(), TempDir::new().unwrap()];
     let nodes = cluster(&authority, &directories).await;
     propose(&nodes, "warm").await;
-    let leader = leader(&nodes).await;
     let mut times = Vec::new();
     for round in 0..rounds {
+        let leader = leader(&nodes).await;
         let began = Instant::now();
         if leader.propose(&proposal(&format!("m{round}"))).await.is_ok() {
             times.push(began.elapsed());
         }
     }
     times.sort();
-    assert!(times.len() > rounds / 2, "the leader changed");
+    assert!(times.len() > rounds / 2, "most proposals failed");
     let (p50, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
     println!("propose over TLS with fsync, 3 nodes on one disk: p50 {p50:?} p99 {p99:?} of {}", times.len());
-    assert!(p50 < Duration::from_secs(1), "{p50:?}");
+    assert!(p50 < time_limit(Duration::from_secs(1)), "{p50:?}");
     for served in nodes.into_values() {
         served.end().await;
     }

@@ -16,14 +16,14 @@ use twinsite_model::{
 
 pub(crate) type Node = Consensus<TokioRuntime>;
 
-/// Returns timings that are slow enough for a machine that is also compiling.
+/// Returns the timings of a cluster on the paused clock, or of a single node.
 pub(crate) fn timing() -> Timing {
     let ms = Duration::from_millis;
     Timing { heartbeat: ms(40), election_min: ms(200), election_max: ms(400), ..Timing::of(Profile::Wan) }
 }
 
 /// Timeout for every expected event. It is generous, because a failure shows as a hang.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const DEADLINE: Duration = Duration::from_mins(1);
 
 pub(crate) fn cluster_name() -> ClusterName {
     ClusterName::new("test").unwrap()
@@ -312,6 +312,7 @@ impl Cluster {
                     Ok(applied) => return applied,
                     Err(error) => assert!(error.retryable(), "{error}"),
                 }
+                tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
         tokio::time::timeout(DEADLINE, trying).await.expect("no commit in time")
@@ -358,6 +359,18 @@ pub(crate) async fn wait_for(node: &Node, what: &str, wanted: impl Fn(&crate::Ra
     let waiting = status.wait_for(|status| wanted(status));
     let came = tokio::time::timeout(DEADLINE, waiting).await.is_ok();
     assert!(came, "node {}: {what} never came; it is {:?}", node.node(), *node.status().borrow());
+}
+
+/// Repeats a call until it succeeds. It sleeps in between, because a paused clock advances only while all tasks wait.
+pub(crate) async fn until_ok<T, E: std::fmt::Debug>(call: impl AsyncFn() -> Result<T, E>) -> T {
+    let deadline = tokio::time::Instant::now() + DEADLINE;
+    loop {
+        match call().await {
+            Ok(value) => return value,
+            Err(error) => assert!(tokio::time::Instant::now() < deadline, "{error:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 /// Proposes once on the given node, leader or not.

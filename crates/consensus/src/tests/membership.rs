@@ -35,7 +35,7 @@ async fn with_a_learner() -> (Cluster, Node) {
     (cluster, leader)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_is_added_promoted_and_permanently_removed() {
     let (cluster, leader) = with_a_learner().await;
     let role = |status: &crate::RaftStatus| status.members.get(&NodeId(4)).map(|member| member.role);
@@ -53,7 +53,7 @@ async fn a_node_is_added_promoted_and_permanently_removed() {
 
 /// The removed voter may be needed for a quorum, and may have the newest log. If it were refused immediately, the others
 /// could wait for it indefinitely.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_retired_voter_participates_until_the_membership_changes() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -76,10 +76,7 @@ async fn a_retired_voter_participates_until_the_membership_changes() {
 
     // After the membership change, the node is rejected.
     let other = cluster.others(retired.0)[0];
-    while leader.status().borrow().is_leader {
-        // The transfer is rejected while the target responds slowly.
-        drop(leader.transfer_leadership(NodeId(other)).await);
-    }
+    leader.transfer_leadership(NodeId(other)).await.unwrap();
     let next = cluster.leader_among(&cluster.others(retired.0)).await;
     retry(|| next.remove(retired)).await.unwrap();
     let header = pb::Header {
@@ -96,7 +93,7 @@ async fn a_retired_voter_participates_until_the_membership_changes() {
     cluster.propose("at last").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_removed_id_stays_removed_through_snapshot_and_restart() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -115,7 +112,7 @@ async fn a_removed_id_stays_removed_through_snapshot_and_restart() {
     assert_eq!(refused, Err(MembershipError::Retired(NodeId(gone))));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn only_a_member_initialises_the_cluster_and_only_once() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[&1];
@@ -126,7 +123,7 @@ async fn only_a_member_initialises_the_cluster_and_only_once() {
     assert_eq!(node.remove(NodeId(1)).await, Err(MembershipError::LastVoter));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_address_can_change() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -139,7 +136,7 @@ async fn an_address_can_change() {
     cluster.wait_applied_on_all("after").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_missed_too_much_gets_a_snapshot() {
     let mut cluster = Cluster::start_with(3, |options| {
         (options.snapshot_after, options.keep_after_snapshot) = (20, 5);
@@ -171,7 +168,7 @@ async fn a_node_that_missed_too_much_gets_a_snapshot() {
 
 /// openraft runs both steps of a change in the calling task. If that task ends in between, by a crash or a
 /// timeout, the configuration stays joint until the second step is requested.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_change_that_was_left_half_done_can_be_finished() {
     let (cluster, leader) = with_a_learner().await;
 

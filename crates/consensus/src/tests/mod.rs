@@ -1,4 +1,4 @@
-//! Clusters in one process.
+//! Clusters in one process. The clock is paused, except in tests with a real disk or real sockets.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 #![allow(
     clippy::disallowed_methods,

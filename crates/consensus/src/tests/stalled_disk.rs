@@ -1,6 +1,7 @@
-//! Trap 12 of openraft 0.10.0-alpha.37 (`OVERVIEW.md`): a skipped snapshot counts as stored.
+//! A node acknowledges nothing while its disk stalls. `OVERVIEW.md` describes trap 12 of openraft 0.10.0-alpha.37.
 
-use super::harness::{Net, Node, options, timing, wait_for};
+use super::harness::{Net, Node, options, proposal, timing, until_ok, wait_for};
+use super::storage::{initialise_single, single};
 use crate::disk::{Disk, DiskContents, DiskError, DiskWrite, MemoryDisk, WriteCallback, WritePriority};
 use crate::raft_types::{Address, Entry, Membership, Payload, SnapshotMeta, StoredMembership, log_id};
 use crate::{LogIndex, SnapshotTransfer, pb, wire};
@@ -45,9 +46,24 @@ impl Disk for StallingDisk {
     fn close(&self) {}
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_command_is_acknowledged_only_when_it_is_on_disk() {
+    let (disk, stalled) = (MemoryDisk::new(1), Arc::new(StallControl::default()));
+    let node = single(Arc::new(StallingDisk(disk.clone(), Arc::clone(&stalled)))).await;
+    initialise_single(&node).await;
+    until_ok(async || node.propose(&proposal("before")).await).await;
+    stalled.begin();
+    let command = proposal("stalled");
+    let mut proposed = Box::pin(node.propose(&command));
+    let early = tokio::time::timeout(5 * timing().election_max, &mut proposed).await;
+    assert!(early.is_err(), "{early:?}");
+    stalled.end(&disk);
+    proposed.await.unwrap();
+}
+
 /// Trap 12: a snapshot whose entries are already in the log is not installed. Its response acknowledges those
 /// entries, and the leader never sends them again. They must therefore be on disk by then.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_12_a_snapshot_is_answered_when_its_entries_are_on_disk() {
     let (net, disk, stalled) = (Net::new(), MemoryDisk::new(2), Arc::new(StallControl::default()));
     let stalling = StallingDisk(disk.clone(), Arc::clone(&stalled));

@@ -1,6 +1,8 @@
 //! Tests of the disk's guarantee: it returns all acknowledged data, or fails with a clear error.
 
-use super::harness::{MemoryTransport, Net, Node, cluster_name, options, proposal, wait_for};
+use super::harness::{
+    DEADLINE, MemoryTransport, Net, Node, cluster_name, options, proposal, until_ok, wait_for,
+};
 use crate::changes::StateBroadcast;
 use crate::disk::{
     self, Disk, DiskContents, DiskError, DiskIdentity, DiskWrite, MemoryDisk, RedbDisk, WritePriority,
@@ -8,15 +10,15 @@ use crate::disk::{
 use crate::log_store::LogStore;
 use crate::raft_types::Types;
 use crate::state_machine::StateMachine;
-use crate::{ProposeError, RaftStopReason, TokioRuntime};
+use crate::{ProposeError, RaftOptions, RaftStopReason, TokioRuntime};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use redb::StorageBackend;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
 use tempfile::TempDir;
 use twinsite_model::{ClusterName, Format, Generation, NodeId};
 
@@ -256,14 +258,16 @@ fn flip_one(image: &[Vec<u8>; 2], (file, at, mask): Flip, expected: &DiskContent
     }
 }
 
-/// A file that reports a full disk after `left` more bytes.
+/// A file that reports a full disk after `left` more bytes, and knows what a power failure would leave.
 #[derive(Debug)]
-struct SizeLimitedFile {
+struct FaultyFile {
     file: redb::backends::FileBackend,
     left: Arc<AtomicI64>,
+    /// The content at the last sync.
+    synced: Arc<Mutex<Vec<u8>>>,
 }
 
-impl SizeLimitedFile {
+impl FaultyFile {
     fn room(&self, bytes: i64) -> std::io::Result<()> {
         if self.left.fetch_sub(bytes, Ordering::SeqCst) < bytes {
             return Err(std::io::ErrorKind::StorageFull.into());
@@ -272,7 +276,7 @@ impl SizeLimitedFile {
     }
 }
 
-impl StorageBackend for SizeLimitedFile {
+impl StorageBackend for FaultyFile {
     fn len(&self) -> Result<u64, redb::BackendError> {
         self.file.len()
     }
@@ -283,7 +287,9 @@ impl StorageBackend for SizeLimitedFile {
         self.file.set_len(len)
     }
     fn sync_data(&self) -> Result<(), redb::BackendError> {
-        self.file.sync_data()
+        let mut synced = self.synced.lock().unwrap();
+        *synced = vec![0; self.file.len()? as usize];
+        self.file.read(0, &mut synced)
     }
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
         self.room(i64::try_from(data.len()).unwrap())?;
@@ -291,12 +297,12 @@ impl StorageBackend for SizeLimitedFile {
     }
 }
 
-fn open_limited(directory: &Path, left: &Arc<AtomicI64>) -> RedbDisk {
+fn open_faulty(directory: &Path, left: &Arc<AtomicI64>, synced: &Arc<Mutex<Vec<u8>>>) -> RedbDisk {
     RedbDisk::open_with_backend(directory, &identity(1), |path| {
         let mut file = std::fs::File::options();
         let file = file.read(true).write(true).create(true).truncate(false).open(path).unwrap();
         let file = redb::backends::FileBackend::new(file);
-        Ok(SizeLimitedFile { file, left: Arc::clone(left) })
+        Ok(FaultyFile { file, left: Arc::clone(left), synced: Arc::clone(synced) })
     })
     .unwrap()
 }
@@ -304,7 +310,9 @@ fn open_limited(directory: &Path, left: &Arc<AtomicI64>) -> RedbDisk {
 pub(crate) async fn single(disk: Arc<dyn Disk>) -> Node {
     let net = Net::new();
     let end: MemoryTransport = net.end(1);
-    let node = Node::start(options(1), disk, end).await.unwrap();
+    // A real disk may be slow, and a proposal that times out would look like a failed write.
+    let options = RaftOptions { propose_timeout: DEADLINE, read_timeout: DEADLINE, ..options(1) };
+    let node = Node::start(options, disk, end).await.unwrap();
     net.attach(&node);
     node
 }
@@ -314,12 +322,35 @@ pub(crate) async fn initialise_single(node: &Node) {
     wait_for(node, "leadership", |status| status.is_leader).await;
 }
 
+#[tokio::test]
+async fn a_power_failure_loses_no_acknowledged_command() {
+    let (directory, synced) = (TempDir::new().unwrap(), Arc::default());
+    let disk = open_faulty(directory.path(), &Arc::new(AtomicI64::new(i64::MAX)), &synced);
+    // A running node never syncs the watermark.
+    let watermark = std::fs::read(directory.path().join(RedbDisk::WATERMARK_FILE)).unwrap();
+    let node = single(Arc::new(disk)).await;
+    initialise_single(&node).await;
+    for request in 0..5 {
+        let applied = until_ok(async || node.propose(&proposal(&format!("r{request}"))).await).await;
+        let database = synced.lock().unwrap().clone();
+
+        let remains = TempDir::new().unwrap();
+        std::fs::write(remains.path().join(RedbDisk::FILE), database).unwrap();
+        std::fs::write(remains.path().join(RedbDisk::WATERMARK_FILE), &watermark).unwrap();
+        let found = contents(remains.path()).unwrap();
+        let indexes: Vec<_> = found.log.iter().map(|(index, _)| *index).collect();
+        assert_eq!(indexes, Vec::from_iter(0..=applied.revision.0), "an acknowledged entry is lost");
+        assert!(found.vote.is_some(), "the vote is lost");
+    }
+    node.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_stops_the_node_cleanly_and_loses_nothing_acknowledged() {
     for room in [100_000, 400_000, 1_000_000] {
         let directory = TempDir::new().unwrap();
         let left = Arc::new(AtomicI64::new(i64::MAX));
-        let node = single(Arc::new(open_limited(directory.path(), &left))).await;
+        let node = single(Arc::new(open_faulty(directory.path(), &left, &Arc::default()))).await;
         initialise_single(&node).await;
         left.store(room, Ordering::SeqCst);
         let mut acknowledged = Vec::new();
@@ -341,7 +372,7 @@ async fn a_full_disk_stops_the_node_cleanly_and_loses_nothing_acknowledged() {
 
         let node = single(Arc::new(open(directory.path()).unwrap())).await;
         wait_for(&node, "leadership", |status| status.is_leader).await;
-        node.wait_applied(node.read_index().await.unwrap(), super::harness::DEADLINE).await.unwrap();
+        node.wait_applied(until_ok(async || node.read_index().await).await, DEADLINE).await.unwrap();
         for request in &acknowledged {
             assert!(super::harness::has_applied(&node, request), "{request} is lost");
         }
@@ -363,17 +394,13 @@ async fn a_node_restarts_from_its_disk_through_many_snapshots() {
             initialise_single(&node).await;
         }
         wait_for(&node, "leadership", |status| status.is_leader).await;
-        let index = loop {
-            if let Ok(index) = node.read_index().await {
-                break index;
-            }
-        };
-        node.wait_applied(index, super::harness::DEADLINE).await.unwrap();
+        let index = until_ok(async || node.read_index().await).await;
+        node.wait_applied(index, DEADLINE).await.unwrap();
         for request in 0..life * 50 {
             assert!(super::harness::has_applied(&node, &format!("r{request}")), "life {life}: r{request}");
         }
         for request in life * 50..(life + 1) * 50 {
-            while node.propose(&proposal(&format!("r{request}"))).await.is_err() {}
+            until_ok(async || node.propose(&proposal(&format!("r{request}"))).await).await;
         }
         wait_for(&node, "a purged log", |status| status.purged.is_some()).await;
         node.shutdown().await;
@@ -412,13 +439,13 @@ async fn a_survivor_is_recovered_on_its_directory_and_only_there() {
 
     let node = single(Arc::new(open(directory.path()).unwrap())).await;
     wait_for(&node, "leadership", |status| status.is_leader).await;
-    while node.propose(&proposal("alone")).await.is_err() {}
+    until_ok(async || node.propose(&proposal("alone")).await).await;
     assert_eq!(node.generation(), Generation(5));
     node.shutdown().await;
 }
 
 /// A leader whose disk fails must stop rather than keep sending heartbeats, even if no caller awaits the write.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_fails_gives_up() {
     let mut cluster = super::harness::Cluster::start(3).await;
     cluster.propose("before").await;
@@ -432,12 +459,12 @@ async fn a_leader_whose_disk_fails_gives_up() {
     cluster.propose("after").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_can_be_shut_down_before_it_takes_part() {
     let mut late = options(1);
     late.start_delay = std::time::Duration::from_mins(1);
     let node = Node::start(late, Arc::new(MemoryDisk::new(1)), Net::new().end(1)).await.unwrap();
-    tokio::time::timeout(super::harness::DEADLINE, node.shutdown()).await.unwrap();
+    tokio::time::timeout(DEADLINE, node.shutdown()).await.unwrap();
     assert_eq!(node.stopped().await, RaftStopReason::Shutdown);
     assert!(!node.propose(&proposal("x")).await.unwrap_err().retryable() || !node.status().borrow().started);
 }

@@ -1,8 +1,8 @@
 //! One test for each known trap of openraft 0.10.0-alpha.37. `OVERVIEW.md` lists the countermeasures.
 
 use super::harness::{
-    Cluster, DEADLINE, MemoryTransport, MessageKind, Net, Node, options, proposal, timing, wait_for,
-    wait_for_request,
+    Cluster, DEADLINE, MemoryTransport, MessageKind, Net, Node, options, proposal, timing, until_ok,
+    wait_for, wait_for_request,
 };
 use super::storage::{initialise_single, single};
 use crate::disk::{self, Disk, DiskWrite, MemoryDisk};
@@ -14,11 +14,12 @@ use crate::{
     wire,
 };
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 use twinsite_model::{Generation, NodeId};
 
 /// Trap 1: a restarted voter has forgotten which leader holds its lease, so it stays silent for one `election_max`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_1_a_restarted_node_waits_for_the_old_lease() {
     let net = Net::new();
     let mut late = options(1);
@@ -50,7 +51,7 @@ async fn trap_1_a_restarted_node_waits_for_the_old_lease() {
 }
 
 /// Trap 2: no entry commits without a quorum, even if it is on the leader's disk.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_2_nothing_commits_without_a_quorum() {
     let cluster = Cluster::start(5).await;
     let leader = cluster.leader().await;
@@ -65,7 +66,7 @@ async fn trap_2_nothing_commits_without_a_quorum() {
 }
 
 /// Trap 3: a transfer to an unreachable or lagging node is not attempted, and a failed transfer ends in bounded time.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_3_a_failed_transfer_causes_a_bounded_outage() {
     let cluster = Cluster::start(3).await;
     cluster.propose("ready").await;
@@ -73,6 +74,8 @@ async fn trap_3_a_failed_transfer_causes_a_bounded_outage() {
     let to = NodeId(leader.node().0 % 3 + 1);
 
     cluster.net.cut(to.0, &cluster.others(to.0), true);
+    // On the paused clock, the last response would otherwise count as a new one.
+    tokio::time::sleep(Duration::from_millis(1)).await;
     assert_eq!(leader.transfer_leadership(to).await, Err(TransferError::Unreachable(to)));
     assert!(leader.status().borrow().is_leader);
     cluster.net.cut(to.0, &cluster.others(to.0), false);
@@ -92,10 +95,10 @@ async fn trap_3_a_failed_transfer_causes_a_bounded_outage() {
 
 /// Trap 3 on a slow network: with a round trip of a third of a second, a transfer left the cluster leaderless
 /// for two seconds.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_3_no_transfer_to_a_slow_target() {
-    // More than a third of `election_min`, and less than the heartbeat interval.
-    const LATE: Duration = Duration::from_millis(100);
+    // More than a third of `election_min`, and less than half: a heartbeat may wait for the one before it.
+    const LATE: Duration = Duration::from_millis(80);
     const HEARTBEAT: Duration = Duration::from_millis(150);
     let timeout = timing().election_min / 3;
     assert!(timeout < LATE && LATE < HEARTBEAT);
@@ -105,13 +108,10 @@ async fn trap_3_no_transfer_to_a_slow_target() {
     let to = NodeId(leader.node().0 % 3 + 1);
     wait_for_request(&cluster.nodes[&to.0], "ready").await;
     cluster.net.delay_answers(LATE);
+    // On the paused clock, the last response would otherwise count as a new one.
+    tokio::time::sleep(Duration::from_millis(1)).await;
     cluster.net.sent();
-    let began = Instant::now();
-    let mut refused = leader.transfer_leadership(to).await;
-    // On a busy machine the delay may exceed `election_min`, and the target then counts as unreachable.
-    while refused == Err(TransferError::Unreachable(to)) && began.elapsed() < DEADLINE {
-        refused = leader.transfer_leadership(to).await;
-    }
+    let refused = leader.transfer_leadership(to).await;
     assert_eq!(refused, Err(TransferError::TooSlow { node: to, timeout }));
     assert!(
         cluster.net.sent().iter().all(|(_, _, kind)| *kind != MessageKind::Transfer),
@@ -120,10 +120,8 @@ async fn trap_3_no_transfer_to_a_slow_target() {
     assert!(leader.status().borrow().is_leader);
     cluster.net.delay_answers(Duration::ZERO);
     // Responses already in flight are still delayed.
-    let began = Instant::now();
-    while let Err(refused) = leader.transfer_leadership(to).await {
-        assert!(refused.retryable() && began.elapsed() < DEADLINE, "{refused}");
-    }
+    tokio::time::sleep(2 * LATE).await;
+    leader.transfer_leadership(to).await.unwrap();
 }
 
 fn leader_moved(node: &Node) -> bool {
@@ -131,7 +129,7 @@ fn leader_moved(node: &Node) -> bool {
 }
 
 /// Trap 4: a peer that accepts messages and never responds does not delay the others.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_4_a_hung_peer_does_not_block_the_others() {
     #[derive(Clone)]
     struct HangingTransport(MemoryTransport);
@@ -184,7 +182,7 @@ async fn trap_4_a_hung_peer_does_not_block_the_others() {
 }
 
 /// Trap 4, second part: every proposal gets a result, even during a shutdown.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_4_every_proposal_is_answered() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -204,7 +202,7 @@ async fn trap_4_every_proposal_is_answered() {
 }
 
 /// Trap 5: a voter that lost its disk has lost its votes and acknowledgements. Its peers detect the changed disk ID.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
     let mut cluster = Cluster::start(3).await;
     cluster.propose("before").await;
@@ -243,7 +241,7 @@ async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
 }
 
 /// Trap 6: a restarted leader must be elected again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_6_a_restarted_leader_does_not_resume() {
     let mut cluster = Cluster::start(3).await;
     cluster.propose("before").await;
@@ -263,7 +261,7 @@ async fn trap_6_a_restarted_leader_does_not_resume() {
 }
 
 /// Trap 6, second part: the state machine is in memory, so the committed position must be on disk.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_6_state_does_not_regress_after_a_restart() {
     let mut cluster = Cluster::start(3).await;
     for request in 0..10 {
@@ -278,7 +276,7 @@ async fn trap_6_state_does_not_regress_after_a_restart() {
 }
 
 /// Trap 7: there is one leader per term, so that a term identifies a leader.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_7_two_nodes_never_lead_in_one_term() {
     let cluster = Cluster::start(3).await;
     let mut leaders = std::collections::BTreeMap::new();
@@ -302,7 +300,7 @@ async fn trap_7_two_nodes_never_lead_in_one_term() {
 }
 
 /// Trap 8: a slow disk must not trigger elections, so heartbeats never wait for the disk.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trap_8_a_slow_disk_starts_no_election() {
     struct SlowDisk(MemoryDisk);
     impl Disk for SlowDisk {
@@ -332,11 +330,8 @@ async fn trap_8_a_slow_disk_starts_no_election() {
     wait_for(&nodes[2], "a leader", |status| status.leader.is_some()).await;
     let leader = nodes[2].status().borrow().leader.unwrap();
     let leader = nodes.iter().find(|node| node.node() == leader).unwrap().clone();
-    let mut done = 0;
-    while done < 10 {
-        if leader.propose(&proposal(&format!("slow-{done}"))).await.is_ok() {
-            done += 1;
-        }
+    for n in 0..10 {
+        until_ok(async || leader.propose(&proposal(&format!("slow-{n}"))).await).await;
     }
     let term = leader.status().borrow().term;
     for n in 0..10 {
@@ -347,7 +342,7 @@ async fn trap_8_a_slow_disk_starts_no_election() {
 
 /// Traps 9 and 10 need no workaround: the random timeout is added to the lease, and this crate does not rely
 /// on openraft's callbacks. The test shows that a status watcher never blocks Raft.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn traps_9_and_10_an_idle_watcher_delays_no_change_of_leader() {
     let cluster = Cluster::start(3).await;
     let _never_read: Vec<_> = cluster.nodes.values().map(|node| (node.status(), node.subscribe())).collect();
@@ -376,7 +371,7 @@ fn trap_11_lease_reads_are_not_used() {
 }
 
 /// An unanswered pre-vote is not a grant, and a returning node does not depose the leader.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_cut_off_node_does_not_raise_its_term() {
     let cluster = Cluster::start(3).await;
     cluster.propose("ready").await;
@@ -424,12 +419,12 @@ fn the_bias_changes_only_the_lower_end() {
 }
 
 /// A committed entry that cannot be read stops the node, now and after every restart; it is never skipped.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_undecodable_committed_entry_stops_the_node() {
     let disk = MemoryDisk::new(1);
     let node = single(Arc::new(disk.clone())).await;
     initialise_single(&node).await;
-    while node.propose(&proposal("fine")).await.is_err() {}
+    until_ok(async || node.propose(&proposal("fine")).await).await;
     let write = node.raft.client_write(RaftCommand(b"\xffnot a proposal".to_vec().into()));
     let _ = tokio::time::timeout(DEADLINE, write).await.unwrap();
     let reason = node.stopped().await;
@@ -456,7 +451,7 @@ async fn an_undecodable_committed_entry_stops_the_node() {
 
 /// Forced recovery: the survivor continues alone. The others are in an older generation, and messages are
 /// rejected in both directions.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_directions() {
     let mut cluster = Cluster::start(3).await;
     cluster.propose("before").await;
@@ -526,7 +521,7 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
 }
 
 /// Messages are rejected if they have another cluster, protocol or recipient, or come from a removed node.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn messages_that_are_not_for_this_node_are_refused() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -554,7 +549,7 @@ async fn messages_that_are_not_for_this_node_are_refused() {
     assert!(matches!(refused(|header| header.generation = 0), MessageRejection::OtherGeneration { .. }));
     assert!(matches!(refused(|header| header.disk = 7), MessageRejection::OtherDisk(_)));
 
-    while leader.remove(NodeId(gone)).await.is_err() {}
+    until_ok(async || leader.remove(NodeId(gone)).await).await;
     wait_for(&leader, "two members", |status| status.members.len() == 2).await;
     assert_eq!(kept.admit(Some(&good)), Err(MessageRejection::Retired(NodeId(gone))));
 }
