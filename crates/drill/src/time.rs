@@ -15,6 +15,11 @@ pub(crate) fn since(fault: Instant, at: Instant) -> i64 {
     }
 }
 
+/// Reads the clock that tokio's timers use. It differs from the system's only in a test that pauses it.
+pub(crate) fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}
+
 pub(crate) fn wall_now() -> WallTime {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     WallTime(whole_ms(since))

@@ -106,7 +106,7 @@ mod tests {
 
     async fn redis_at(url: &str) -> redis::aio::MultiplexedConnection {
         let client = redis::Client::open(url).unwrap();
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + twinsite_test_support::time_limit(Duration::from_secs(10));
         loop {
             match client.get_multiplexed_async_connection().await {
                 Ok(connection) => return connection,
@@ -117,7 +117,7 @@ mod tests {
     }
 
     async fn until_writes(follower: &StoreFollower, expected: &[&str]) {
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + twinsite_test_support::time_limit(Duration::from_secs(10));
         loop {
             let writes: Vec<_> = follower.writes().iter().map(Token::to_string).collect();
             if writes == expected {
@@ -129,12 +129,10 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs redis-server"]
     async fn writes_are_followed_through_a_flush() {
+        let Some(_) = twinsite_test_support::require("redis-server") else { return };
         let launcher = Launcher::new("unused");
-        if !launcher.has_redis() {
-            crate::left_out("writes are followed through a flush of Redis: redis-server is not installed");
-            return;
-        }
         let block = LoopbackBlock::claim().unwrap();
         let layout =
             Layout::paired(block.number(), Profile::Lan, &ClusterShape::default(), StoreChoice::OwnRedis);

@@ -7,7 +7,7 @@ use crate::engine::{
     TimelineEntry, TunnelReport, phases, spans,
 };
 use crate::scenario::{Limits, Scenario};
-use crate::time::{since, whole_ms};
+use crate::time::{now, since, whole_ms};
 use std::time::Instant;
 use twinsite_model::drill::SUMMARY_BYTES_MAX;
 use twinsite_model::spec::SessionStoreKind;
@@ -39,7 +39,7 @@ impl ReportInput<'_> {
         let (fault, fault_wall) = self.fault;
         let journal: Vec<_> =
             self.journal.iter().filter(|item| is_about(&item.event, self.ip)).cloned().collect();
-        let observed = Period { from: fault, to: Instant::now() };
+        let observed = Period { from: fault, to: now() };
         let gap = gap::http(&self.recording.answers, Kind::NewConnection, observed.from, observed.to);
         let mut spans = spans::of_clients(&self.recording, observed, |at| since(fault, at));
         // A live drill has no keep-alive or WebSocket clients.

@@ -7,7 +7,7 @@ use super::report::{self, ReportInput};
 use super::roles::LiveRoles;
 use crate::engine::{Check, ClusterApiError, DrillEvent, DrillReport, verdict};
 use crate::scenario::{Limits, Scenario};
-use crate::time::wall_now;
+use crate::time::{now, wall_now};
 use futures_util::future::BoxFuture;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -145,7 +145,7 @@ impl<'a> Run<'a> {
         let ip = drill_context.ip.name.clone();
         let abort_monitor =
             AbortMonitor::new(drill_context.drill, drill_context.me.clone(), ip, &timing, &before);
-        let now = Instant::now();
+        let now = now();
         Ok(Self {
             scenario,
             drill_context,
@@ -180,7 +180,7 @@ impl<'a> Run<'a> {
         if !self.wait(ANSWER_MAX, Self::answering).await? {
             return Err(Abort::because("the floating address does not answer requests from this node"));
         }
-        self.fault = (Instant::now(), wall_now());
+        self.fault = (now(), wall_now());
         self.probes.begin();
         self.phase = Phase::Steps;
         if let Err(why) = self.perform_steps().await? {
@@ -220,7 +220,7 @@ impl<'a> Run<'a> {
         self.phase = Phase::WayBack;
         let return_timeout = self.scenario.way_back.within.in_timing(&self.timing);
         let why = aborted.as_ref().map(|abort| abort.why.as_str());
-        let back = self.way_back(why, may_move, Instant::now() + return_timeout.max(limits::ASK_MAX)).await;
+        let back = self.way_back(why, may_move, now() + return_timeout.max(limits::ASK_MAX)).await;
         if let Err(problem) = back {
             self.broken.push(format!("the return failed: {problem}"));
         }
@@ -259,14 +259,14 @@ impl<'a> Run<'a> {
     /// Reports an action and records it for the report.
     pub(super) fn record_action(&mut self, what: String) {
         self.set_activity(&what);
-        self.actions.push((Instant::now(), what));
+        self.actions.push((now(), what));
     }
 
     fn report_progress(&mut self) {
-        if self.reported_at.is_some_and(|reported_at| reported_at.elapsed() < PROGRESS_INTERVAL) {
+        if self.reported_at.is_some_and(|reported_at| now().duration_since(reported_at) < PROGRESS_INTERVAL) {
             return;
         }
-        self.reported_at = Some(Instant::now());
+        self.reported_at = Some(now());
         (self.on_progress)(LiveDrillProgress {
             phase: self.phase,
             what: self.what.clone(),
@@ -286,7 +286,7 @@ impl<'a> Run<'a> {
         timeout: Duration,
         holds: impl Fn(&Self) -> bool,
     ) -> Result<bool, Abort> {
-        let until = Instant::now() + timeout;
+        let until = now() + timeout;
         // Force a new status request, so that the effect of the last action is visible.
         self.looked = None;
         loop {
@@ -294,7 +294,7 @@ impl<'a> Run<'a> {
             if holds(self) {
                 return Ok(true);
             }
-            let left = until.saturating_duration_since(Instant::now());
+            let left = until.saturating_duration_since(now());
             if left.is_zero() {
                 return Ok(false);
             }
@@ -305,10 +305,10 @@ impl<'a> Run<'a> {
     /// Checks all abort conditions.
     async fn check(&mut self) -> Result<(), Abort> {
         self.report_progress();
-        let due = self.looked.is_none_or(|looked| looked.elapsed() >= LOOK_EVERY);
+        let due = self.looked.is_none_or(|looked| now().duration_since(looked) >= LOOK_EVERY);
         let look = if due { Some(fetch_status(self.live).await) } else { None };
         self.take_changes()?;
-        let now = Instant::now();
+        let now = now();
         if let Some(look) = look {
             self.looked = Some(now);
             self.abort_monitor.on_status(now, &look)?;
@@ -361,7 +361,7 @@ impl<'a> Run<'a> {
     /// Returns the node that responded recently, if any.
     pub(super) fn answered_by(&self) -> Option<twinsite_testbed::measure::ResponderIdentity> {
         let (at, identity) = self.probes.seen().newest?;
-        (at.elapsed() < RECENT).then_some(identity)
+        (now().duration_since(at) < RECENT).then_some(identity)
     }
 
     pub(super) fn owner(&self) -> Option<String> {

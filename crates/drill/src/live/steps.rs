@@ -5,6 +5,7 @@ use super::limits::{ASK_MAX, LEAD_MAX};
 use super::run::Run;
 use crate::engine::ClusterApiError;
 use crate::scenario::{Action, Condition, NodeTarget, ScenarioStep, WaitStep};
+use crate::time::now;
 use futures_util::future::BoxFuture;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -35,7 +36,7 @@ impl Run<'_> {
         let Action::Repeat(repeat) = &step.action else { return self.perform_action(&step.action).await };
         let every = repeat.every.in_timing(&self.timing);
         for number in 1..=repeat.times {
-            let began = Instant::now();
+            let began = now();
             for step in &repeat.steps {
                 self.pass(step.after.in_timing(&self.timing)).await?;
                 if let Err(why) = self.perform_action(&step.action).await? {
@@ -43,7 +44,7 @@ impl Run<'_> {
                 }
             }
             if number < repeat.times {
-                self.pass(every.saturating_sub(began.elapsed())).await?;
+                self.pass(every.saturating_sub(now().duration_since(began))).await?;
             }
         }
         Ok(Ok(()))
@@ -82,17 +83,17 @@ impl Run<'_> {
     async fn switch(&mut self, site: &SiteName) -> Result<StepOutcome, Abort> {
         let live = self.live;
         self.set_activity(&format!("checking the rules for a move to {site}"));
-        let deadline = Instant::now() + ASK_MAX;
+        let deadline = now() + ASK_MAX;
         loop {
             match live.plan(site).await {
                 Ok(plan) => match plan.refusal {
                     None => break,
-                    Some(refusal) if Instant::now() >= deadline => {
+                    Some(refusal) if now() >= deadline => {
                         return Ok(Err(format!("switchover to {site}: {refusal}")));
                     }
                     Some(_) => {}
                 },
-                Err(error) if !error.retryable || Instant::now() >= deadline => {
+                Err(error) if !error.retryable || now() >= deadline => {
                     return Ok(Err(format!("switchover to {site}: {error}")));
                 }
                 Err(_) => {}
@@ -184,11 +185,11 @@ impl Run<'_> {
         &mut self,
         ask: impl Fn() -> BoxFuture<'b, Result<(), ClusterApiError>>,
     ) -> Result<StepOutcome, Abort> {
-        let deadline = Instant::now() + ASK_MAX;
+        let deadline = now() + ASK_MAX;
         loop {
             match ask().await {
                 Ok(()) => return Ok(Ok(())),
-                Err(error) if error.forbidden || !error.retryable || Instant::now() >= deadline => {
+                Err(error) if error.forbidden || !error.retryable || now() >= deadline => {
                     return Ok(Err(error.to_string()));
                 }
                 Err(_) => self.pass(ASK_AGAIN).await?,
@@ -224,7 +225,7 @@ impl Run<'_> {
                     self.paused = false;
                     return Ok(());
                 }
-                Err(error) if Instant::now() >= deadline => {
+                Err(error) if now() >= deadline => {
                     return Err(format!("cannot end the pause ({error}); it expires automatically"));
                 }
                 Err(_) => sleep(ASK_AGAIN).await,
@@ -268,7 +269,7 @@ impl Run<'_> {
                     Err(error) => last = error.to_string(),
                 },
             }
-            if Instant::now() >= deadline || attempts > RETURNS_MAX {
+            if now() >= deadline || attempts > RETURNS_MAX {
                 return Err(format!(
                     "the address is not back at {home} ({last}); `twinsite switchover --to {home}` moves it"
                 ));

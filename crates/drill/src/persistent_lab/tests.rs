@@ -149,8 +149,10 @@ async fn malformed_requests_are_rejected_without_side_effects() {
         // Clients that connect and stay silent do not block the others.
         let silent: Vec<_> = (0..8).map(|_| UnixStream::connect(&path).unwrap()).collect();
         let done = LabResponse::Done("done".to_owned());
-        assert_eq!(ask(&path, LabRequest::HealAll, Duration::from_secs(2)).unwrap(), done);
-        assert_eq!(ask(&path, LabRequest::Down, Duration::from_secs(2)).unwrap(), done);
+        // One after the other, the silent clients would take 40 s.
+        let timeout = twinsite_test_support::time_limit(Duration::from_secs(2));
+        assert_eq!(ask(&path, LabRequest::HealAll, timeout).unwrap(), done);
+        assert_eq!(ask(&path, LabRequest::Down, timeout).unwrap(), done);
         drop(silent);
         path
     });

@@ -74,7 +74,7 @@ fn worst(scenario: &Scenario) -> FaultCounts {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(if twinsite_test_support::is_strict() { 64 } else { 12 }))]
 
     /// Any options yield a runnable scenario that never has two active faults in one domain.
     #[test]

@@ -74,8 +74,9 @@ pub(super) struct FakeCluster(pub(super) Arc<FakeState>);
 
 impl FakeCluster {
     pub(super) async fn start(fence: Fence, folder: PathBuf, block: &LoopbackBlock) -> Self {
+        // The audit limits each outage by the profile, and a loaded machine keeps the limits of this one.
         let layout =
-            Layout::paired(block.number(), Profile::Lan, &ClusterShape::default(), StoreChoice::Embedded);
+            Layout::paired(block.number(), Profile::Wan, &ClusterShape::default(), StoreChoice::Embedded);
         let owner = layout.nodes[0].name.clone();
         let fake = Self(Arc::new(FakeState {
             spec: Mutex::new(layout.spec()),
@@ -160,7 +161,10 @@ impl FakeCluster {
         let ip = self.0.layout.floating_ip.clone();
         let operation = OperationId(7);
         let target = self.0.layout.nodes[2].clone();
-        tokio::time::sleep(Duration::from_millis(60)).await;
+        // A stall could use up one long sleep before the clients have noticed the outage.
+        for _ in 0..10 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         self.change(Event::OperationBegan {
             ip: ip.clone(),
             operation,

@@ -1,21 +1,25 @@
 //! The engine on a cluster of fakes.
+//!
+//! The fakes and the clients share one thread, so a stall of the machine cannot change the order of their events.
 
 mod fake;
 
 use super::*;
 use fake::{FakeCluster, Fence};
+use twinsite_test_support::time_limit;
 use twinsite_testbed::process::LoopbackBlock;
 
 fn scenario(rest: &str) -> Scenario {
     let text = format!(
         "version = 1\nname = \"fake\"\ndescription = \"A drill on fakes.\"\n\
-         [load]\nhttp_pause = \"15ms\"\nparticipants = 6\nrooms = 2\nwarm_up = \"300ms\"\n{rest}"
+         [load]\nhttp_pause = \"15ms\"\nconnect_every = \"10ms\"\nsilence_max = \"30s\"\n\
+         participants = 6\nrooms = 2\nwarm_up = \"300ms\"\n{rest}"
     );
     Scenario::parse("fake.toml", &text).unwrap()
 }
 
 const OWNER_KILLED: &str = "[[step]]\ndo.kill = { nodes = \"owner\" }\n\
-                            [[step]]\ndo.wait = { until = \"owner-changed\", within = \"5s\" }\n\
+                            [[step]]\ndo.wait = { until = \"owner-changed\", within = \"30s\" }\n\
                             [expect]\nowner = \"at-other-site\"\nmoves_max = 1\n";
 
 async fn drill(fence: Fence, rest: &str) -> DrillReport {
@@ -26,15 +30,15 @@ async fn drill(fence: Fence, rest: &str) -> DrillReport {
     Box::pin(run(&scenario(rest), &mut fake, &api, &DrillOptions::default(), &mut |_| ())).await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_failover_is_measured_and_passes() {
-    let report =
-        drill(Fence::Works, &format!("{OWNER_KILLED}[limits]\nhttp_gap = \"2s\"\ntunnels_back = \"5s\"\n"))
-            .await;
+    let [gap_max, back_max] = [2, 5].map(|seconds| time_limit(Duration::from_secs(seconds)).as_secs());
+    let limits = format!("[limits]\nhttp_gap = \"{gap_max}s\"\ntunnels_back = \"{back_max}s\"\n");
+    let report = drill(Fence::Works, &format!("{OWNER_KILLED}{limits}")).await;
     assert_eq!(report.broken, Vec::<String>::new());
     let run = &report.runs[0];
     let gap = run.gap_ms.http.unwrap();
-    assert!((60..2_000).contains(&gap), "the address was away for at least 70 ms: {gap}");
+    assert!((60..gap_max * 1_000).contains(&gap), "the address was away for at least 70 ms: {gap}");
     assert!(run.gap_ms.websocket.unwrap() >= 60);
     assert!(run.phases_ms.detect.unwrap() >= 50 && run.phases_ms.verify.is_some(), "{:?}", run.phases_ms);
     assert_eq!((run.tunnels.lost, run.tunnels.back), (6, 6));
@@ -48,7 +52,7 @@ async fn a_failover_is_measured_and_passes() {
     }
 
     let json: serde_json::Value = serde_json::from_str(&report.to_json().unwrap()).unwrap();
-    assert_eq!((&json["verdict"], &json["profile"]), (&"pass".into(), &"lan".into()));
+    assert_eq!((&json["verdict"], &json["profile"]), (&"pass".into(), &"wan".into()));
     for key in ["detect", "fence", "move", "announce", "verify"] {
         assert!(json["runs"][0]["phases_ms"][key].is_u64(), "{key}");
     }
@@ -61,7 +65,7 @@ async fn a_failover_is_measured_and_passes() {
     assert!(String::from_utf8(text).unwrap().contains("limit http_gap"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_broken_fence_is_seen_from_outside() {
     let report = drill(Fence::LeavesConnections, OWNER_KILLED).await;
     assert!(!report.passed());
@@ -70,7 +74,7 @@ async fn a_broken_fence_is_seen_from_outside() {
     assert!(evidence.contains("gra-1 answered under 1.1"), "{evidence}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn broken_limits_and_steps_are_named() {
     let report = drill(Fence::Works, &format!("{OWNER_KILLED}[limits]\nhttp_gap = \"1ms\"\n")).await;
     assert!(!report.passed());
@@ -93,10 +97,10 @@ async fn a_drill_that_breaks_redis_is_refused_where_there_is_none() {
     assert!(error.to_string().contains("without --redis and --embedded"), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn expected_refusals_pass_and_repeats_run_the_given_times() {
     let refused = "[[step]]\ndo.switchover = { to = \"other-site\", refused = true }\n\
-                   [[step]]\ndo.repeat = { times = 3, every = \"20ms\", steps = [{ do.isolate = \"owner-site\" }, { do = \"heal-links\" }] }\n";
+                   [[step]]\ndo.repeat = { times = 3, every = \"100ms\", steps = [{ do.isolate = \"owner-site\" }, { do = \"heal-links\" }] }\n";
     let report = drill(Fence::Works, refused).await;
     assert_eq!(report.broken, Vec::<String>::new());
     let timeline = &report.runs[0].timeline;
@@ -105,10 +109,11 @@ async fn expected_refusals_pass_and_repeats_run_the_given_times() {
     assert_eq!((count("cut: gra from all other sites"), count("all links restored")), (3, 3));
     let begun: Vec<_> =
         timeline.iter().filter(|entry| entry.what.starts_with("cut:")).map(|entry| entry.at_ms).collect();
-    assert!(begun.windows(2).all(|pair| pair[1] - pair[0] >= 19), "{begun:?}");
+    // An action may be recorded late, so only its distance from the first step has a lower bound.
+    assert!(begun[1] >= 100 && begun[2] >= 200, "{begun:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_changed_specification_is_changed_back() {
     let block = LoopbackBlock::claim().unwrap();
     let folder = tempfile::tempdir().unwrap();

@@ -4,9 +4,10 @@ use super::super::cluster::{
     ClientObservations, LiveCluster, LiveStatus, PlannedMove, Probes, RuleEvaluation,
 };
 use crate::engine::{ClusterApi, ClusterApiError, ClusterStatus, DrillEvent};
+use crate::time::now;
 use futures_util::future::BoxFuture;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
 use twinsite_model::spec::from_toml;
 use twinsite_model::{
@@ -293,7 +294,7 @@ impl Probes for FakeLiveCluster {
 
     fn seen(&self) -> ClientObservations {
         let mut world = self.world();
-        let now = Instant::now();
+        let now = now();
         let identity = world.status.cluster.owner.clone();
         let identity = identity.map(|(node, token)| ResponderIdentity { node, token: Some(token) });
         if let Some(identity) = identity.filter(|_| !world.status.cluster.moving) {

@@ -35,7 +35,7 @@ fn switchovers(fake: &FakeLiveCluster) -> Vec<String> {
     fake.requests().into_iter().filter(|request| request.starts_with("switchover")).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_scenario_that_moves_there_and_back_passes() {
     let fake = FakeLiveCluster::new();
     let there_and_back = format!(
@@ -54,7 +54,7 @@ async fn a_scenario_that_moves_there_and_back_passes() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn moves_of_another_address_do_not_count() {
     let fake = FakeLiveCluster::new();
     fake.after("switchover sbg", |fake| {
@@ -66,7 +66,7 @@ async fn moves_of_another_address_do_not_count() {
     assert_eq!(done.outcome, DrillOutcome::Passed, "{:?}", done.report.broken);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_address_that_was_moved_away_is_moved_back() {
     let fake = FakeLiveCluster::new();
     let mut phases = Vec::new();
@@ -82,7 +82,7 @@ async fn an_address_that_was_moved_away_is_moved_back() {
     assert_eq!(phases, [Phase::Before, Phase::Steps, Phase::Settling, Phase::WayBack]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_limit_that_breaks_ends_the_drill_and_the_address_goes_back() {
     let fake = FakeLiveCluster::new();
     fake.after("switchover sbg", |fake| fake.world().seen.gap = Duration::from_secs(2));
@@ -100,7 +100,7 @@ async fn a_limit_that_breaks_ends_the_drill_and_the_address_goes_back() {
     assert_eq!(fake.owner(), "gra-1");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_abort_cancels_a_move_in_progress() {
     let fake = FakeLiveCluster::new();
     fake.world().move_takes = Duration::from_secs(20);
@@ -113,7 +113,7 @@ async fn an_abort_cancels_a_move_in_progress() {
     assert_eq!(fake.owner(), "gra-1");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_operator_aborts_a_drill() {
     let fake = FakeLiveCluster::new();
     fake.after("switchover sbg", |fake| {
@@ -126,7 +126,7 @@ async fn an_operator_aborts_a_drill() {
 }
 
 /// The cluster repairs a real failure during a drill. The drill only lifts its own pause.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_real_failover_ends_the_drill_which_leaves_the_address_alone() {
     let fake = FakeLiveCluster::new();
     let steps = "[[step]]\ndo.pause = \"1m\"\n[[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
@@ -139,7 +139,7 @@ async fn a_real_failover_ends_the_drill_which_leaves_the_address_alone() {
     assert_eq!(fake.world().status.paused_by, None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_foreign_move_or_pause_aborts_the_drill() {
     let fake = FakeLiveCluster::new();
     let waiting = "[[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
@@ -155,7 +155,7 @@ async fn a_foreign_move_or_pause_aborts_the_drill() {
     assert!(!fake.requests().contains(&"resume".to_owned()), "the pause is not the drill's");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unhealthy_cluster_aborts_the_drill_after_a_delay() {
     let waiting = "[[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
     for (unwell, expected) in [(0, "no quorum"), (1, "sbg-2 is not heard"), (2, "sbg-meet-1 is unhealthy")] {
@@ -171,7 +171,7 @@ async fn an_unhealthy_cluster_aborts_the_drill_after_a_delay() {
             }
         });
         // A brief problem does not abort the drill.
-        let began = std::time::Instant::now();
+        let began = tokio::time::Instant::now();
         let done = drill(&fake, &scenario(waiting)).await;
         assert!(done.report.broken[0].contains(expected), "{expected}: {:?}", done.report.broken);
         assert_eq!(done.outcome, DrillOutcome::Aborted);
@@ -179,7 +179,7 @@ async fn an_unhealthy_cluster_aborts_the_drill_after_a_delay() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_externally_ended_drill_moves_back_unless_another_runs() {
     let fake = FakeLiveCluster::new();
     fake.world().move_takes = Duration::from_millis(20);
@@ -197,7 +197,7 @@ async fn an_externally_ended_drill_moves_back_unless_another_runs() {
     assert_eq!(switchovers(&fake), ["switchover sbg"], "what becomes of it is the other drill's business");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_forbidden_move_is_not_started() {
     let fake = FakeLiveCluster::new();
     fake.world().refuses = Some("forbidden by target-healthy".to_owned());
@@ -212,7 +212,7 @@ async fn a_forbidden_move_is_not_started() {
     assert_eq!(switchovers(&fake), Vec::<String>::new());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leadership_goes_to_the_requested_target() {
     let fake = FakeLiveCluster::new();
     let steps = "[[step]]\ndo.lead = { to = \"other-site\" }\n[[step]]\ndo.lead = { to = \"other-site\" }\n\
@@ -223,7 +223,7 @@ async fn leadership_goes_to_the_requested_target() {
     assert_eq!(led, ["lead sbg-1", "lead sbg-2", "lead wit-1"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_preview_lists_the_steps_without_side_effects() {
     let fake = FakeLiveCluster::new();
     let spec = spec();
@@ -287,7 +287,7 @@ fn inadmissible_steps_are_reported_with_their_position() {
     assert!(finding.contains("step 1.do.repeat.steps 1.do.failover"), "{finding}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_summary_fits_and_parses_as_a_report() {
     let fake = FakeLiveCluster::new();
     let LiveDrillResult { mut report, .. } = drill(&fake, &scenario(THERE)).await;
