@@ -1,5 +1,7 @@
 //! Formats API values with the product's terms.
 
+#[cfg(test)]
+use crate::commands::screens::now;
 use humantime::format_duration;
 use std::time::{Duration, SystemTime};
 use twinsite_api::v1;
@@ -68,6 +70,11 @@ pub(crate) fn ago(unix_ms: u64) -> String {
         return String::new();
     }
     let at = SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms);
-    let ago = SystemTime::now().duration_since(at).unwrap_or_default();
+    let ago = now().duration_since(at).unwrap_or_default();
     format_duration(Duration::from_secs(ago.as_secs())).to_string()
+}
+
+#[cfg(not(test))]
+fn now() -> SystemTime {
+    SystemTime::now()
 }

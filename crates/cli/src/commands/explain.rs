@@ -36,7 +36,7 @@ pub(super) async fn run(arguments: &ExplainArguments) -> Result<Exit, CliError> 
     Ok(exit)
 }
 
-fn text(explained: &v1::Explanation) -> String {
+pub(super) fn text(explained: &v1::Explanation) -> String {
     let mut text = format!("{}\n", explained.floating_ip);
     let mut say = |head: &str, line: String| {
         let _ = writeln!(text, "  {head:<12}{line}"); // writing to a string cannot fail
@@ -106,13 +106,14 @@ fn text(explained: &v1::Explanation) -> String {
         }
     }
     if let Some(tolerated) = explained.tolerated_failures {
-        say("tolerates", format!("{tolerated} more voter failures while keeping a quorum"));
+        let failures = if tolerated == 1 { "failure" } else { "failures" };
+        say("tolerates", format!("{tolerated} more voter {failures} while keeping a quorum"));
     }
     text
 }
 
 /// Formats the media address that each instance announces, its age, and the expected address if that differs.
-fn announced_text(upstreams: &[v1::UpstreamState]) -> String {
+pub(super) fn announced_text(upstreams: &[v1::UpstreamState]) -> String {
     let mut text = "announced for media\n".to_owned();
     for upstream in upstreams {
         let v1::UpstreamState { name, site, announced_ip, announced_since_ms, expected_ip, .. } = upstream;

@@ -49,6 +49,8 @@ mod restore_guard;
 mod reverted;
 mod rto;
 mod schema;
+#[cfg(test)]
+pub(crate) mod screens;
 mod server_certificates;
 mod sessions;
 mod sessions_arguments;

@@ -137,7 +137,7 @@ fn show_plan(plan: &v1::Plan, json: bool) -> Result<Exit, CliError> {
     Ok(if refused { Exit::Refused } else { Exit::Done })
 }
 
-fn plan_text(plan: &v1::Plan) -> String {
+pub(super) fn plan_text(plan: &v1::Plan) -> String {
     let or_nobody = |name: &str| if name.is_empty() { "nobody".to_owned() } else { name.to_owned() };
     let mut lines = vec![format!(
         "{} of {}: {} -> {} (a plan: nothing is done)",

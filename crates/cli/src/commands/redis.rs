@@ -37,21 +37,24 @@ async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
             "this cluster manages no Redis: there is no [[redis.server]]; add it to cluster.toml, and run `twinsite apply`".to_owned(),
         ));
     };
-    let warnings = warnings(&servers);
     if arguments.client.json {
         let mut shown = redis_json(redis);
         shown["servers"] = servers.iter().map(server_json).collect();
         shown["problems"] = json!(problems);
-        shown["warnings"] = json!(warnings);
+        shown["warnings"] = json!(warnings(&servers));
         output::json(&shown)?;
         return Ok(exit);
     }
-    output::line(&summary(redis, &problems))?;
-    for warning in &warnings {
-        output::line(&format!("  WARNING    {warning}"))?;
-    }
+    output::line(&text(redis, &servers, &problems))?;
+    Ok(exit)
+}
+
+/// Formats the primary, the servers and the past changes.
+pub(super) fn text(redis: &v1::Redis, servers: &[v1::RedisServer], problems: &[String]) -> String {
+    let mut lines = vec![summary(redis, problems)];
+    lines.extend(warnings(servers).iter().map(|warning| format!("  WARNING    {warning}")));
     if !servers.is_empty() {
-        output::line(&servers_text(&servers))?;
+        lines.push(servers_text(servers));
     }
     if !redis.moves.is_empty() {
         let mut table = output::table(&["WHEN", "FROM", "TO", "TOOK", "MAY LACK", "WHY"]);
@@ -67,9 +70,9 @@ async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
                 change.why.clone(),
             ]);
         }
-        output::line(&table.to_string())?;
+        lines.push(table.to_string());
     }
-    Ok(exit)
+    lines.join("\n")
 }
 
 /// Returns one line for each fault of a server that responds, and one if the versions differ.

@@ -456,8 +456,26 @@ fn provider_json(sight: &v1::ProviderSight) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::status::provider_text;
+    use super::*;
+    use crate::commands::screens::{SampleCluster, assert_screen};
     use twinsite_api::v1::ProviderSight;
+
+    fn screen(SampleCluster { state, health, explanation }: SampleCluster) -> String {
+        let answer =
+            v1::GetStateResponse { revision: state.revision, has_quorum: true, ..Default::default() };
+        let explanations = vec![explanation];
+        StatusSnapshot { answer, state, health, explanations, survey: None, certificates: Vec::new() }.text()
+    }
+
+    #[test]
+    fn a_healthy_cluster_shows_its_owner_and_the_forecast() {
+        assert_screen("status-healthy", &screen(SampleCluster::healthy()));
+    }
+
+    #[test]
+    fn a_degraded_cluster_shows_each_problem() {
+        assert_screen("status-degraded", &screen(SampleCluster::degraded()));
+    }
 
     #[test]
     fn provider_lines_show_routing_and_errors() {

@@ -140,3 +140,47 @@ fn a_reason_cannot_control_the_terminal() {
     assert!(lines.iter().any(|line| line.contains("wiped")));
     assert!(lines.iter().all(|line| !line.contains("\u{1b}[2J") && !line.contains('\n')), "{lines:?}");
 }
+
+/// `INSTA_UPDATE=always` rewrites the file in `snapshots/`.
+#[test]
+fn top_shows_the_address_the_problems_and_the_sites() {
+    let mut leader = view(2, 2, 812);
+    let state = leader.response.state.as_mut().unwrap();
+    state.cluster = "meet".into();
+    state.floating_ips[0].address = "203.0.113.10".into();
+    state.floating_ips[0].owner.as_mut().unwrap().token = Some(v1::Token { generation: 1, epoch: 4 });
+    for (node, kind) in state.nodes.iter_mut().zip(["proxy", "proxy", "witness"]) {
+        node.kind = kind.into();
+    }
+    for (name, site, verdict) in [
+        ("gra-meet-1", "gra", v1::Verdict::Healthy),
+        ("gra-meet-2", "gra", v1::Verdict::Unhealthy),
+        ("sbg-meet-1", "sbg", v1::Verdict::Healthy),
+    ] {
+        let (name, site, verdict) = (name.into(), site.into(), verdict.into());
+        state.upstreams.push(v1::UpstreamState { name, site, verdict, ..v1::UpstreamState::default() });
+    }
+    let health = leader.response.health.as_mut().unwrap();
+    let severity = v1::Severity::Warning.into();
+    health.tolerated_failures = Some(1);
+    health.headline = Some(v1::Headline { severity, text: "Served, with 2 problems".into() });
+    health.alarms.push(v1::Alarm {
+        name: "certificate".into(),
+        title: "A certificate expires in 6 days".into(),
+        consequence: "Clients will reject it.".into(),
+        remedy: "Renew it.".into(),
+        severity,
+    });
+    health.links.push(v1::Link { node: 1, node_name: "gra-1".into(), round_trip_us: 9_800 });
+    let forecast = leader.explanations[0].failover.as_mut().unwrap();
+    (forecast.target, forecast.after_crash_ms, forecast.after_silence_ms) = (2, 60, 540);
+    let upstreams = vec![v1::UpstreamConnections { upstream: "gra-meet-1".into(), connections: 12 }];
+    leader.connections.push(v1::NodeConnections { node: 1, node_name: "gra-1".into(), rooms: 3, upstreams });
+
+    let lines = terminal::lines(&overview([Ok(view(1, 2, 812)), Ok(leader)]), 120);
+    let plain = |line: &String| anstream::adapter::strip_str(line).to_string().trim_end().to_owned();
+    let screen = lines.iter().map(plain).collect::<Vec<_>>().join("\n");
+    insta::with_settings!({ prepend_module_to_snapshot => false, omit_expression => true }, {
+        insta::assert_snapshot!("top", screen);
+    });
+}

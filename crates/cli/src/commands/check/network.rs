@@ -279,11 +279,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_refused_port_differs_from_an_unreachable_host() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        assert_eq!(connect(&address).await, PortState::Open);
-        drop(listener);
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap().to_string();
         assert_eq!(connect(&address).await, PortState::Refused);
-        assert!(matches!(connect("nobody.invalid:1").await, PortState::Closed(_)));
+        let _listener = socket.listen(1).unwrap();
+        assert_eq!(connect(&address).await, PortState::Open);
+        // The resolver rejects an empty label without asking a name server.
+        assert!(matches!(connect("nobody..invalid:1").await, PortState::Closed(_)));
     }
 }

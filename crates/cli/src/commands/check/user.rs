@@ -156,11 +156,11 @@ mod tests {
         assert_eq!(User::find("twin", users, groups), None);
     }
 
-    /// Needs root, because only root can switch to another user.
     #[test]
+    #[ignore = "needs root"]
     fn root_detects_files_the_service_cannot_read() {
         if !rustix::process::geteuid().is_root() {
-            return;
+            return twinsite_test_support::skip("only root can switch to another user");
         }
         let service = EffectiveUser::Service(User {
             name: "nobody".to_owned(),
