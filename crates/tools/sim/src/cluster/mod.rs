@@ -41,6 +41,8 @@ mod provider;
 mod redis;
 mod redis_data;
 mod redis_store;
+#[cfg(test)]
+mod regressions;
 mod room_log;
 mod rooms;
 mod rooms_check;
@@ -89,7 +91,7 @@ pub enum SeededBug {
     YoungStoreAsksNobody,
     /// An endpoint of the managed Redis checks its permit when it sends a command, not when the response arrives.
     AnswerAfterPermit,
-    /// Disables one safety rule in the product's code. Requires a build with `--cfg seeded_faults`.
+    /// Disables one safety rule in the product's code. Requires the feature `seeded-faults`.
     Rule(DisabledRule),
 }
 

@@ -48,6 +48,10 @@ struct Links {
     random: fastrand::Rng,
     /// Notified when the network is healed: connections with lost messages break then.
     healed: Arc<Notify>,
+    /// Additional delay of the reports of a node.
+    report_delays: BTreeMap<NodeId, Duration>,
+    /// Number of snapshots that were sent into a cut link.
+    lost_snapshots: u64,
 }
 
 impl Links {
@@ -72,8 +76,15 @@ pub(super) struct Net(Arc<Mutex<Links>>);
 impl Net {
     pub(super) fn new(network_conditions: NetworkConditions) -> Self {
         let (random, healed) = (Executor::random(), Arc::default());
-        let links =
-            Links { network_conditions, cut: BTreeSet::new(), nodes: BTreeMap::new(), random, healed };
+        let links = Links {
+            network_conditions,
+            cut: BTreeSet::new(),
+            nodes: BTreeMap::new(),
+            random,
+            healed,
+            report_delays: BTreeMap::new(),
+            lost_snapshots: 0,
+        };
         Self(Arc::new(Mutex::new(links)))
     }
 
@@ -86,6 +97,18 @@ impl Net {
     pub(super) fn watch_memory(&self) -> impl Fn() -> bool + use<> {
         let links = Arc::downgrade(&self.0);
         move || links.strong_count() > 0
+    }
+
+    /// Delays the reports of a node until the network is healed.
+    #[cfg(test)]
+    pub(super) fn delay_reports(&self, from: NodeId, extra: Duration) {
+        self.links().report_delays.insert(from, extra);
+    }
+
+    /// Returns the number of snapshots that were sent into a cut link.
+    #[cfg(test)]
+    pub(super) fn lost_snapshots(&self) -> u64 {
+        self.links().lost_snapshots
     }
 
     /// Connects a node's process to the network.
@@ -144,6 +167,7 @@ impl Net {
         links.cut.clear();
         links.network_conditions.delay_max =
             links.network_conditions.delay_max.min(links.network_conditions.delay_min + HEALTHY_SPREAD);
+        links.report_delays.clear();
         links.network_conditions.lost = 0;
         links.network_conditions.doubled = 0;
         links.healed.notify_waiters();
@@ -323,6 +347,10 @@ impl PeerRpc for NetHandle {
         timeout: Duration,
     ) -> Result<ReportAck, TransportError> {
         let from = self.node;
+        let delay = self.net.links().report_delays.get(&from).copied();
+        if let Some(delay) = delay {
+            SimRuntime::sleep(delay).await;
+        }
         self.ask(to, timeout, move |request_handler| {
             let report = report.clone();
             async move {
@@ -401,6 +429,9 @@ impl Transport for NetHandle {
         snapshot: SnapshotTransfer,
         _: Duration,
     ) -> Result<pb::InstallSnapshotResponse, TransportError> {
+        if self.net.is_cut(self.node, to.node) {
+            self.net.links().lost_snapshots += 1;
+        }
         let ask = move |door: Arc<MessageHandlers>| {
             let snapshot = snapshot.clone();
             async move { Ok(door.inbound.install_snapshot(snapshot).await?) }

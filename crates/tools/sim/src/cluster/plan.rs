@@ -486,6 +486,56 @@ pub(super) fn base() -> ClusterSpec {
 }
 
 #[cfg(test)]
+impl Plan {
+    /// Returns a plan that no seed changes: these nodes, one address, few requests and no fault.
+    pub(super) fn fixed(nodes: &[u64]) -> Self {
+        let (mut spec, ms) = (base(), Duration::from_millis);
+        spec.nodes.retain(|node| nodes.contains(&node.id.0));
+        spec.floating_ips.truncate(1);
+        Self {
+            spec: Arc::new(spec),
+            misfortunes: Vec::new(),
+            lasting: None,
+            every: ms(1_000),
+            network_conditions: NetworkConditions { delay_min: MS, delay_max: 2 * MS, lost: 0, doubled: 0 },
+            disk: DiskBehaviour {
+                sync_min: ms(1),
+                sync_max: ms(2),
+                is_full: false,
+                lies: false,
+                loses_votes: false,
+                guesses: false,
+            },
+            pace: KernelLatency { rule_max: ms(1), goodbye_max: ms(10) },
+            host_probes: HostProbes::None,
+            drift_ppm: 0,
+            extreme_clocks: false,
+            snapshot_after: 200,
+            ask_every: ms(100),
+            operator_requests: 0,
+            drills: 0,
+            behaviour: ProviderBehaviour::CALM,
+            format: Format::NEWEST,
+            noticed_within: ms(20),
+            rooms: RoomsPlan {
+                redis: false,
+                settle: ms(1_000),
+                keep_interval: ms(2_000),
+                visit_every: ms(500),
+            },
+            managed: None,
+        }
+    }
+
+    /// Adds a managed Redis whose replica is several writes behind.
+    pub(super) fn with_managed_redis(mut self) -> Self {
+        specify(Arc::make_mut(&mut self.spec));
+        let ms = Duration::from_millis;
+        Self { managed: Some(ManagedPlan { lag_max: ms(800), write_every: ms(60) }), ..self }
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use twinsite_model::Command;

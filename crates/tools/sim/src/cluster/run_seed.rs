@@ -178,6 +178,11 @@ impl SimulationRun {
             Some(injected_fault) => self.inject_single_fault(injected_fault),
             None => self.inject_faults(),
         }
+        self.converge()
+    }
+
+    /// Heals all faults, checks that the cluster converges, and ends the run.
+    pub(super) fn converge(mut self) -> SeedReport {
         self.heal();
         let well_by = Executor::now() + self.plan.convergence_timeout();
         let mut wrong = Some("healed just now".to_owned());
@@ -271,7 +276,7 @@ impl SimulationRun {
     }
 
     /// Advances time and runs the checks after every step.
-    fn advance(&mut self, pause: TrueTime) {
+    pub(super) fn advance(&mut self, pause: TrueTime) {
         let until = Executor::now() + pause;
         while Executor::now() < until {
             let next = self.later.keys().next().map_or(until, |(at, _)| until.min(*at));

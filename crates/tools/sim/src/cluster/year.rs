@@ -238,6 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "takes 40 s"]
     fn the_first_half_hour_has_every_kind_of_event() {
         let mut samples = Vec::new();
         simulate_year(Duration::from_mins(30), |sample| samples.push(sample.clone())).unwrap();

@@ -1,0 +1,103 @@
+//! Situations that random seeds once found. Each test injects its own faults, and asserts that its situation occurred.
+
+use super::plan::Plan;
+use super::run::Run;
+use super::run_seed::SimulationRun;
+use crate::clock::{MS, TrueTime};
+use crate::runtime::{Executor, spawn};
+use twinsite_consensus::RaftStatus;
+
+/// Starts the nodes, injects the faults, and requires that the cluster converges without breaking a rule.
+fn check(plan: Plan, inject_faults: impl FnOnce(&mut SimulationRun)) {
+    let run = Run::of(1);
+    run.inside(|| {
+        let mut cluster = SimulationRun::begin_with(&run, |drawn| *drawn = plan);
+        for node in 0..cluster.nodes.len() {
+            cluster.start(node);
+        }
+        inject_faults(&mut cluster);
+        assert_eq!(cluster.converge().violation, None);
+    });
+}
+
+impl SimulationRun {
+    /// Sends requests until a condition holds.
+    #[track_caller]
+    fn wait_for(&mut self, what: &str, timeout: TrueTime, holds: impl Fn(&Self) -> bool) {
+        let deadline = Executor::now() + timeout;
+        while !holds(self) {
+            assert_eq!(self.oracle.violation(), None);
+            assert!(Executor::now() < deadline, "timed out waiting for {what};{}", self.describe());
+            self.run_with_requests(Executor::now() + MS);
+        }
+    }
+
+    fn raft_status(&self, node: usize) -> Option<RaftStatus> {
+        self.nodes[node].peek(|raft| raft.status().borrow().clone())
+    }
+}
+
+/// A lost snapshot must not block replication until its call times out, which takes ten seconds.
+#[test]
+fn a_lost_call_ends_with_its_partition() {
+    check(Plan { snapshot_after: 10, ..Plan::fixed(&[1, 3, 5]) }, |cluster| {
+        cluster.wait_for("an owner", 10_000 * MS, |cluster| cluster.answering().is_some());
+        let follower = (0..3).rfind(|node| !cluster.raft_status(*node).unwrap().is_leader).unwrap();
+        let isolated = cluster.nodes[follower].id;
+        for other in cluster.nodes.iter().filter(|other| other.id != isolated) {
+            cluster.net.cut(isolated, other.id, true);
+            cluster.net.cut(other.id, isolated, true);
+        }
+        cluster.wait_for("a lost snapshot", 20_000 * MS, |cluster| cluster.net.lost_snapshots() > 0);
+
+        let missed = cluster.leader_state().unwrap().revision;
+        cluster.net.mend();
+        cluster.wait_for("the follower to catch up", 2_000 * MS, |cluster| {
+            cluster.nodes[follower].peek(|raft| raft.state().revision) >= Some(missed)
+        });
+    });
+}
+
+/// The reports about the Redis servers take longer than a heartbeat interval, while the quorum is healthy.
+#[test]
+fn the_reported_loss_holds_in_a_slow_network() {
+    check(Plan::fixed(&[1, 3, 5]).with_managed_redis(), |cluster| {
+        cluster.wait_for_pair().unwrap();
+        // A leader's own reports do not cross the network, so the witness must lead.
+        let ((leader, _, process), witness) = (cluster.some_leader().unwrap(), cluster.nodes[2].id);
+        drop(spawn(process, async move { leader.transfer_leadership(witness).await.unwrap() }));
+        let (_, primary, replica) = cluster.wait_for_pair().unwrap();
+        for node in &cluster.nodes {
+            cluster.net.delay_reports(node.id, 3 * cluster.plan.spec.timing().heartbeat);
+        }
+        cluster.run_with_requests(Executor::now() + 2_000 * MS);
+        assert!(!cluster.raft_status(primary).unwrap().is_leader, "the reports must cross the network");
+
+        let lost = |cluster: &SimulationRun| cluster.managed.as_ref().unwrap().kept.lost;
+        assert_eq!(lost(cluster), 0);
+        cluster.managed.as_ref().unwrap().kill_server(primary);
+        // The checker compares each lost write with the reported loss.
+        cluster.wait_for("a primary that lacks writes", 10_000 * MS, |cluster| lost(cluster) > 0);
+        let state = cluster.leader_state().unwrap();
+        assert_eq!(state.redis.primary.as_ref().unwrap().node, cluster.nodes[replica].id);
+        let loss = state.redis.moves.back().unwrap().loss.unwrap();
+        assert!(loss.last.is_some(), "an unbounded loss would excuse every write");
+    });
+}
+
+/// The founder loses its disk during the first election, or just after another node has stored the first entry.
+#[test]
+fn a_founder_without_its_disk_leaves_one_cluster() {
+    for (node_with_log, elections) in [(0, 0), (1, 1)] {
+        check(Plan::fixed(&[1, 3, 5]), |cluster| {
+            while !cluster.nodes[node_with_log].disk.has_log() {
+                assert!(Executor::now() < 10_000 * MS, "the founding never began");
+                cluster.advance(MS / 10);
+            }
+            assert_eq!((cluster.oracle.elections, cluster.oracle.is_founded), (elections, false));
+            cluster.replace_disk(0);
+            assert!(cluster.has_restarted_founding && !cluster.nodes[0].disk.has_log());
+            cluster.wait_for("the founding", 20_000 * MS, |cluster| cluster.oracle.is_founded);
+        });
+    }
+}
