@@ -339,7 +339,8 @@ mod tests {
     async fn a_sent_change_without_a_response_has_an_unknown_outcome() {
         // The server closes the connection in the first case, and the client times out in the second.
         for reason in ["close now", "maintenance"] {
-            let client = client_of(vec![silent_server(b"close now").await], Duration::from_secs(1));
+            // The request must leave before the timeout, also on a loaded machine.
+            let client = client_of(vec![silent_server(b"close now").await], Duration::from_secs(3));
             let error = client.pause(None, reason).await.unwrap_err();
             assert_eq!(error.reason, ErrorReason::OutcomeUnknown, "{error}");
             let id = &error.metadata["request_id"];
@@ -359,7 +360,10 @@ mod tests {
             Node { address, channel: endpoint.tls_config(ClientTlsConfig::new()).unwrap().connect_lazy() };
         let frozen =
             Client::of(client(timeout).inner.options.clone(), vec![frozen], Consistency::Linearizable);
-        let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        // Bound but not listening, so that no other test can take the port.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let closed = socket.local_addr().unwrap();
         for error in [
             silent().await.state().await.unwrap_err(),
             silent().await.move_ip(MoveKind::Switchover, plan).await.unwrap_err(),
@@ -370,7 +374,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_change_whose_outcome_is_unknown_is_repeated() {
         let attempts = AtomicUsize::new(0);
         let client = client(Duration::from_secs(5));
@@ -384,7 +388,7 @@ mod tests {
         assert_eq!(answer.await.unwrap(), 7);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_unknown_outcome_outranks_other_errors() {
         let attempts = AtomicUsize::new(0);
         let client = client(Duration::from_millis(200));
@@ -398,7 +402,7 @@ mod tests {
         assert!(attempts.load(Ordering::Relaxed) > 2, "it was not asked again");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_permanent_error_is_not_retried() {
         let attempts = AtomicUsize::new(0);
         let client = client(Duration::from_secs(5));

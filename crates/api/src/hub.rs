@@ -228,7 +228,7 @@ mod tests {
         seen
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn resuming_has_no_gaps_or_duplicates() {
         let hub = WatchHub::new(state(10), 100);
         for revision in [11, 12, 15, 16, 20] {
@@ -243,7 +243,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_lagging_node_waits_for_the_requested_revision() {
         let hub = WatchHub::new(state(10), 100);
         let (_, mut watching) = hub.subscribe(Some(Revision(12))).unwrap();
@@ -253,7 +253,7 @@ mod tests {
         assert_eq!(take(&mut watching, 2).await, [13, 14]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_compacted_revision_is_reported() {
         let hub = WatchHub::new(state(0), 3);
         for revision in 1..=10 {
@@ -271,7 +271,7 @@ mod tests {
         assert_eq!(snapshot.unwrap().revision, Revision(50));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_slow_reader_is_closed_and_can_resume() {
         let hub = WatchHub::new(state(0), 10_000);
         let (_, mut slow) = hub.subscribe(None).unwrap();

@@ -61,14 +61,16 @@ fn checksum(content: &str) -> String {
 mod tests {
     use crate::checksum_file::*;
 
-    /// This test is meaningful only when run as root.
     #[test]
+    #[ignore = "needs root"]
     fn a_file_gets_the_owner_of_its_directory() {
         let folder = tempfile::tempdir().unwrap();
-        let of_another = std::os::unix::fs::chown(folder.path(), Some(65_534), Some(65_534)).is_ok();
+        if std::os::unix::fs::chown(folder.path(), Some(65_534), Some(65_534)).is_err() {
+            return twinsite_test_support::skip("only root can give a directory to another user");
+        }
         write(folder.path(), "count", "1").unwrap();
         let owner = fs::metadata(folder.path().join("count")).unwrap().uid();
-        assert_eq!(owner == 65_534, of_another);
+        assert_eq!(owner, 65_534);
     }
 
     #[test]

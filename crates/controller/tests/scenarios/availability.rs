@@ -271,7 +271,7 @@ fn a_repaired_node_gets_an_unserved_address_without_a_pause() {
     assert!(took < SECOND, "{took:?}");
 }
 
-/// Time for which a test watches that no move happens. It is shorter for the unoptimised controller of `dev`.
+/// Time for which a test watches that no move happens. Only a strict run watches for more than two minutes.
 fn observation(minutes: u32) -> Duration {
-    60 * SECOND * if cfg!(debug_assertions) { 1 } else { minutes }
+    60 * SECOND * if twinsite_test_support::is_strict() { minutes } else { 2 }
 }

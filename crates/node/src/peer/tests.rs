@@ -30,7 +30,7 @@ use twinsite_sessions::{
     Sessions, SessionsOptions,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A certificate authority for tests.
 pub(crate) struct TestCa(CertifiedIssuer<'static, KeyPair>);

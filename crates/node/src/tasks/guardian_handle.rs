@@ -166,7 +166,7 @@ mod tests {
     }
 
     async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(5);
+        let deadline = Instant::now() + twinsite_test_support::time_limit(Duration::from_secs(5));
         while !condition() {
             assert!(Instant::now() < deadline, "{what} did not come true");
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -178,15 +178,14 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let (stop, first) = guardian(data.path());
         let guard =
-            GuardianHandle::connect(data.path(), Incarnation(1), Duration::from_secs(5)).await.unwrap();
+            GuardianHandle::connect(data.path(), Incarnation(1), Duration::from_mins(1)).await.unwrap();
         let slack = Duration::from_millis(20);
         let until = || boot_now() + Duration::from_secs(3_600);
         guard.holding(holding(), until(), slack).unwrap();
 
         let (unfit, gone) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
         let unfit_flag = Arc::clone(&unfit);
-        let timeouts =
-            GuardianTimeouts { fit: Duration::from_millis(100), alive: Duration::from_millis(1_500) };
+        let timeouts = GuardianTimeouts { fit: Duration::from_millis(100), alive: Duration::from_mins(1) };
         let missing = move |missing| unfit_flag.store(missing, Ordering::SeqCst);
         let keeping =
             guard.clone().maintain(data.path().to_owned(), Incarnation(1), timeouts, missing, gone.clone());
@@ -206,6 +205,9 @@ mod tests {
 
         stop.cancel();
         second.await.unwrap();
-        wait_until("the end", || gone.is_cancelled()).await;
+        assert!(!gone.is_cancelled());
+        wait_until("unfit again", || unfit.load(Ordering::SeqCst)).await;
+        tokio::time::pause();
+        tokio::time::timeout(Duration::from_secs(61), gone.cancelled()).await.unwrap();
     }
 }

@@ -201,7 +201,8 @@ mod tests {
         }
         let hidden = taken_ports(&address(ProviderKind::Netlink, at), &listeners, |_| None);
         assert!(hidden[0].contains("`ss -ltnp"), "{hidden:?}");
-        drop(other);
+        // A child process of another test may briefly share the socket, so a drop would not end it.
+        rustix::net::shutdown(&other, rustix::net::Shutdown::Read).unwrap();
         assert!(
             taken_ports(&address(ProviderKind::Netlink, at), &HostListeners::read().unwrap(), nginx)
                 .is_empty()

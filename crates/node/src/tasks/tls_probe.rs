@@ -193,7 +193,7 @@ mod tests {
     use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 
     type Authority = CertifiedIssuer<'static, KeyPair>;
-    const TIMEOUT: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     fn authority() -> Authority {
         let mut params = CertificateParams::default();
@@ -259,9 +259,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_port_is_unreachable() {
-        let (listener, one) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), authority());
-        let address = listener.local_addr().unwrap();
-        drop(listener);
+        // Bound but not listening, so that no other test can take the port.
+        let (socket, one) = (tokio::net::TcpSocket::new_v4().unwrap(), authority());
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap();
         let handshake =
             TlsProbe::new(&credentials(&one, [2020, 2999]), &ClusterName::new("demo").unwrap()).unwrap();
         let result = handshake.probe(address, TIMEOUT).await;

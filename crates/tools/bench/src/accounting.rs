@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn the_process_tree_includes_children() {
-        let mut child = Command::new("sleep").arg("10").spawn().unwrap();
+        let mut child = Command::new("sleep").arg("100").spawn().unwrap();
         let family = process_tree(id()).unwrap();
         assert!(family.contains(&child.id()) && family.contains(&id()));
         child.kill().unwrap();
@@ -104,11 +104,11 @@ mod tests {
     #[test]
     fn time_and_memory_are_of_this_process() {
         let own = BTreeSet::from([id()]);
+        // The sum falls when the thread of another test ends.
         let (before, began) = (cpu_time(&own), Instant::now());
-        while began.elapsed() < Duration::from_millis(50) {
-            std::hint::spin_loop();
+        while cpu_time(&own) <= before {
+            assert!(began.elapsed() < Duration::from_mins(1), "the time stays at {before:?}");
         }
-        assert!(cpu_time(&own) > before);
         assert!(memory(&own) > 100 * 1024);
     }
 }

@@ -221,7 +221,7 @@ fn println_json(value: &impl Serialize) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_client_without_a_response_counts_as_lost() {
         let mut clients = JoinSet::new();
         clients.spawn(async { true });
