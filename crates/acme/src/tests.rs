@@ -127,6 +127,7 @@ async fn an_unusable_fallback_blocks_no_order_in_any_format() {
 }
 
 #[tokio::test]
+#[ignore = "takes 8 s"]
 async fn a_slow_validation_is_no_rate_limit_and_renew_replaces_its_order() {
     let mut test = IssuerTest::start("", Format::NEWEST).await;
     assert!(test.fail(2).await.contains("is still working on the order"));

@@ -299,8 +299,7 @@ mod tests {
         assert!(write(&mut announcer(&path), announcement(1, 5)).unwrap());
         assert!(begun.elapsed() >= LOCK_TIMEOUT, "it stands still: {:?}", begun.elapsed());
         drop(held);
-        let begun = Instant::now();
+        assert!(lock(&path).unwrap().is_some(), "nobody holds it");
         assert!(write(&mut announcer(&path), announcement(2, 6)).unwrap());
-        assert!(begun.elapsed() < LOCK_TIMEOUT, "nobody holds it: {:?}", begun.elapsed());
     }
 }

@@ -231,7 +231,7 @@ mod tests {
     use tokio_rustls::TlsAcceptor;
     use twinsite_model::spec::UpstreamTlsSpec;
 
-    const SOON: Duration = Duration::from_secs(10);
+    const SOON: Duration = Duration::from_secs(30);
 
     /// Starts a server with a certificate for this name. Returns its address and the certificate as PEM.
     async fn tls_server(name: &str) -> (String, String) {
@@ -328,9 +328,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_port_fails_immediately() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        drop(listener);
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = closed.local_addr().unwrap().to_string();
         let connected =
             Connector::default().connect(&ConnectTarget::cleartext(address), Purpose::Requests, SOON).await;
         assert!(matches!(connected, Err(ConnectError::Refused(_))), "{connected:?}");
@@ -341,13 +341,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let good = listener.local_addr().unwrap();
         // A closed port refuses connections.
-        let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let bad = closed.local_addr().unwrap();
-        drop(closed);
-        let timeout = Duration::from_secs(5);
-        let stream = race_addresses(&DialMap::default(), &[bad, good], timeout).await.unwrap();
+        let stream = race_addresses(&DialMap::default(), &[bad, good], SOON).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
-        let error = race_addresses(&DialMap::default(), &[bad, bad], timeout).await.unwrap_err();
+        let error = race_addresses(&DialMap::default(), &[bad, bad], SOON).await.unwrap_err();
         assert!(matches!(error, ConnectError::Refused(_)), "{error}");
     }
 
@@ -357,9 +356,8 @@ mod tests {
         let good = listener.local_addr().unwrap();
         // A listener whose queue is full answers no more connection attempts.
         let silent = socket_with_full_queue();
-        let timeout = Duration::from_secs(2);
         let begun = Instant::now();
-        let stream = race_addresses(&DialMap::default(), &[silent.address, good], timeout).await.unwrap();
+        let stream = race_addresses(&DialMap::default(), &[silent.address, good], SOON).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
         assert!(begun.elapsed() >= ATTEMPT_DELAY, "the first one answered: {:?}", begun.elapsed());
     }

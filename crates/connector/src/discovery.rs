@@ -79,7 +79,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_settings_are_http_2() {
         assert_eq!(answered(b"\0\0\x06\x04\0\0\0\0\0\0\x03\0\0\0\x64").await, Some(true));
         assert_eq!(answered(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await, Some(false));

@@ -15,6 +15,8 @@ mod host_networks;
 mod listen;
 mod loopback;
 mod netlink;
+#[cfg(test)]
+mod own_process;
 mod ports;
 mod provider;
 pub mod routed;

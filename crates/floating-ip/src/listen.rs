@@ -159,6 +159,7 @@ fn is_client_error(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::own_process::passed_in_own_process;
     use std::net::TcpStream;
     use tokio::sync::mpsc;
     use tokio::time::timeout;
@@ -180,8 +181,12 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root on kernels that restrict filters on TCP sockets"]
     async fn a_client_between_two_holders_reaches_the_next_one() {
-        let (first, mut served) = start("127.0.0.1:0".parse().unwrap());
+        if passed_in_own_process() {
+            return;
+        }
+        let (first, mut served) = start("127.44.6.1:0".parse().unwrap());
         let address = first.listener.local_addr().unwrap();
         tokio::net::TcpStream::connect(address).await.unwrap();
         let deaf = first.deactivate().await;
@@ -198,7 +203,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_is_refused_after_stop() {
-        let (only, _served) = start("127.0.0.1:0".parse().unwrap());
+        if passed_in_own_process() {
+            return;
+        }
+        let (only, _served) = start("127.44.6.2:0".parse().unwrap());
         let address = only.listener.local_addr().unwrap();
         only.stop().await;
         let error = tokio::net::TcpStream::connect(address).await.unwrap_err();

@@ -63,7 +63,9 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_proves_the_path() {
         let connector = Connector::new(DialMap::default());
-        let closed = TcpListener::bind("127.44.9.1:0").await.unwrap().local_addr().unwrap();
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.44.9.1:0".parse().unwrap()).unwrap();
+        let closed = socket.local_addr().unwrap();
         assert_eq!(probe_handshake(&connector, closed, LONG).await, Ok(()));
         assert_eq!(probe_padded(&connector, closed, LONG).await, Ok(()));
     }

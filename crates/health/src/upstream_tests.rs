@@ -60,11 +60,30 @@ fn answer(status: &str, extra: &str, body: &str) -> Vec<u8> {
     format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n{extra}\r\n{body}", body.len()).into_bytes()
 }
 
+/// A timeout that no passing test reaches.
+const SOON: Duration = Duration::from_secs(30);
+
+/// Returns a socket that keeps a port closed, and its address.
+fn closed_port() -> (tokio::net::TcpSocket, String) {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    (socket, address)
+}
+
+/// Returns the first status from probes with a short timeout.
+async fn impatient_opinion(target: UpstreamTarget) -> HealthStatus {
+    let (probes, mut health) = (UpstreamProbes::start(DialMap::default(), 1), quick());
+    health.timeout.0 = Duration::from_millis(300);
+    probes.configure(&health, vec![target]);
+    first_opinion(&probes).await
+}
+
 fn quick() -> HealthSpec {
     use twinsite_model::spec::HumanDuration;
     HealthSpec {
         interval: HumanDuration(Duration::from_millis(40)),
-        timeout: HumanDuration(Duration::from_millis(300)),
+        timeout: HumanDuration(SOON),
         ..HealthSpec::default()
     }
 }
@@ -96,7 +115,7 @@ async fn opinion_of(server: &Server, health: HealthSpec) -> HealthStatus {
 async fn first_opinion(probes: &UpstreamProbes) -> HealthStatus {
     let mut opinions = probes.opinions();
     let found = opinions.wait_for(|opinions| opinions.contains_key(&name()));
-    let found = tokio::time::timeout(Duration::from_secs(10), found).await.unwrap().unwrap();
+    let found = tokio::time::timeout(SOON, found).await.unwrap().unwrap();
     found[&name()].clone()
 }
 
@@ -118,7 +137,7 @@ async fn an_incomplete_body_times_out() {
     let server =
         Server::start(|_| b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\n{\"status\":\"ok\"HANG".to_vec())
             .await;
-    let opinion = opinion_of(&server, quick()).await;
+    let opinion = impatient_opinion(target(&server.address)).await;
     assert_eq!(
         (opinion.healthy, opinion.gone, &*opinion.detail),
         (false, false, "late, no whole answer within 300 ms")
@@ -194,9 +213,9 @@ async fn new_settings_keep_the_status_but_a_new_address_does_not() {
 
 #[tokio::test]
 async fn a_closed_port_fails_with_a_reason() {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let (_socket, closed) = closed_port();
     let probes = UpstreamProbes::start(DialMap::default(), 1);
-    probes.configure(&quick(), vec![target(&free.to_string())]);
+    probes.configure(&quick(), vec![target(&closed)]);
     let opinion = first_opinion(&probes).await;
     assert_eq!((opinion.gone, &*opinion.detail), (true, "gone, cannot connect: connection refused"));
 }
@@ -253,7 +272,7 @@ async fn a_stopped_process_is_late_in_every_protocol_and_passes_a_tcp_probe() {
     target.target.tls.verify = false;
     for protocol in [UpstreamProtocol::Http, UpstreamProtocol::H2c, UpstreamProtocol::Https] {
         target.target.protocol = protocol;
-        let opinion = opinion_of_target(target.clone()).await;
+        let opinion = impatient_opinion(target.clone()).await;
         assert!(!opinion.gone && opinion.detail.starts_with("late"), "{protocol:?}: {opinion:?}");
     }
     target.overrides.probe = Some(ProbeKind::Tcp);
@@ -263,17 +282,22 @@ async fn a_stopped_process_is_late_in_every_protocol_and_passes_a_tcp_probe() {
 #[tokio::test]
 async fn the_read_back_keeps_its_session_and_reports_any_text() {
     let pages = ["<html>", "{\"announcedIp\":\"10.0.0.5, oops\"}"];
-    let server =
-        Server::start(move |number| answer("200 OK", "set-cookie: sid=abc\r\n", pages[number.min(1)])).await;
+    let shown = Arc::new(AtomicUsize::new(0));
+    let index = Arc::clone(&shown);
+    let server = Server::start(move |_| {
+        answer("200 OK", "set-cookie: sid=abc\r\n", pages[index.load(Ordering::Relaxed)])
+    })
+    .await;
     let read_back = AnnouncementPoller::start(DialMap::default(), Duration::from_millis(300));
     read_back.configure(vec![(name(), ConnectTarget::cleartext(&*server.address))]);
     let mut announced = read_back.announced();
     for page in [AnnouncedPage::Absent, AnnouncedPage::Text("10.0.0.5, oops".to_owned())] {
         let seen = announced.wait_for(|pages| pages.get(&name()) == Some(&page));
-        drop(tokio::time::timeout(Duration::from_secs(10), seen).await.unwrap());
+        drop(tokio::time::timeout(SOON, seen).await.unwrap());
+        shown.store(1, Ordering::Relaxed);
     }
-    let second = &server.heads()[1];
-    assert!(second.contains("cookie: sid=abc") && second.contains("x-forwarded-proto: https"), "{second}");
+    let last = server.heads().pop().unwrap();
+    assert!(last.contains("cookie: sid=abc") && last.contains("x-forwarded-proto: https"), "{last}");
 }
 
 proptest::proptest! {
@@ -304,7 +328,7 @@ proptest::proptest! {
 #[tokio::test]
 async fn first_probes_are_spread_over_the_interval() {
     use twinsite_model::spec::HumanDuration;
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let (_socket, closed) = closed_port();
     let target =
         |number| UpstreamTarget { name: format!("m{number:03}").parse().unwrap(), ..target(&closed) };
     let health =
@@ -321,9 +345,7 @@ async fn first_probes_are_spread_over_the_interval() {
 async fn failed_requests_and_an_ejection_change_only_the_detail() {
     let server = Server::start(|_| answer("200 OK", "", "")).await;
     let probes = UpstreamProbes::start(DialMap::default(), 1);
-    let mut health = quick();
-    health.timeout.0 = Duration::from_secs(10);
-    probes.configure(&health, vec![target(&server.address)]);
+    probes.configure(&quick(), vec![target(&server.address)]);
     first_opinion(&probes).await;
     probes.show_ejected([name()].into());
     while server.heads().len() < 20 {
@@ -352,7 +374,7 @@ async fn a_lack_of_descriptors_is_no_failure_of_the_upstream() {
         assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
         return;
     }
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = std::net::TcpListener::bind("127.44.9.3:0").unwrap();
     let probes = UpstreamProbes::start(DialMap::default(), 1);
     let health = HealthSpec { probe: ProbeKind::Tcp, fall: 1, ..quick() };
     probes.configure(&health, vec![target(&listener.local_addr().unwrap().to_string())]);

@@ -92,23 +92,23 @@ mod tests {
         (started.lock().unwrap().clone(), result)
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_working_sender_causes_no_duplicate() {
         assert_eq!(send_twice(&["good", "spare"]).await.0, ["good", "good"]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn broken_senders_delay_only_the_first_message() {
         let (started, result) = send_twice(&["silent", "down", "rejected", "good", "spare"]).await;
         assert_eq!((started, result.is_ok()), (vec!["silent", "down", "rejected", "good", "good"], true));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_slow_receiver_gets_only_one_message_twice() {
         assert_eq!(send_twice(&["slow", "silent"]).await.0, ["slow", "silent", "slow"]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_rejection_is_final_only_from_every_sender() {
         assert!(send_twice(&["rejected", "down", "rejected"]).await.1.unwrap_err().retryable());
         assert!(!send_twice(&["rejected", "rejected"]).await.1.unwrap_err().retryable());

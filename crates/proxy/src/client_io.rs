@@ -256,7 +256,7 @@ impl AsyncWrite for ClientIo {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_head_and_an_idle_connection_have_limits_of_their_own() {
         let at = Duration::from_secs;
         let waiting = ClientTimeouts::new(at(10), at(75), at(5));
@@ -274,7 +274,7 @@ mod tests {
         assert!(is_over(&waiting, 1_090), "dripping bytes wins no time");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_connection_is_idle_only_after_its_last_request() {
         let at = Duration::from_secs;
         let waiting = ClientTimeouts::new(at(10), at(75), at(5));
@@ -290,7 +290,7 @@ mod tests {
         assert_eq!(waiting.deadline(), over, "a frame is no request");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_stall_timeout_starts_at_the_first_blocked_write() {
         let at = Duration::from_secs;
         let waiting = ClientTimeouts::new(at(3_600), at(3_600), at(3));

@@ -339,6 +339,9 @@ mod tests {
     }
 
     proptest! {
+        // Each case is large.
+        #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases.div_ceil(8)))]
+
         #[test]
         fn compression_round_trips(
             pieces in prop::collection::vec((prop::collection::vec(any::<u8>(), 0..30_000), any::<bool>()), 0..6),

@@ -126,7 +126,10 @@ mod tests {
         /// Any input gives the same boundary, whether it arrives whole or byte by byte.
         #[test]
         fn fuzz_websocket_frames(bytes in twinsite_fuzz::mutated(
-            [(0, false), (5, true), (200, false), (70_000, true)].map(|(length, masked)| frame(length, masked)).into()
+            // The longest frame is cut short, because only its header matters.
+            [(0, false), (5, true), (200, false), (70_000, true)]
+                .map(|(length, masked)| frame(length, masked).into_iter().take(300).collect())
+                .into()
         )) {
             let (mut whole, mut pieces) = (FrameBoundary::default(), FrameBoundary::default());
             whole.take(&bytes);

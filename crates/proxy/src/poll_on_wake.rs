@@ -68,7 +68,7 @@ mod tests {
     use tokio::sync::Notify;
 
     /// Runs in a spawned task, because `will_wake` recognises a task's waker but need not recognise that of `block_on`.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_future_is_polled_only_after_its_own_wake() {
         let tasks = tokio::task::LocalSet::new();
         let polls = tasks.run_until(async { tokio::task::spawn_local(count_polls_with_one_wake()).await });
@@ -106,7 +106,7 @@ mod tests {
         polls.get()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_future_can_move_to_another_task() {
         let mut waited = poll_on_wake(Box::pin(tokio::time::sleep(Duration::from_millis(20))));
         assert!(

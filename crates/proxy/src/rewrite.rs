@@ -284,7 +284,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        #![proptest_config(twinsite_fuzz::config())]
+        // Each case compiles a regular expression.
+        #![proptest_config(proptest::test_runner::Config::default())]
 
         /// No target breaks the request line, or leaves the prefix that a rewrite adds.
         #[test]

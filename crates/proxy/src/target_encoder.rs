@@ -194,7 +194,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        #![proptest_config(twinsite_fuzz::config())]
+        // Each case runs a server twice.
+        #![proptest_config(proptest::test_runner::Config::default())]
 
         /// Every request that hyper accepts keeps its headers and its body.
         #[test]

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
     use std::future::poll_fn;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_timer_follows_earlier_and_later_deadlines() {
         let mut timer = LazyTimer::default();
         let ms = Duration::from_millis;

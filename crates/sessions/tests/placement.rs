@@ -53,7 +53,7 @@ impl Fixture {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peers_answer_counts_although_another_times_out() {
     let bench = fixture(options(), Script { young: true, ..Script::default() });
     bench.peers.set_answer(PeersAnswer { pin: Some(pin("two", 9)), complete: false }, true);
@@ -64,7 +64,7 @@ async fn a_peers_answer_counts_although_another_times_out() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_young_store_gives_no_place_while_a_peer_is_silent() {
     let bench = fixture(options(), Script { young: true, ..Script::default() });
     bench.peers.set_answer(PeersAnswer { pin: None, complete: false }, false);
@@ -79,6 +79,7 @@ async fn a_young_store_gives_no_place_while_a_peer_is_silent() {
     assert!(bench.store.requests().last().unwrap().peers_asked);
 }
 
+/// Uses real time, because a paused clock does not advance beside a busy task.
 #[tokio::test]
 async fn constant_use_does_not_starve_the_background_tasks() {
     let mut options = options();
@@ -99,7 +100,7 @@ async fn constant_use_does_not_starve_the_background_tasks() {
     busy.abort();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn room_use_is_not_written_on_every_request() {
     let mut options = options();
     options.keep_interval = Duration::from_mins(1);
@@ -117,11 +118,10 @@ async fn room_use_is_not_written_on_every_request() {
     assert_eq!(bench.store.kept().len(), 0, "the store has just confirmed it");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_new_rooms_are_rate_limited() {
     let mut options = options();
     (options.new_rooms_burst, options.new_rooms_per_second) = (5, 1);
-    let begun = Instant::now();
     let bench = fixture(options, Script::default());
     bench.store.has(room(100), pin("two", 9));
     for number in 0..5 {
@@ -131,11 +131,8 @@ async fn only_new_rooms_are_rate_limited() {
         assert_eq!(found.upstream, name("two"));
     }
     let sixth = bench.place(room(5), "one").await;
-    assert!(
-        sixth == Err(PlacementError::TooManyNewRooms) || begun.elapsed() > Duration::from_millis(900),
-        "{sixth:?}"
-    );
-    assert!(bench.store.requests().iter().all(|request| request.room != room(5)) || sixth.is_ok());
+    assert_eq!(sixth, Err(PlacementError::TooManyNewRooms));
+    assert!(bench.store.requests().iter().all(|request| request.room != room(5)));
 
     bench.store.has(room(101), pin("two", 9));
     assert_eq!(bench.place(room(101), "one").await.unwrap().0, "two", "another node created it");
@@ -143,7 +140,7 @@ async fn only_new_rooms_are_rate_limited() {
     assert_eq!(moved.upstream, name("two"), "a room that moves is not new");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_burst_of_a_thousand_rooms_passes() {
     let bench = fixture(options(), Script::default());
     let all = (0..1_000_u32).map(|number| {
@@ -156,7 +153,7 @@ async fn a_burst_of_a_thousand_rooms_passes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_room_expires_early_unless_a_tunnel_proves_it() {
     let mut options = options();
     options.unproven_ttl = Duration::from_millis(300);
@@ -176,7 +173,7 @@ async fn a_room_expires_early_unless_a_tunnel_proves_it() {
     assert!(bench.store.kept().iter().all(|(update, _)| update.room != room(2)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_changed_placement_emits_an_event() {
     let bench = fixture(options(), Script::default());
     let mut events = bench.sessions.subscribe();
@@ -192,7 +189,7 @@ async fn only_a_changed_placement_emits_an_event() {
     assert_eq!(next, Some(PinEvent::Changed { room: room(4), upstream: name("one") }));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn outdated_gossip_is_corrected_even_for_an_unused_room() {
     let mut options = options();
     options.keep_interval = Duration::from_millis(40);
@@ -211,7 +208,7 @@ async fn outdated_gossip_is_corrected_even_for_an_unused_room() {
     eventually("the others hear of it", || bench.peers.broadcast_pins().contains(&ours)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_scan_resumes_at_its_cursor() {
     let step = |number| vec![PinUpdate { room: room(number), pin: pin("two", 9) }];
     let pages = vec![Ok(step(1)), Ok(Vec::new()), Err(()), Ok(step(2)), Err(()), Err(()), Ok(step(3))];
@@ -221,7 +218,7 @@ async fn a_failed_scan_resumes_at_its_cursor() {
     assert_eq!(bench.store.cursors(), [0, 1, 2, 2, 3, 3, 3], "no step that succeeded is repeated");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_quorum_a_suspect_pin_is_still_used() {
     let bench = fixture(options(), Script { away: true, ..Script::default() });
     bench.peers.set_answer(PeersAnswer { pin: None, complete: true }, false);
@@ -239,7 +236,7 @@ async fn without_a_quorum_a_suspect_pin_is_still_used() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_room_with_a_live_tunnel_is_never_evicted() {
     let mut options = options();
     options.pins_max = 16 * 4; // four in each shard
@@ -294,7 +291,7 @@ impl PeerGossip for SlowPeer {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_peer_is_asked_again_after_the_store() {
     let store = Arc::new(ScriptedStore::new(Script { young: true, ..Script::default() }));
     let view = watch::Sender::new(ClusterView { token: TOKEN, quorum: Quorum::Known });
@@ -318,7 +315,7 @@ impl PeerGossip for PausingPeers {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn peer_answers_from_before_a_pause_are_discarded() {
     let store = Arc::new(ScriptedStore::new(Script { young: true, ..Script::default() }));
     let view = watch::Sender::new(ClusterView { token: TOKEN, quorum: Quorum::Known });

@@ -110,6 +110,7 @@ fn start_time(pid: Pid) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::own_process::passed_in_own_process;
 
     #[tokio::test]
     async fn a_reused_pid_is_not_the_recorded_process() {
@@ -127,6 +128,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_connection_identifies_no_process() {
+        if passed_in_own_process() {
+            return;
+        }
         let (ours, theirs) = UnixStream::pair().unwrap();
         assert_eq!(Process::peer_of(&ours).unwrap().pid, std::process::id());
         drop(theirs);

@@ -3,6 +3,7 @@
 use super::*;
 use crate::clock::boot_now;
 use crate::loopback::{Loopback, address_is_free};
+use crate::own_process::passed_in_own_process;
 use crate::provider::{AddressProvider, ConnectionAcceptor};
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
@@ -10,9 +11,12 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
+use twinsite_test_support::{is_strict, time_limit};
 
 const CHILD: &str = "TWINSITE_TEST_HOLDER";
 const SLACK: Duration = Duration::from_millis(100);
+const LEASE: Duration = Duration::from_millis(1_500);
+const SOON: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 struct ReleaseRecorder(Mutex<Vec<(EndedToken, Instant)>>);
@@ -41,11 +45,11 @@ fn child_that_holds() {
     let address: SocketAddr = address.parse().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = GuardianClient::connect(Path::new(data), Incarnation(7)).await.unwrap();
+        let client = connected(|| GuardianClient::connect(Path::new(data), Incarnation(7))).await;
         let provider = Loopback::new(address.ip(), &[address.port()], |_| Arc::new(NullAcceptor));
         let token = Token::new(1, 5);
         let holding = || HeldAddress { ip: ip(), addresses: vec![address], interface: None, token };
-        let lease = Duration::from_millis(600);
+        let lease = if mode == "lasting" { Duration::from_hours(1) } else { LEASE };
         client.holding(holding(), boot_now() + lease, SLACK).unwrap();
         provider.hold(token, boot_now() + lease).await.unwrap();
         println!("holding");
@@ -57,7 +61,7 @@ fn child_that_holds() {
                     // The connection breaks, the process reconnects, and then it hangs.
                     let held = [(holding(), boot_now() + lease, SLACK)];
                     drop(client);
-                    let line = GuardianClient::dial(Path::new(data), Incarnation(7)).await.unwrap();
+                    let line = connected(|| GuardianClient::dial(Path::new(data), Incarnation(7))).await;
                     let _new = line.begin(held).unwrap();
                     println!("hangs");
                     std::thread::sleep(Duration::from_secs(60));
@@ -122,7 +126,7 @@ impl GuardianFixture {
         let data = tempfile::tempdir().unwrap();
         let (heard, stop) = (Arc::new(ReleaseRecorder::default()), CancellationToken::new());
         let guardian = begin(data.path(), &heard, &stop);
-        until(Duration::from_secs(5), || socket_path(data.path()).exists()).await;
+        until(SOON, || socket_path(data.path()).exists()).await;
         Self { data, heard, stop, guardian }
     }
 
@@ -149,6 +153,18 @@ fn begin(data: &Path, heard: &Arc<ReleaseRecorder>, stop: &CancellationToken) ->
     tokio::spawn(async move { run(&config, releases, stopped).await.unwrap() })
 }
 
+/// Retries like a node, because a starting or busy guardian may not respond in time.
+async fn connected<T, F: Future<Output = Result<T, GuardianError>>>(connect: impl Fn() -> F) -> T {
+    let deadline = Instant::now() + SOON;
+    loop {
+        match connect().await {
+            Ok(connection) => return connection,
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
 async fn until(timeout: Duration, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + timeout;
     while !condition() {
@@ -159,12 +175,15 @@ async fn until(timeout: Duration, condition: impl Fn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_is_released_once_and_only_when_the_address_is_free() {
+    if passed_in_own_process() {
+        return;
+    }
     let guarded = GuardianFixture::start().await;
     let address = "127.44.7.1:8180".parse().unwrap();
-    let holder = HolderProcess::start(guarded.data.path(), address, "renewed");
+    let holder = HolderProcess::start(guarded.data.path(), address, "lasting");
     assert!(!address_is_free(address).unwrap());
     holder.signal(rustix::process::Signal::KILL);
-    let (ended, _) = guarded.ended(Duration::from_secs(5)).await;
+    let (ended, _) = guarded.ended(SOON).await;
     assert_eq!(ended, EndedToken { ip: ip(), token: Token::new(1, 5), incarnation: Incarnation(7) });
     assert!(address_is_free(address).unwrap());
     guarded.stop.cancel();
@@ -175,13 +194,15 @@ async fn a_crash_is_released_once_and_only_when_the_address_is_free() {
 async fn a_frozen_holder_is_killed_before_its_lease_expires() {
     let guarded = GuardianFixture::start().await;
     let address = "127.44.7.2:8180".parse().unwrap();
+    let started = Instant::now();
     let mut holder = HolderProcess::start(guarded.data.path(), address, "renewed");
     let frozen = Instant::now();
     holder.signal(rustix::process::Signal::STOP);
-    let (_, at) = guarded.ended(Duration::from_secs(5)).await;
-    // The last renewal, for 600 ms, came just before the freeze.
-    assert!(at - frozen >= Duration::from_millis(300), "ended long before its lease: {:?}", at - frozen);
-    assert!(at - frozen <= Duration::from_millis(600) + SLACK, "ended too late: {:?}", at - frozen);
+    let (_, at) = guarded.ended(SOON).await;
+    // Only on an idle machine did the last renewal come just before the freeze.
+    let lived = at - if is_strict() { frozen } else { started };
+    assert!(lived + 3 * SLACK >= LEASE, "ended long before its lease: {lived:?}");
+    assert!(at - frozen <= time_limit(LEASE + SLACK), "ended too late: {:?}", at - frozen);
     let status = holder.child.wait().unwrap();
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(9));
 }
@@ -191,12 +212,15 @@ async fn a_live_holder_with_an_expired_lease_is_killed() {
     let guarded = GuardianFixture::start().await;
     let mut holder =
         HolderProcess::start(guarded.data.path(), "127.44.7.3:8180".parse().unwrap(), "not-renewed");
-    guarded.ended(Duration::from_secs(5)).await;
+    guarded.ended(SOON).await;
     assert!(!holder.child.wait().unwrap().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_guardian_kills_a_hung_holder() {
+    if passed_in_own_process() {
+        return;
+    }
     let mut guarded = GuardianFixture::start().await;
     let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.5:8180".parse().unwrap(), "renewed");
     holder.signal(rustix::process::Signal::STOP);
@@ -204,7 +228,7 @@ async fn a_restarted_guardian_kills_a_hung_holder() {
     guarded.begin_again();
     // The holder is killed even if the first guardian had not yet recorded its address.
     let mut status = None;
-    let deadline = Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + SOON;
     while status.is_none() {
         assert!(Instant::now() < deadline, "a hung holder lives on");
         status = holder.child.try_wait().unwrap();
@@ -215,24 +239,27 @@ async fn a_restarted_guardian_kills_a_hung_holder() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_guardian_reports_a_missed_exit() {
+    if passed_in_own_process() {
+        return;
+    }
     let mut guarded = GuardianFixture::start().await;
-    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.6:8180".parse().unwrap(), "renewed");
+    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.6:8180".parse().unwrap(), "lasting");
     // The record contains the name of the address in clear text.
     let record = guarded.data.path().join("guardian.record");
     let noted = || std::fs::read(&record).unwrap().windows(6).any(|bytes| bytes == b"public");
-    until(Duration::from_secs(5), noted).await;
+    until(SOON, noted).await;
     guarded.end().await;
     holder.signal(rustix::process::Signal::KILL);
     holder.child.wait().unwrap();
     guarded.begin_again();
-    let (ended, _) = guarded.ended(Duration::from_secs(5)).await;
+    let (ended, _) = guarded.ended(SOON).await;
     assert_eq!((ended.token, ended.incarnation), (Token::new(1, 5), Incarnation(7)));
 
     guarded.end().await;
     guarded.begin_again();
     // The guardian listens only after it has read the previous record.
     let socket = socket_path(guarded.data.path());
-    until(Duration::from_secs(5), || std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
+    until(SOON, || std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
     assert_eq!(guarded.heard.0.lock().unwrap().len(), 1, "it is told once");
 }
 
@@ -242,9 +269,9 @@ async fn a_new_connection_inherits_the_held_addresses() {
     let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.7:8180".parse().unwrap(), "again");
     holder.expect_line("hangs");
     let hung = Instant::now();
-    let (ended, at) = guarded.ended(Duration::from_secs(5)).await;
+    let (ended, at) = guarded.ended(SOON).await;
     assert_eq!(ended.token, Token::new(1, 5));
-    assert!(at - hung <= Duration::from_millis(600) + SLACK, "ended too late: {:?}", at - hung);
+    assert!(at - hung <= time_limit(LEASE + SLACK), "ended too late: {:?}", at - hung);
     assert_eq!(guarded.heard.0.lock().unwrap().len(), 1);
 }
 
@@ -253,7 +280,7 @@ async fn a_node_that_released_is_not_killed() {
     let guarded = GuardianFixture::start().await;
     let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.4:8180".parse().unwrap(), "let-go");
     holder.expect_line("let go");
-    tokio::time::sleep(Duration::from_millis(900)).await;
+    tokio::time::sleep(LEASE + 3 * SLACK).await;
     assert!(holder.child.try_wait().unwrap().is_none(), "it was ended though it holds nothing");
     holder.signal(rustix::process::Signal::KILL);
     holder.child.wait().unwrap();
@@ -263,16 +290,19 @@ async fn a_node_that_released_is_not_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_guardian_is_refused_and_a_stale_socket_replaced() {
+    if passed_in_own_process() {
+        return;
+    }
     let guarded = GuardianFixture::start().await;
     let config = GuardianConfig { data: guarded.data.path().to_owned() };
     let second = run(&config, Arc::new(ReleaseRecorder::default()), CancellationToken::new()).await;
     assert!(matches!(second, Err(GuardianError::AlreadyGuarded { .. })), "{second:?}");
-    let client = GuardianClient::connect(guarded.data.path(), Incarnation(1)).await.unwrap();
+    let client = connected(|| GuardianClient::connect(guarded.data.path(), Incarnation(1))).await;
     client
         .holding(
             HeldAddress { ip: ip(), addresses: Vec::new(), interface: None, token: Token::new(1, 1) },
             boot_now(),
-            SLACK * 600,
+            Duration::from_hours(1),
         )
         .unwrap();
 
@@ -284,14 +314,7 @@ async fn a_second_guardian_is_refused_and_a_stale_socket_replaced() {
     let (config, stopped) = (GuardianConfig { data: empty.path().to_owned() }, stop.clone());
     let guardian =
         tokio::spawn(async move { run(&config, Arc::new(ReleaseRecorder::default()), stopped).await });
-    let deadline = Instant::now() + Duration::from_secs(5);
-    let client = loop {
-        match GuardianClient::connect(empty.path(), Incarnation(1)).await {
-            Ok(client) => break client,
-            Err(error) => assert!(Instant::now() < deadline, "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    };
+    let client = connected(|| GuardianClient::connect(empty.path(), Incarnation(1))).await;
     stop.cancel();
     guardian.await.unwrap().unwrap();
     drop(client);

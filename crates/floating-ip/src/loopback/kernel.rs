@@ -31,12 +31,18 @@ fn bind(address: SocketAddr) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::own_process::passed_in_own_process;
     use std::net::{TcpListener, TcpStream};
+    use twinsite_test_support::skip;
 
     #[test]
     fn finds_a_listener_and_no_mere_connection() {
+        if passed_in_own_process() {
+            return;
+        }
+        assert!(!any_listener("192.0.2.1:80".parse().unwrap()).unwrap());
         for host in ["127.44.3.1:0", "[::1]:0"] {
-            let Ok(listener) = TcpListener::bind(host) else { continue }; // a machine without IPv6
+            let Ok(listener) = TcpListener::bind(host) else { return skip("this machine has no IPv6") };
             let address = listener.local_addr().unwrap();
             assert!(any_listener(address).unwrap());
             let client = TcpStream::connect(address).unwrap();
@@ -47,6 +53,5 @@ mod tests {
             drop((client, served));
             assert!(!any_listener(address).unwrap());
         }
-        assert!(!any_listener("192.0.2.1:80".parse().unwrap()).unwrap());
     }
 }

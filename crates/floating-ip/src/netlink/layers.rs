@@ -80,11 +80,11 @@ mod tests {
 
     #[test]
     fn each_layer_ends_with_the_lease_and_the_element_sooner() {
-        let lease = Lease::new(Token::new(1, 1), boot_now() + Duration::from_secs(2));
+        let lease = Lease::new(Token::new(1, 1), boot_now() + Duration::from_secs(60));
         let now = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos()).unwrap();
         let moment = Layers::ALL.window(&lease).unwrap();
         assert_eq!(moment.timeout, Some(LIT_AT_MOST));
-        assert!((now..=now + 2_100_000_000).contains(&moment.deadline), "{}", moment.deadline - now);
+        assert!((now..=now + 60_100_000_000).contains(&moment.deadline), "{}", moment.deadline - now);
         assert!((now + 160_000_000..moment.deadline).contains(&moment.deadline_min));
 
         let one = |layer| Layers::only(&[layer]).window(&lease).unwrap();

@@ -108,8 +108,10 @@ impl HostListener {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::own_process::passed_in_own_process;
     use socket2::{Domain, Socket, Type};
     use std::net::TcpListener;
+    use twinsite_test_support::skip;
 
     fn in_the_way(address: &str) -> Vec<SocketAddr> {
         let listeners = HostListeners::read().unwrap();
@@ -118,6 +120,9 @@ mod tests {
 
     #[test]
     fn finds_a_listener_and_its_program_until_closed() {
+        if passed_in_own_process() {
+            return;
+        }
         let listener = TcpListener::bind("127.44.7.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let found = HostListeners::read().unwrap();
@@ -137,18 +142,19 @@ mod tests {
         assert_eq!(in_the_way(&format!("127.44.7.3:{port}")).len(), 1);
         assert_eq!(in_the_way(&format!("[::1]:{port}")), []);
         for only_v6 in [false, true] {
-            // The test does not apply to a machine without IPv6.
-            let Ok(socket) = Socket::new(Domain::IPV6, Type::STREAM, None) else { return };
+            let Ok(socket) = Socket::new(Domain::IPV6, Type::STREAM, None) else {
+                return skip("this machine has no IPv6");
+            };
             socket.set_only_v6(only_v6).unwrap();
             let any: SocketAddr = "[::]:0".parse().unwrap();
             if socket.bind(&any.into()).is_err() {
-                return;
+                return skip("this machine has no IPv6");
             }
             socket.listen(1).unwrap();
             let port = socket.local_addr().unwrap().as_socket().unwrap().port();
             let v4: SocketAddr = format!("127.44.7.3:{port}").parse().unwrap();
-            let is_free = TcpListener::bind(v4).is_ok();
-            assert_eq!(in_the_way(&v4.to_string()).is_empty(), is_free, "only IPv6: {only_v6}");
+            let is_free = in_the_way(&v4.to_string()).is_empty();
+            assert_eq!(is_free, TcpListener::bind(v4).is_ok(), "only IPv6: {only_v6}");
             assert_eq!(in_the_way(&format!("[::1]:{port}")).len(), 1);
         }
     }

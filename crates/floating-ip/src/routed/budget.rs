@@ -171,7 +171,7 @@ mod tests {
     fn a_pause_reaches_the_other_nodes() {
         let (one, other) = (RequestBudgets::default(), RequestBudgets::default());
         let budget = |node: &RequestBudgets| node.budget("a".to_owned(), 60, Duration::from_mins(1));
-        budget(&one).pause(Duration::from_secs(30));
+        budget(&one).pause(Duration::from_secs(38));
         assert!(budget(&other).admit(Priority::Move).is_ok());
         other.merge(&one.log(wall_now()));
         assert!(budget(&other).admit(Priority::Move).unwrap_err().contains("no request for 3"));

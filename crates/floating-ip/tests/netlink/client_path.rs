@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use twinsite_floating_ip::{ClientPath, client_path, host_networks, is_beyond_router};
 
 /// Longest time until a silent gateway shows, with room for a busy machine.
-const GATEWAY_TIMEOUT: Duration = Duration::from_secs(15);
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn path(hosts: &Hosts, address: IpAddr, interface: Option<&'static str>) -> ClientPath {
     hosts.inside("a", move || client_path(address, interface))
@@ -185,6 +185,7 @@ fn the_owner_announces_again_when_its_link_returns() {
         return;
     }
     run_concurrently("the_owner_announces_again_when_its_link_returns", &[V4, V6], |hosts, address| {
+        hosts.keep_neighbours();
         let watch = Watch::start(hosts, address);
         let mut holder = HolderProcess::start(hosts, "a", address);
         holder.hold(1);

@@ -2,7 +2,7 @@
 
 use crate::hosts::{Hosts, PORT};
 use crate::{SHARED, eth0, name};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use socket2::Socket;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -20,7 +20,7 @@ use twinsite_model::Token;
 
 /// Environment variable with the holder's host and address.
 const ROLE: &str = "TWINSITE_HOLDER";
-/// Long enough that a busy machine does not miss a renewal.
+/// The lease in tests that wait for its expiry.
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
 const RENEW_EVERY: Duration = Duration::from_millis(25);
 const WORD: &str = "holder: ";
@@ -71,12 +71,12 @@ impl HolderProcess {
         assert_eq!(self.answer(), "done", "{order}");
     }
 
-    /// Holds the address under an epoch, and keeps renewing the lease while it is valid.
+    /// Holds the address under an epoch, with a lease that outlasts the test.
     pub(crate) fn hold(&mut self, epoch: u64) {
-        self.hold_with(epoch, LEASE);
+        self.hold_with(epoch, Duration::from_hours(1));
     }
 
-    /// Like [`Self::hold`], with another length of the lease.
+    /// Holds the address, and renews the lease until its expiry or the next order.
     pub(crate) fn hold_with(&mut self, epoch: u64, lease: Duration) {
         self.order(&format!("hold {epoch} {}", lease.as_millis()));
     }
@@ -124,8 +124,10 @@ impl HolderProcess {
         self.order("release");
     }
 
+    /// Returns when all threads have stopped.
     pub(crate) fn freeze(&self) {
         self.signal(Signal::STOP);
+        waitpid(Some(Pid::from_child(&self.child)), WaitOptions::UNTRACED).unwrap();
     }
 
     pub(crate) fn thaw(&self) {
@@ -166,6 +168,8 @@ pub(crate) fn run_if_child() -> bool {
 }
 
 fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
+    // The threads inherit the priority, so that a busy machine delays no renewal.
+    twinsite_machine::raise_thread_priority();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let guard = runtime.enter();
     let open = IdleConnections::default();
@@ -245,8 +249,17 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
     thread::sleep(Duration::from_millis(100)); // lets its thread clean up
 }
 
+/// Grants leases until half of one remains, because the first hold may wait long for a busy kernel.
 fn hold(runtime: &Runtime, netlink: &Netlink, token: Token, lease: Duration) {
-    runtime.block_on(netlink.hold(token, boot_now() + lease)).unwrap();
+    let began = Instant::now();
+    loop {
+        let granted = boot_now();
+        let held = runtime.block_on(netlink.hold(token, granted + lease));
+        if boot_now().since(granted) < lease / 2 {
+            return held.unwrap();
+        }
+        assert!(began.elapsed() < crate::SOON, "{held:?}");
+    }
 }
 
 /// Renews like a node: an expired lease is never renewed.

@@ -1,7 +1,8 @@
 //! Hosts `a` and `b` and their clients, each in a network namespace of its own.
 
+use crate::SOON;
 use socket2::{Domain, Socket, Type};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::process::Command;
@@ -12,23 +13,13 @@ pub(crate) const PORT: u16 = 8_443;
 /// Timeout of one probe of the service.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Records that a check cannot run on this machine, for the summary of `cargo xtask test`.
-pub(crate) fn left_out(what: &str, why: &str) {
-    let Some(path) = std::env::var_os("TWINSITE_LEFT_OUT") else {
-        eprintln!("left out: {what}: {why}");
-        return;
-    };
-    let mut file = OpenOptions::new().create(true).append(true).open(path).unwrap();
-    writeln!(file, "{what}: {why}").unwrap();
-}
-
 /// Creates the hosts for a test, or skips the test if that is impossible.
 macro_rules! hosts_or_return {
     ($name:literal) => {
         match crate::hosts::Hosts::for_test($name) {
             Ok(hosts) => hosts,
             Err(why) => {
-                crate::hosts::left_out(concat!("netlink: ", $name), &why);
+                twinsite_test_support::skip(&why);
                 return;
             }
         }
@@ -100,6 +91,13 @@ impl Hosts {
         run(&format!("ip netns exec {} {command}", self.namespace(host))).unwrap()
     }
 
+    /// Makes the client keep each hardware address, so that only an announcement can change it.
+    pub(crate) fn keep_neighbours(&self) {
+        for family in ["ipv4", "ipv6"] {
+            self.at("client", &format!("sysctl -qw net.{family}.neigh.br0.delay_first_probe_time=3600"));
+        }
+    }
+
     /// Silently disconnects a host from the network, or reconnects it.
     pub(crate) fn set_cut(&self, host: &str, is_cut: bool) {
         let bridge = if is_cut { "nomaster" } else { "master br0" };
@@ -145,7 +143,7 @@ impl Hosts {
 
     /// Returns a host's rules, without deadlines and set elements.
     pub(crate) fn rules(&self, host: &str) -> String {
-        let all = self.at(host, "nft -s list ruleset");
+        let all = self.list(host, "");
         all.lines()
             .filter(|line| !line.contains("time <") && !line.contains("elements"))
             .collect::<Vec<_>>()
@@ -154,8 +152,8 @@ impl Hosts {
 
     /// Returns a host's state, for diagnosis.
     pub(crate) fn describe(&self, host: &str) -> String {
-        let commands = ["nft list ruleset", "ip address show dev eth0", "ss -ltn"];
-        commands.map(|command| self.at(host, command)).join("\n")
+        let commands = ["ip address show dev eth0", "ip neighbour", "ss -atn"];
+        self.list(host, "") + &commands.map(|command| self.at(host, command)).join("\n")
     }
 
     /// Opens a connection on which the host streams data.
@@ -189,7 +187,7 @@ impl Hosts {
             let socket = Socket::new(Domain::for_address(to), Type::STREAM, None).unwrap();
             socket.set_reuse_address(true).unwrap();
             socket.bind(&SocketAddr::new(here, port).into()).unwrap();
-            socket.connect_timeout(&to.into(), Duration::from_secs(5)).unwrap();
+            socket.connect_timeout(&to.into(), SOON).unwrap();
             let mut stream = TcpStream::from(socket);
             stream.write_all(&[what]).unwrap();
             stream.read_exact(&mut [0]).unwrap();

@@ -12,6 +12,7 @@ mod client_path;
 mod holder;
 mod hosts;
 mod layers;
+mod listing;
 mod many;
 mod measured;
 mod media;
@@ -26,6 +27,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
 use twinsite_floating_ip::{LIT_AT_MOST, take_over};
 use twinsite_model::{FloatingIpName, InterfaceName};
+use twinsite_test_support::time_limit;
 
 const V4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
 const V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x100));
@@ -34,9 +36,10 @@ const SHARED: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(10, 77, 0, 101)), IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x101))];
 /// Both families, in own and in shared tables.
 const ALL_KINDS: [IpAddr; 4] = [V4, V6, SHARED[0], SHARED[1]];
-/// Tolerance for kernel ticks and the scheduler of a busy machine.
+/// Tolerance for kernel ticks.
 const GRANULARITY: Duration = Duration::from_millis(20);
-const SOON: Duration = Duration::from_secs(5);
+/// A timeout that no passing test reaches. It is shorter than the interval between periodic announcements.
+const SOON: Duration = Duration::from_secs(20);
 
 fn name() -> FloatingIpName {
     FloatingIpName::new("public").unwrap()
@@ -64,7 +67,7 @@ fn an_address_is_held_announced_and_released() {
         holder.hold(1);
         watch.wait("it answers", &hosts, |watch| watch.seen(FrameKind::Answer) > 0);
         watch.wait("the network is told", &hosts, |watch| watch.seen(FrameKind::Announcement) > 0);
-        assert_eq!(hosts.served(address), Some("a".to_owned()));
+        assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
         assert!(hosts.at("a", "ip address show dev eth0").contains(&address.to_string()));
         holder.release();
         let after = Instant::now();
@@ -87,6 +90,7 @@ fn clients_follow_a_takeover_immediately() {
         return;
     }
     let hosts = hosts_or_return!("clients_follow_a_takeover_immediately");
+    hosts.keep_neighbours();
     for address in [V4, V6] {
         let (mut a, mut b) =
             (HolderProcess::start(&hosts, "a", address), HolderProcess::start(&hosts, "b", address));
@@ -99,7 +103,10 @@ fn clients_follow_a_takeover_immediately() {
             // The clients' neighbour tables still point to the other host.
             assert_eq!(hosts.served_within(address, SOON), Some("b".to_owned()));
             let gap = held.elapsed();
-            assert!(gap < Duration::from_millis(500), "{address}: clients found it after {gap:?}");
+            assert!(
+                gap < time_limit(Duration::from_millis(500)),
+                "{address}: clients found it after {gap:?}"
+            );
             b.release();
         }
     }
@@ -114,7 +121,7 @@ fn an_expired_lease_blocks_the_address() {
     for address in [V4, V6] {
         let watch = Watch::start(&hosts, address);
         let mut holder = HolderProcess::start(&hosts, "a", address);
-        let until = holder.hold_once(1, Duration::from_millis(400));
+        let until = holder.hold_once(1, holder::LEASE);
         watch.wait("it answers", &hosts, |watch| watch.seen(FrameKind::Answer) > 0);
         std::thread::sleep(until.saturating_duration_since(Instant::now()) + Duration::from_millis(300));
         let last = watch.last(FrameKind::Anything).unwrap();

@@ -86,11 +86,11 @@ impl Owner {
 
 /// Returns the number of unblocked addresses.
 fn unblocked(hosts: &Hosts) -> usize {
-    hosts.at("a", "nft list sets inet").matches("elements").count()
+    hosts.list("a", "inet").matches("elements").count()
 }
 
 fn wait_for_unblocked(hosts: &Hosts, count: usize) {
-    let deadline = Instant::now() + 4 * SOON;
+    let deadline = Instant::now() + SOON;
     while unblocked(hosts) != count {
         assert!(Instant::now() < deadline, "{} addresses are unblocked, not {count}", unblocked(hosts));
     }
@@ -125,7 +125,7 @@ fn an_ended_address_leaves_its_interface_before_the_release() {
     assert_eq!(hosts.served_within(address(0), SOON), Some("a".to_owned()));
     owner.addresses[0].end(Token::new(1, 1));
     // The kernel would remove it only after ten seconds.
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + Duration::from_secs(8);
     while hosts.at("a", "ip address show dev eth0").contains(&address(0).to_string()) {
         assert!(Instant::now() < deadline, "the ended address is still on its interface");
     }
@@ -173,8 +173,8 @@ fn the_tables_of_a_former_name_are_deleted() {
     let owner = Owner::new(&hosts, 1);
     owner.hold(0, 1);
     assert_eq!(hosts.served_within(address(0), SOON), Some("a".to_owned()));
-    let tables = hosts.at("a", "nft list tables");
-    let names: BTreeSet<_> = tables.lines().filter_map(|line| line.split(' ').next_back()).collect();
+    let tables = hosts.tables("a");
+    let names: BTreeSet<_> = tables.iter().filter_map(|line| line.split(' ').next_back()).collect();
     assert_eq!(names, ["twinsite-ip-0", "twinsite-kept"].into());
 }
 
@@ -184,7 +184,12 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
     let hosts = hosts_or_return!("damage_to_a_shared_table_is_repaired_for_all_its_addresses");
     let owner = Owner::new(&hosts, 27);
     hosts
-        .inside("a", || (0..27).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap()));
+        .inside("a", || (0..10).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap()));
+    // The first ten only use up the places for own tables. Their rules would make `nft` slow.
+    hosts.at("a", "nft flush ruleset");
+    for n in [10, 26] {
+        hosts.inside("a", move || install_rules(&name(n), address(n), &eth0(), Allowed).unwrap());
+    }
     let rules = || {
         let mut lines: Vec<_> = hosts.rules("a").lines().map(|line| line.trim().to_owned()).collect();
         lines.retain(|line| !line.is_empty());
@@ -198,7 +203,10 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
         || hosts.inside("a", || UdpSocket::bind((address(26), 0))?.send_to(b"?", (address(10), 9)));
     assert!(reaches_neighbour().is_err(), "an unblocked address does not unblock its neighbour");
     owner.hold(26, 1);
-    reaches_neighbour().unwrap();
+    let deadline = Instant::now() + SOON;
+    while let Err(error) = reaches_neighbour() {
+        assert!(Instant::now() < deadline, "{error}");
+    }
     let whole = rules();
     for damage in [
         "nft flush table inet twinsite_14",
@@ -215,7 +223,12 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
             assert!(Instant::now() < deadline, "after `{damage}`: {}", hosts.rules("a"));
         }
         for number in [10, 26] {
-            assert_eq!(hosts.served_within(address(number), SOON), Some("a".to_owned()), "after `{damage}`");
+            assert_eq!(
+                hosts.served_within(address(number), SOON),
+                Some("a".to_owned()),
+                "{number} after `{damage}`: {}",
+                hosts.describe("a")
+            );
         }
     }
 }
@@ -228,14 +241,14 @@ fn tables_are_shared_only_after_that_is_allowed() {
             (0..12).for_each(|n| install_rules(&name(n), address(n), &eth0(), sharing).unwrap());
         });
     };
-    let count = |prefix| hosts.at("a", "nft list tables inet").matches(prefix).count();
+    let count = |prefix| hosts.tables("a").iter().filter(|table| table.starts_with(prefix)).count();
     let owner = Owner::new(&hosts, 13);
     install(Forbidden);
     owner.hold(10, 1);
-    assert_eq!((count("twinsite-"), count("twinsite_")), (11, 0));
+    assert_eq!((count("inet twinsite-"), count("inet twinsite_")), (11, 0));
     install(Allowed);
     owner.hold(12, 1);
-    assert_eq!((count("twinsite-"), count("twinsite_")), (11, 2));
+    assert_eq!((count("inet twinsite-"), count("inet twinsite_")), (11, 2));
 }
 
 /// The order of the addresses differs between two starts of a node.
@@ -260,5 +273,5 @@ fn an_address_changes_between_own_and_shared_tables() {
     let mut holder = HolderProcess::start(&hosts, "a", ip);
     holder.hold(4);
     assert_eq!((hosts.served_within(ip, SOON), entries()), (Some("a".to_owned()), 1));
-    assert!(!hosts.at("a", "nft list tables").contains("twinsite-ip-1"));
+    assert!(!hosts.tables("a").concat().contains("twinsite-ip-1"));
 }

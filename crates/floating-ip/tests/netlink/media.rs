@@ -54,6 +54,13 @@ impl Client {
         Self(socket)
     }
 
+    fn reaches(&self, host: &str) -> bool {
+        let deadline = Instant::now() + SOON;
+        std::iter::repeat_with(|| self.ask())
+            .take_while(|_| Instant::now() < deadline)
+            .any(|answer| answer.as_deref() == Some(host))
+    }
+
     fn ask(&self) -> Option<String> {
         self.0.send(b"?").ok()?;
         let mut buffer = [0; 64];
@@ -65,11 +72,8 @@ impl Client {
 #[track_caller]
 fn reached(hosts: &Hosts, address: IpAddr) {
     for (host, port) in PORTS {
-        let deadline = Instant::now() + SOON;
         let client = Client::new(hosts, SocketAddr::new(address, port));
-        while client.ask().as_deref() != Some(host) {
-            assert!(Instant::now() < deadline, "{address} {port}: {}", hosts.describe("a"));
-        }
+        assert!(client.reaches(host), "{address} {port}: {}", hosts.describe("a"));
     }
 }
 
@@ -94,7 +98,7 @@ fn media_reaches_its_instance_through_the_current_holder() {
         a.hold(1);
         reached(&hosts, address);
         let flow = Client::new(&hosts, SocketAddr::new(address, PORTS[1].1));
-        assert_eq!(flow.ask().as_deref(), Some("b"));
+        assert!(flow.reaches("b"));
 
         // The client keeps sending, and the host that released the address must not respond.
         a.release();
@@ -103,10 +107,7 @@ fn media_reaches_its_instance_through_the_current_holder() {
         assert_eq!(flow.ask(), None, "{address}: nobody holds it");
         b.hold(2);
         reached(&hosts, address);
-        let deadline = Instant::now() + SOON;
-        while flow.ask().as_deref() != Some("b") {
-            assert!(Instant::now() < deadline, "{address}: the conversation goes on through the other host");
-        }
+        assert!(flow.reaches("b"), "{address}: the conversation goes on through the other host");
 
         for damage in ["nft flush ruleset", "nft flush chain inet twinsite_media send"] {
             hosts.at("b", damage);

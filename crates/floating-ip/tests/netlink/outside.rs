@@ -1,6 +1,7 @@
 //! Observes an address from the clients' network. Probes it several hundred times a second, and timestamps
 //! every frame sent from it.
 
+use crate::SOON;
 use crate::hosts::{Hosts, enter};
 use pnet_datalink::{Channel, Config, DataLinkSender, NetworkInterface};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -13,7 +14,6 @@ use std::time::{Duration, Instant};
 
 /// Probe interval.
 const ASK_EVERY: Duration = Duration::from_millis(2);
-const SOON: Duration = Duration::from_secs(5);
 const IPV4: [u8; 2] = [0x08, 0x00];
 const ARP: [u8; 2] = [0x08, 0x06];
 const IPV6: [u8; 2] = [0x86, 0xdd];
@@ -27,6 +27,7 @@ pub(crate) enum FrameKind {
     Announcement,
 }
 
+/// Frames, each with the last time at which it had not arrived. A late read thus cannot make a frame look late.
 type FrameLog = Arc<Mutex<Vec<(Instant, FrameKind)>>>;
 
 /// Watches until it is dropped.
@@ -44,22 +45,31 @@ impl Watch {
         thread::spawn(move || {
             enter(&namespace);
             let bridge = pnet_datalink::interfaces().into_iter().find(|one| one.name == "br0").unwrap();
-            let config = Config { read_timeout: Some(Duration::from_millis(20)), ..Config::default() };
+            let config = Config { read_timeout: Some(Duration::ZERO), ..Config::default() };
             let Channel::Ethernet(out, mut heard) = pnet_datalink::channel(&bridge, config).unwrap() else {
                 panic!("no Ethernet");
             };
-            let asking = Arc::clone(&until);
-            thread::spawn(move || probe(address, &bridge, out, &asking));
+            let mut probe = prober(address, &bridge, out);
+            let mut empty_at = Instant::now();
+            let mut record = || loop {
+                let now = Instant::now();
+                let Ok(frame) = heard.next() else {
+                    empty_at = now;
+                    break;
+                };
+                if is_of(address, frame) {
+                    let kind = if frame[0] & 1 == 1 { FrameKind::Announcement } else { FrameKind::Answer };
+                    noted.lock().unwrap().push((empty_at, kind));
+                }
+            };
+            // An ordinary thread could miss a whole window on a busy machine.
+            twinsite_machine::raise_thread_priority();
             ready.send(()).unwrap();
             while !until.load(Ordering::Relaxed) {
-                if let Ok(frame) = heard.next() {
-                    let now = Instant::now();
-                    if is_of(address, frame) {
-                        let kind =
-                            if frame[0] & 1 == 1 { FrameKind::Announcement } else { FrameKind::Answer };
-                        noted.lock().unwrap().push((now, kind));
-                    }
-                }
+                record();
+                probe();
+                record();
+                thread::sleep(ASK_EVERY);
             }
         });
         begun.recv().unwrap();
@@ -128,8 +138,8 @@ fn is_of(address: IpAddr, frame: &[u8]) -> bool {
     }
 }
 
-/// Sends neighbour requests and pings for the address.
-fn probe(address: IpAddr, bridge: &NetworkInterface, mut out: Box<dyn DataLinkSender>, over: &AtomicBool) {
+/// Returns a function that sends a neighbour request and a ping for the address.
+fn prober(address: IpAddr, bridge: &NetworkInterface, mut out: Box<dyn DataLinkSender>) -> impl FnMut() {
     let (domain, protocol, echo) = match address {
         IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4, vec![8, 0, 0xf7, 0xff, 0, 0, 0, 0]),
         IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6, vec![128, 0, 0, 0, 0, 0, 0, 0]),
@@ -141,11 +151,11 @@ fn probe(address: IpAddr, bridge: &NetworkInterface, mut out: Box<dyn DataLinkSe
         IpAddr::V4(address) => arp(address, hardware),
         IpAddr::V6(address) => solicitation(address, hardware),
     };
-    while !over.load(Ordering::Relaxed) {
+    socket.set_nonblocking(true).unwrap();
+    move || {
         // Send errors are expected while the address is unreachable.
         drop(socket.send_to(&echo, &to));
         drop(out.send_to(&question, None));
-        thread::sleep(ASK_EVERY);
     }
 }
 

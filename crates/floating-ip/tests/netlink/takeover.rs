@@ -1,13 +1,15 @@
 //! Connections and address conflicts when an owner is lost or a new one starts.
 
 use crate::holder::{self, HolderProcess};
-use crate::hosts::{Hosts, hosts_or_return, left_out};
+use crate::hosts::{Hosts, hosts_or_return};
+use crate::layers::run_concurrently;
 use crate::outside::{FrameKind, Watch};
 use crate::{LIT_AT_MOST, SOON, V4, V6, eth0};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpStream};
 use std::time::{Duration, Instant};
 use twinsite_floating_ip::{HostFinding, preflight_check};
+use twinsite_test_support::{skip, time_limit};
 
 /// Time within which a client notices. The second tickle round comes 0.7 s after the first.
 const AT_ONCE: Duration = Duration::from_secs(1);
@@ -38,7 +40,7 @@ fn error_after_takeover(hosts: &Hosts, address: IpAddr, is_told: bool) -> Option
         b.add_stale_client(seen);
     }
     b.hold(2);
-    let heard = ends(&mut client, if is_told { AT_ONCE } else { ALL_SAID });
+    let heard = ends(&mut client, if is_told { time_limit(AT_ONCE) } else { ALL_SAID });
     assert_eq!(hosts.served_within(address, SOON), Some("b".to_owned()));
     b.release();
     a.release();
@@ -51,19 +53,14 @@ fn clients_of_a_silent_owner_are_reset_immediately() {
     if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("clients_of_a_silent_owner_are_reset_immediately");
-    for address in [V4, V6] {
+    run_concurrently("clients_of_a_silent_owner_are_reset_immediately", &[V4, V6], |hosts, address| {
+        assert_eq!(error_after_takeover(hosts, address, true), Some(ErrorKind::ConnectionReset), "{address}");
         assert_eq!(
-            error_after_takeover(&hosts, address, true),
-            Some(ErrorKind::ConnectionReset),
-            "{address}"
-        );
-        assert_eq!(
-            error_after_takeover(&hosts, address, false),
+            error_after_takeover(hosts, address, false),
             None,
             "{address}: nothing else would tell it"
         );
-    }
+    });
 }
 
 /// Most home clients are behind a NAT router, which tracks sequence numbers that the new owner does not know.
@@ -74,8 +71,7 @@ fn a_client_behind_a_router_is_reset_too() {
     }
     let hosts = hosts_or_return!("a_client_behind_a_router_is_reset_too");
     if let Err(why) = hosts.add_home() {
-        left_out("netlink: a client behind a router", &why);
-        return;
+        return skip(&why);
     }
     // Initial sequence numbers are random.
     for round in 0..6 {
@@ -87,7 +83,7 @@ fn a_client_behind_a_router_is_reset_too() {
         hosts.set_cut("a", true);
         b.add_stale_client(seen);
         b.hold(2);
-        assert_eq!(ends(&mut client, AT_ONCE), Some(ErrorKind::ConnectionReset), "round {round}");
+        assert_eq!(ends(&mut client, time_limit(AT_ONCE)), Some(ErrorKind::ConnectionReset), "round {round}");
         b.release();
         a.release();
         hosts.set_cut("a", false);
@@ -100,9 +96,8 @@ fn a_connection_that_is_served_outlives_its_tickles() {
     if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("a_connection_that_is_served_outlives_its_tickles");
-    for address in [V4, V6] {
-        let mut a = HolderProcess::start(&hosts, "a", address);
+    run_concurrently("a_connection_that_is_served_outlives_its_tickles", &[V4, V6], |hosts, address| {
+        let mut a = HolderProcess::start(hosts, "a", address);
         a.hold(1);
         let earlier = hosts.connect_silently(address);
         let from = earlier.local_addr().unwrap();
@@ -114,7 +109,7 @@ fn a_connection_that_is_served_outlives_its_tickles() {
         assert_eq!(ends(&mut client, ALL_SAID), None, "{address}");
         a.reset();
         assert_eq!(ends(&mut client, SOON), Some(ErrorKind::ConnectionReset), "{address}");
-    }
+    });
 }
 
 /// The kernel keeps retransmitting a killed process's data, which would arrive under the next token.
@@ -123,9 +118,8 @@ fn data_of_an_earlier_incarnation_is_never_sent() {
     if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("data_of_an_earlier_incarnation_is_never_sent");
-    for address in [V4, V6] {
-        let mut a = HolderProcess::start(&hosts, "a", address);
+    run_concurrently("data_of_an_earlier_incarnation_is_never_sent", &[V4, V6], |hosts, address| {
+        let mut a = HolderProcess::start(hosts, "a", address);
         a.hold(1);
         let mut client = hosts.connect_silently(address);
         // The data is dropped, and the killed process leaves it to the kernel.
@@ -140,7 +134,7 @@ fn data_of_an_earlier_incarnation_is_never_sent() {
         };
         assert_eq!(left(), 1, "{address}: {}", hosts.at("a", "ss --tcp --numeric --all"));
         std::thread::sleep(LIT_AT_MOST);
-        let mut again = HolderProcess::start(&hosts, "a", address);
+        let mut again = HolderProcess::start(hosts, "a", address);
         again.hold(2);
         assert_eq!(left(), 0, "{address}");
         hosts.at("a", "nft delete table inet void");
@@ -148,7 +142,7 @@ fn data_of_an_earlier_incarnation_is_never_sent() {
         assert_eq!(ends(&mut client, ALL_SAID), None, "{address}");
         assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
         again.release();
-    }
+    });
 }
 
 /// A node that has lost its lease resets its connections while blocked, even if its rules were flushed.
@@ -157,17 +151,16 @@ fn connections_of_a_lost_address_end_in_silence() {
     if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("connections_of_a_lost_address_end_in_silence");
-    for address in [V4, V6] {
-        let watch = Watch::start(&hosts, address);
-        let mut a = HolderProcess::start(&hosts, "a", address);
+    run_concurrently("connections_of_a_lost_address_end_in_silence", &[V4, V6], |hosts, address| {
+        let watch = Watch::start(hosts, address);
+        let mut a = HolderProcess::start(hosts, "a", address);
         for (round, flushed) in [(0, false), (1, true)] {
-            a.hold(2 * round + 1);
+            a.hold_with(2 * round + 1, holder::LEASE);
             let mut client = hosts.connect_silently(address);
             // Unread data turns any close into a reset.
             client.write_all(b"unread").unwrap();
-            let frozen = Instant::now();
             a.freeze();
+            let frozen = Instant::now();
             if flushed {
                 hosts.at("a", "nft flush ruleset");
             }
@@ -188,7 +181,7 @@ fn connections_of_a_lost_address_end_in_silence() {
             assert_eq!(ends(&mut client, SOON), Some(ErrorKind::ConnectionReset), "{address}");
             a.release();
         }
-    }
+    });
 }
 
 #[test]

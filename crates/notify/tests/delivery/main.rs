@@ -156,7 +156,9 @@ async fn distinguishes_permanent_from_temporary_errors() {
         let error = webhook.deliver(&message()).await.unwrap_err();
         assert_eq!(error.retryable(), again, "{status:?}: {error}");
     }
-    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let closed = socket.local_addr().unwrap();
     let gone = target(&folder, "webhook", &format!("http://{closed}/secret")).deliver(&message()).await;
     let gone = gone.unwrap_err();
     assert!(gone.retryable() && !gone.to_string().contains("secret"), "{gone}");

@@ -32,11 +32,13 @@ async fn one_site_does_not_reach_the_provider_and_the_other_does() {
 #[tokio::test]
 async fn the_provider_is_down_for_a_time() {
     let (simulator, client) = ovh().await;
-    // Ten minutes are 0.6 s here.
-    simulator.trouble(trouble("down for=10m")).unwrap();
-    let began = Instant::now();
+    simulator.trouble(trouble("down for=24h")).unwrap();
     let down = client.get(PATH).await;
     assert_eq!((down.status.as_u16(), down.text.contains("<html>")), (503, true), "{}", down.text);
+    simulator.heal(None).unwrap();
+    // Ten minutes are 0.6 s here.
+    let began = Instant::now();
+    simulator.trouble(trouble("down for=10m")).unwrap();
     while client.get(PATH).await.status != 200 {
         assert!(began.elapsed() < SOON);
         sleep(Duration::from_millis(5)).await;
@@ -51,17 +53,17 @@ async fn silenced_calls_are_neither_answered_nor_executed() {
     simulator.trouble(trouble("silence calls=writes")).unwrap();
     let body = format!(r#"{{"to":"{SBG}"}}"#);
     let path = format!("/ip/{ADDRESS}/move");
-    assert!(is_silent(client.signed(Method::POST, &path, &body)).await);
+    let mut waits = Box::pin(client.signed(Method::POST, &path, &body));
+    let began = Instant::now();
+    while simulator.view().calls == 0 {
+        assert!(is_silent(&mut waits).await && began.elapsed() < SOON);
+    }
     assert_eq!(client.get(PATH).await.status, 200, "who asks is answered");
     assert!(simulator.view().tasks.is_empty());
     // A call that is pending when the fault ends fails and is not executed.
-    let waits = client.signed(Method::POST, &path, &body);
-    let ends = async {
-        sleep(Duration::from_millis(100)).await;
-        simulator.heal(None).unwrap();
-    };
-    let (waited, ()) = timeout(SOON, async { tokio::join!(waits, ends) }).await.unwrap();
-    waited.unwrap_err();
+    assert!(is_silent(&mut waits).await);
+    simulator.heal(None).unwrap();
+    timeout(SOON, waits).await.unwrap().unwrap_err();
     assert!(simulator.view().tasks.is_empty());
 }
 
@@ -160,14 +162,20 @@ async fn tasks_end_with_the_injected_status() {
 async fn routing_can_lag_behind_a_done_task() {
     let (simulator, client) = ovh().await;
     simulator.trouble(trouble("task-ends how=routed-later delay=1000s")).unwrap();
+    let began = Instant::now();
     let task = client.begin(SBG).await;
     client.until(task, "done").await;
-    let done = Instant::now();
     while client.routed_to().await != SBG {
-        assert!(done.elapsed() < SOON);
+        assert!(began.elapsed() < SOON);
         sleep(Duration::from_millis(5)).await;
     }
-    assert!(done.elapsed() > Duration::from_millis(500), "{:?}", done.elapsed());
+    assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
+
+    simulator.heal(None).unwrap();
+    simulator.trouble(trouble("task-ends how=routed-later delay=24h")).unwrap();
+    let task = client.begin(GRA).await;
+    client.until(task, "done").await;
+    assert_eq!(client.routed_to().await, SBG, "the task is done first");
 }
 
 #[tokio::test]

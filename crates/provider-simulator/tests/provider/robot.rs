@@ -112,7 +112,11 @@ async fn every_documented_error_is_given() {
     }
     simulator.trouble(trouble("task-ends how=stuck")).unwrap();
     let mut stuck = Box::pin(robot.call(Method::POST, ONE, "active_server_ip=203.0.113.2"));
-    assert!(is_silent(&mut stuck).await, "it is answered when it is routed");
+    let began = Instant::now();
+    while !simulator.view().addresses[0].is_busy {
+        assert!(is_silent(&mut stuck).await, "it is answered when it is routed");
+        assert!(began.elapsed() < SOON);
+    }
     refused(&robot.post(ONE, "active_server_ip=203.0.113.2").await, 409, "FAILOVER_LOCKED");
     drop(stuck);
     let disconnected = Instant::now();
@@ -151,14 +155,18 @@ async fn three_wrong_passwords_block_an_address_in_real_time() {
     let block = [("password = \"secret\"", "password = \"secret\"\nlogin_block = \"600ms\"")];
     let simulator = simulator(SimulatedProvider::HetznerRobot, &block).await;
     let (right, wrong) = (Robot::new(&simulator), Robot { password: "wrong", ..Robot::new(&simulator) });
+    let mut blocked = Instant::now();
     for _ in 0..3 {
+        blocked = Instant::now();
         refused(&wrong.get(ONE).await, 401, "UNAUTHORIZED");
     }
-    let blocked = Instant::now();
-    refused(&right.get(ONE).await, 401, "UNAUTHORIZED");
-    while right.get(ONE).await.status != 200 {
+    loop {
+        let answer = right.get(ONE).await;
+        if answer.status == 200 {
+            break;
+        }
+        refused(&answer, 401, "UNAUTHORIZED");
         assert!(blocked.elapsed() < SOON);
     }
-    // A part of the block had passed when the clock was read.
-    assert!(blocked.elapsed().as_millis() > 300, "{:?}", blocked.elapsed());
+    assert!(blocked.elapsed().as_millis() >= 600, "{:?}", blocked.elapsed());
 }

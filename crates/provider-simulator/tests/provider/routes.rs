@@ -2,28 +2,16 @@
 
 use crate::client::{ADDRESS, Client, GRA, SBG, simulator, trouble};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::process::Command;
 use std::time::Duration;
 use twinsite_provider_simulator::SimulatedProvider;
+use twinsite_test_support::skip;
 
 const PORT: u16 = 7;
-
-/// Records a check that cannot run on this machine, for the summary of `cargo xtask test`.
-fn left_out(what: &str, why: &str) {
-    let Some(path) = std::env::var_os("TWINSITE_LEFT_OUT") else {
-        #[allow(clippy::print_stderr, reason = "a test run by hand says it on the terminal")]
-        {
-            eprintln!("left out: {what}: {why}");
-        }
-        return;
-    };
-    let mut file = OpenOptions::new().create(true).append(true).open(path).unwrap();
-    writeln!(file, "{what}: {why}").unwrap();
-}
 
 /// The test's namespaces, deleted on drop.
 struct Network(String);
@@ -110,7 +98,7 @@ fn run(arguments: &str) -> Result<(), String> {
 async fn packets_follow_the_providers_routing() {
     let network = match Network::make() {
         Ok(network) => network,
-        Err(why) => return left_out("provider simulator: a route that is really changed", &why),
+        Err(why) => return skip(&why),
     };
     network.serve("gra");
     network.serve("sbg");

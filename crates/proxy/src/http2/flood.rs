@@ -234,8 +234,8 @@ mod tests {
         assert_eq!(follower.credit, CREDIT_MAX);
     }
 
-    #[test]
-    fn control_frames_are_allowed_for_a_while_and_then_slowly() {
+    #[tokio::test(start_paused = true)]
+    async fn control_frames_are_allowed_for_a_while_and_then_slowly() {
         for frame in [
             frame(PING, 0, 8),
             frame(SETTINGS, 0, 0),
@@ -246,12 +246,11 @@ mod tests {
         ] {
             let mut follower = begun();
             let sent = (0..2_000).take_while(|_| follower.take(&frame).is_ok()).count();
-            assert!((1_000..1_020).contains(&sent), "{sent}");
+            assert_eq!(sent, 1_000);
             follower.payload_left = 0; // skip the payload of the rejected frame
-            follower.refilled = Instant::now().checked_sub(Duration::from_secs(1)).unwrap();
+            tokio::time::advance(Duration::from_secs(1)).await;
             let sent = (0..2_000).take_while(|_| follower.take(&frame).is_ok()).count();
-            // The run time of the loop earns a few more.
-            assert!((100..120).contains(&sent), "{sent}");
+            assert_eq!(sent, 100);
         }
     }
 

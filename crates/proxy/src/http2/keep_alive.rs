@@ -49,7 +49,7 @@ mod tests {
     use super::*;
     use std::future::poll_fn;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_silent_client_is_pinged_and_then_closed() {
         let (mut keep_alive, has_read) = (KeepAlive::new(), Cell::new(false));
         let (ping, close) = (Some(KeepAliveAction::Ping), Some(KeepAliveAction::Close));

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use tokio::time::timeout;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_a_client_with_unread_data_times_out() {
         let limit = Duration::from_millis(50);
         let given = |asks: bool| {

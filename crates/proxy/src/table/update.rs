@@ -193,6 +193,9 @@ mod tests {
     }
 
     proptest! {
+        // Each case builds many tables.
+        #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases.div_ceil(4)))]
+
         #[test]
         fn an_updated_table_equals_a_new_one(
             batches in prop::collection::vec(prop::collection::vec((0..6_usize, 0..5_u8), 1..6), 1..20),

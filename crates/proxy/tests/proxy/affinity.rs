@@ -1,13 +1,13 @@
 //! Rooms stay with their tunnels, and sticky clients stay with their upstreams.
 
 use crate::bench::{
-    Client, SOON, TestProxy, ask, get, name, read_until, scripted, until, upstream, websocket,
+    Client, SOON, TestProxy, ask, get, name, read_until, reserved_address, scripted, until, upstream,
+    websocket,
 };
 use futures_util::{SinkExt, StreamExt};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -28,7 +28,6 @@ async fn node(upstreams: &Pair, sticky: Option<Sticky>) -> TestProxy {
     TestProxy::with(upstreams, |spec| {
         for route in &mut spec.routes {
             (route.balance, route.sticky) = (Balance::RoundRobin, sticky);
-            route.tunnel_idle_timeout.0 = Duration::from_mins(1);
         }
     })
     .await
@@ -139,7 +138,7 @@ async fn a_request_for_a_room_on_a_dead_upstream_waits_for_the_verdict() {
     let mut bench = node(&pair().await, None).await;
     visit(&bench, ROOM, "").await;
     bench.book.move_all(&name("one"));
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = reserved_address();
     bench.change(|spec, _| spec.upstreams[0].address = closed.to_string());
     let (address, request, mut failures) = (bench.own, get(ROOM), bench.proxy.upstream_failures());
     let (response, ()) = tokio::join!(ask(address, &request), async {

@@ -20,7 +20,7 @@ use twinsite_model::{
 use twinsite_proxy::{LeaseCheck, Proxy, ProxyOptions, Reachability, RoomDirectory, RoomPlacementError};
 
 /// A timeout that no passing test reaches.
-pub(crate) const SOON: Duration = Duration::from_secs(10);
+pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 /// An in-memory room store.
 #[derive(Default)]
@@ -194,7 +194,7 @@ impl TestProxy {
         upstreams: &[(&str, SocketAddr)],
         change: impl FnOnce(&mut ClusterSpec),
     ) -> Self {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let free = reserved_address();
         let book = Arc::new(FakeRoomStore::default());
         let log = tempfile::NamedTempFile::new().unwrap();
         let options = ProxyOptions { access_log: Some(log.path().to_owned()), ..options(free) };
@@ -258,6 +258,16 @@ impl TestProxy {
     }
 }
 
+/// Returns an address that refuses connections until a server with `SO_REUSEADDR` listens there.
+///
+/// The socket stays bound, so that the kernel gives its port to no other test.
+pub(crate) fn reserved_address() -> SocketAddr {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    Box::leak(Box::new(socket)).local_addr().unwrap()
+}
+
 /// A node with one address of its own.
 pub(crate) fn options(own: SocketAddr) -> ProxyOptions {
     ProxyOptions {
@@ -274,6 +284,7 @@ pub(crate) fn options(own: SocketAddr) -> ProxyOptions {
     }
 }
 
+/// Returns a specification whose timeouts are longer than [`SOON`].
 fn toml(upstreams: &[(&str, SocketAddr)]) -> String {
     let mut text = r#"
         version = 1
@@ -318,17 +329,17 @@ fn toml(upstreams: &[(&str, SocketAddr)]) -> String {
         name = "rooms"
         path = "/rooms/*"
         room_query = "roomId"
-        connect_timeout = "500ms"
-        tunnel_idle_timeout = "1s"
+        connect_timeout = "1m"
+        tunnel_idle_timeout = "1m"
         [[route]]
         name = "web"
         path = "/web/*"
         balance = "first"
-        connect_timeout = "500ms"
-        response_timeout = "1s"
+        connect_timeout = "1m"
+        response_timeout = "1m"
         [proxy]
         body_bytes_max = 1000
-        head_timeout = "1s"
+        head_timeout = "1m"
     "#
     .to_owned();
     for (upstream, address) in upstreams {

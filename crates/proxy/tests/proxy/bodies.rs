@@ -77,13 +77,13 @@ async fn a_request_body_is_streamed_for_any_method() {
 
 #[tokio::test]
 async fn the_response_timeout_excludes_upload_time() {
-    let bench = TestProxy::with(&[("one", upstream("one").await)], limits(400, 5_000)).await;
+    let bench = TestProxy::with(&[("one", upstream("one").await)], limits(3_000, 60_000)).await;
     let mut failures = bench.proxy.upstream_failures();
     let mut stream = TcpStream::connect(bench.own).await.unwrap();
     let head = "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 8\r\nConnection: close\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
     for _ in 0..8 {
-        tokio::time::sleep(Duration::from_millis(150)).await; // three times the response timeout in total
+        tokio::time::sleep(Duration::from_millis(500)).await; // longer than the response timeout in total
         stream.write_all(b"x").await.unwrap();
     }
     let mut answer = String::new();
@@ -93,7 +93,7 @@ async fn the_response_timeout_excludes_upload_time() {
 
     // With a body and without one.
     let silent = scripted(|mut stream| async move { drop(stream.read_to_end(&mut Vec::new()).await) }).await;
-    let bench = TestProxy::with(&[("one", silent)], limits(300, 5_000)).await;
+    let bench = TestProxy::with(&[("one", silent)], limits(300, 60_000)).await;
     let mut failures = bench.proxy.upstream_failures();
     for request in [
         "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx",
@@ -107,11 +107,12 @@ async fn the_response_timeout_excludes_upload_time() {
 
 #[tokio::test]
 async fn a_stalled_or_oversized_body_is_a_client_error() {
-    let bench = TestProxy::with(&[("one", upstream("one").await)], limits(200, 500)).await;
+    let mut bench = TestProxy::with(&[("one", upstream("one").await)], limits(200, 500)).await;
     let mut failures = bench.proxy.upstream_failures();
     let stops = "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 8\r\n\r\nx";
     let answer = ask(bench.own, stops).await;
     assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
+    bench.change(|spec, _| limits(60_000, 60_000)(spec));
     let chunk = format!("258\r\n{}\r\n", "x".repeat(600));
     let grows = "POST /web/ HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
     let answer = ask(bench.own, &format!("{grows}{chunk}{chunk}0\r\n\r\n")).await;
@@ -127,7 +128,7 @@ async fn a_stalled_response_is_aborted() {
         drop(stream.read_to_end(&mut Vec::new()).await);
     })
     .await;
-    let bench = TestProxy::with(&[("one", address)], limits(1_000, 300)).await;
+    let bench = TestProxy::with(&[("one", address)], limits(60_000, 300)).await;
     let answer = ask(bench.own, "GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert!(answer.ends_with("\r\n\r\nhalf") || answer.starts_with("ERROR"), "{answer}");
 }
@@ -150,11 +151,8 @@ async fn endless(broken_off: Arc<Notify>) -> SocketAddr {
 #[tokio::test]
 async fn a_stalled_client_and_its_upstream_are_disconnected() {
     let broken_off = Arc::new(Notify::new());
-    let bench = TestProxy::with(&[("one", endless(Arc::clone(&broken_off)).await)], |spec| {
-        limits(1_000, 400)(spec);
-        spec.proxy.head_timeout = HumanDuration(Duration::from_secs(60)); // so that only the stall timeout can fire
-    })
-    .await;
+    let bench =
+        TestProxy::with(&[("one", endless(Arc::clone(&broken_off)).await)], limits(60_000, 2_000)).await;
     let mut stream = TcpStream::connect(bench.floating).await.unwrap();
     stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
     read_until(&mut stream, b"\r\n\r\nxxxx").await;
@@ -166,11 +164,11 @@ async fn a_stalled_client_and_its_upstream_are_disconnected() {
 async fn a_slow_reader_stays_connected() {
     let broken_off = Arc::new(Notify::new());
     let bench =
-        TestProxy::with(&[("one", endless(Arc::clone(&broken_off)).await)], limits(1_000, 1_000)).await;
+        TestProxy::with(&[("one", endless(Arc::clone(&broken_off)).await)], limits(60_000, 3_000)).await;
     let mut stream = TcpStream::connect(bench.floating).await.unwrap();
     stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
     let mut taken = vec![0; 4 * 1024 * 1024];
-    for _ in 0..10 {
+    for _ in 0..20 {
         tokio::time::sleep(Duration::from_millis(200)).await;
         timeout(SOON, stream.read_exact(&mut taken)).await.unwrap().unwrap();
     }

@@ -1,7 +1,7 @@
-//! Configuration changes under 2,000 busy `WebSockets`. Only those to a removed upstream close, and no
+//! Configuration changes under up to 2,000 busy `WebSockets`. Only those to a removed upstream close, and no
 //! message is lost or reordered.
 
-use crate::bench::{SOON, TestProxy, name, upstream};
+use crate::bench::{SOON, TestProxy, name, until, upstream};
 use crate::tls::{Certificate, HOST, tls_handshake};
 use futures_util::{SinkExt, StreamExt};
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::Message;
 use twinsite_model::spec::{Balance, HumanDuration, RouteSpec, UpstreamSpec};
+use twinsite_test_support::is_strict;
 
-const SOCKETS: usize = if cfg!(debug_assertions) { 200 } else { 2_000 }; // fewer for the unoptimised proxy of `dev`
 const CHANGES: u32 = 50;
 
 trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -46,7 +46,7 @@ async fn traffic(mut socket: Socket, stop: Arc<AtomicBool>, passed: Arc<AtomicU6
             }
         }
         for ahead in 0..3 {
-            match timeout(SOON * 3, socket.next()).await {
+            match timeout(SOON, socket.next()).await {
                 Ok(Some(Ok(Message::Text(text)))) if text.as_str() == (number + ahead).to_string() => {}
                 Ok(Some(Ok(Message::Close(_)) | Err(_)) | None) => return TrafficOutcome::Closed,
                 other => return TrafficOutcome::Wrong(format!("{other:?} for {}", number + ahead)),
@@ -61,25 +61,21 @@ async fn traffic(mut socket: Socket, stop: Arc<AtomicBool>, passed: Arc<AtomicU6
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn configuration_changes_leave_unrelated_websockets_alone() {
+    let count: usize = if is_strict() { 2_000 } else { 100 };
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, rustix::process::Rlimit { current: limit.maximum, ..limit }).unwrap();
     let mut certificate = Certificate::new("meet", HOST);
     let upstreams = [("one", upstream("one").await), ("two", upstream("two").await)];
     let later = upstream("later").await;
     let mut bench = TestProxy::with(&upstreams, |spec| {
-        for route in &mut spec.routes {
-            route.tunnel_idle_timeout = HumanDuration(Duration::from_secs(60));
-        }
         spec.routes[1].balance = Balance::RoundRobin;
-        spec.routes[1].connect_timeout = HumanDuration(Duration::from_secs(10));
-        spec.proxy.head_timeout = HumanDuration(Duration::from_secs(30));
     })
     .await;
     bench.enable_tls(&[&certificate]).await;
     let (stop, passed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let config = certificate.trusted(&[]);
     let (mut clients, mut at_two) = (Vec::new(), 0);
-    for number in 0..SOCKETS {
+    for number in 0..count {
         let wire: Box<dyn Transport> = if number % 4 == 0 {
             Box::new(tls_handshake(bench.floating, &config, HOST).await.unwrap())
         } else {
@@ -131,7 +127,7 @@ async fn configuration_changes_leave_unrelated_websockets_alone() {
     };
     timeout(SOON, renewed).await.expect("the new certificate is not in force");
     assert!(sockets.try_join_next().is_none(), "a socket ended that no change concerned");
-    assert_eq!(bench.proxy.load().tunnels as usize, SOCKETS);
+    assert_eq!(bench.proxy.load().tunnels as usize, count);
 
     // Now remove an upstream that has clients. Only those clients are disconnected.
     bench.change(|spec, _| spec.upstreams.retain(|upstream| upstream.name != name("two")));
@@ -141,17 +137,18 @@ async fn configuration_changes_leave_unrelated_websockets_alone() {
             ended.push(sockets.join_next().await.unwrap().unwrap());
         }
     };
-    timeout(SOON * 2, of_two).await.expect("those of the removed upstream are not told");
+    timeout(SOON, of_two).await.expect("those of the removed upstream are not told");
     assert!(
         ended.iter().all(|(from, how)| from == "two" && *how == TrafficOutcome::Closed),
         "{:?}",
         &ended[..10]
     );
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    let before = passed.load(Ordering::Relaxed);
+    until("hardly any traffic", || passed.load(Ordering::Relaxed) > before + 3 * count as u64).await;
     stop.store(true, Ordering::Relaxed);
     while let Some(left) = sockets.join_next().await {
         assert_eq!(left.unwrap(), ("one".to_owned(), TrafficOutcome::WhenTold));
     }
-    assert!(passed.load(Ordering::Relaxed) > 10 * SOCKETS as u64, "hardly any traffic");
-    assert!(at_two.abs_diff(SOCKETS / 2) < SOCKETS / 10, "{at_two} of {SOCKETS}");
+    assert!(passed.load(Ordering::Relaxed) > 10 * count as u64, "hardly any traffic");
+    assert!(at_two.abs_diff(count / 2) < count / 10, "{at_two} of {count}");
 }

@@ -1,8 +1,8 @@
 //! Forwarding and rejection of requests, and the life cycle of tunnels.
 
 use crate::bench::{
-    FakeRoomStore, SOON, TestProxy, ask, get, name, options, public, scripted, serve, until, upstream,
-    websocket,
+    FakeRoomStore, SOON, TestProxy, ask, get, name, options, public, read_until, reserved_address, scripted,
+    serve, until, upstream, websocket,
 };
 use futures_util::{SinkExt, StreamExt};
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ async fn trace_context_passes_unchanged() {
 
 #[tokio::test]
 async fn unforwardable_requests_get_a_direct_response() {
-    let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+    let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     let status =
         async |request: String| ask(bench.own, &request).await.lines().next().unwrap_or_default().to_owned();
     assert_eq!(status(get("/elsewhere")).await, "HTTP/1.1 404 Not Found");
@@ -66,6 +66,7 @@ async fn unforwardable_requests_get_a_direct_response() {
     assert_eq!(status(large.to_owned()).await, "HTTP/1.1 413 Payload Too Large");
     let who = ask(bench.floating, &get("/.well-known/twinsite")).await;
     assert!(who.contains("\"node\":\"gra-1\"") && who.contains("\"token\":\"1.7\""), "{who}");
+    bench.change(|spec, _| spec.proxy.head_timeout.0 = Duration::from_millis(300));
     let slow = tokio::time::timeout(SOON, async {
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
         stream.write_all(b"GET /web/ HTTP/1.1\r\n").await.unwrap();
@@ -76,7 +77,7 @@ async fn unforwardable_requests_get_a_direct_response() {
 
 #[tokio::test]
 async fn a_dead_upstream_is_skipped_and_reported() {
-    let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let dead = reserved_address();
     let bench = TestProxy::new(&[("dead", dead), ("alive", upstream("alive").await)]).await;
     let mut failures = bench.proxy.upstream_failures();
     let answer = ask(bench.own, &get("/web/")).await;
@@ -190,10 +191,13 @@ async fn a_handshake_follows_a_room_that_moves() {
 
 #[tokio::test]
 async fn only_an_idle_tunnel_times_out() {
-    let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+    let bench = TestProxy::with(&[("one", upstream("one").await)], |spec| {
+        spec.routes[0].tunnel_idle_timeout.0 = Duration::from_secs(3)
+    })
+    .await;
     let mut living = websocket(bench.own, "/rooms/?roomId=c").await;
     let mut idle = websocket(bench.own, "/rooms/?roomId=c").await;
-    for _ in 0..8 {
+    for _ in 0..16 {
         tokio::time::sleep(Duration::from_millis(250)).await;
         living.send(Message::text("ping")).await.unwrap();
         assert!(living.next().await.unwrap().is_ok());
@@ -210,7 +214,10 @@ async fn no_bytes_are_sent_without_the_lease() {
     assert!(socket.next().await.unwrap().is_ok());
     let mut kept = TcpStream::connect(bench.floating).await.unwrap();
     kept.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
-    assert!(kept.read(&mut [0; 4_096]).await.unwrap() > 0);
+    // The body repeats the head of the request.
+    for _ in 0..2 {
+        read_until(&mut kept, b"\r\n\r\n").await;
+    }
 
     bench.authority.holds.store(false, Ordering::Relaxed);
     kept.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();

@@ -1,7 +1,7 @@
 //! `HAProxy` and nginx in front of the proxy, with forwarding headers or the PROXY protocol.
 
-use crate::bench::{TestProxy, until, upstream};
-use crate::programs::{curl, is_installed, program};
+use crate::bench::{TestProxy, reserved_address, until, upstream};
+use crate::programs::{curl, package_file, program};
 use crate::tls::{Certificate, HOST};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 /// The client's address. The proxy in front connects from 127.0.0.1.
 const CLIENT: &str = "127.0.0.77";
-const STREAM_MODULE: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
+const STREAM_MODULE: &str = "usr/lib/nginx/modules/ngx_stream_module.so";
 
 async fn behind(uses_proxy_protocol: bool) -> TestProxy {
     TestProxy::with(&[("one", upstream("one").await)], |spec| {
@@ -20,13 +20,8 @@ async fn behind(uses_proxy_protocol: bool) -> TestProxy {
             spec.proxy.trusted_proxies = front;
         }
         spec.proxy.body_bytes_max = 0;
-        spec.routes[1].response_timeout.0 = crate::bench::SOON;
     })
     .await
-}
-
-fn free_address() -> SocketAddr {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
 /// Starts the proxy in front, and checks that varied requests reach the upstream whole.
@@ -77,10 +72,10 @@ async fn haproxy_reaches_the_proxy_by_http2() {
         let (certificate, folder) = (Certificate::new("meet", HOST), tempfile::tempdir().unwrap());
         let mut bench = behind(forwarding.is_empty()).await;
         bench.enable_tls(&[&certificate]).await;
-        let (at, to, file) = (free_address(), bench.floating, folder.path().join("haproxy.cfg"));
+        let (at, to, file) = (reserved_address(), bench.floating, folder.path().join("haproxy.cfg"));
         let configuration = format!(
-            "global\n maxconn 100\nlisten front\n mode http\n bind {at}\n {forwarding}\n timeout connect 10s\n \
-             timeout client 10s\n timeout server 10s\n server node {to} ssl verify none alpn h2 {server_option}\n"
+            "global\n maxconn 100\nlisten front\n mode http\n bind {at}\n {forwarding}\n timeout connect 30s\n \
+             timeout client 30s\n timeout server 30s\n server node {to} ssl verify none alpn h2 {server_option}\n"
         );
         std::fs::write(&file, configuration).unwrap();
         haproxy.arg("-db").arg("-f").arg(file);
@@ -99,7 +94,7 @@ async fn through_nginx(at: SocketAddr, modules: &str, server: &str) {
 
 #[tokio::test]
 async fn nginx_reaches_the_proxy_by_http1() {
-    let (bench, at) = (behind(false).await, free_address());
+    let (bench, at) = (behind(false).await, reserved_address());
     let paths =
         ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
     let server = format!(
@@ -115,12 +110,12 @@ async fn nginx_reaches_the_proxy_by_http1() {
 
 #[tokio::test]
 async fn nginx_reaches_the_proxy_with_the_proxy_protocol() {
-    if is_installed(STREAM_MODULE) {
-        let (bench, at) = (behind(true).await, free_address());
+    if let Some(module) = package_file(STREAM_MODULE) {
+        let (bench, at) = (behind(true).await, reserved_address());
         let server = format!(
             "stream {{ server {{ listen {at}; proxy_pass {}; proxy_protocol on; }} }}",
             bench.floating
         );
-        through_nginx(at, &format!("load_module {STREAM_MODULE};"), &server).await;
+        through_nginx(at, &format!("load_module {};", module.display()), &server).await;
     }
 }

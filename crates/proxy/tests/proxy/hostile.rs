@@ -322,7 +322,8 @@ async fn oversized_requests_are_rejected() {
 
 #[tokio::test]
 async fn a_slowly_sent_head_times_out() {
-    let (bench, got) = bench().await;
+    let (mut bench, got) = bench().await;
+    bench.change(|spec, _| spec.proxy.head_timeout.0 = Duration::from_secs(1));
     let mut stream = TcpStream::connect(bench.own).await.unwrap();
     let drip = async {
         for byte in b"GET /web/ HTTP/1.1\r\nX-A: ".iter().chain(std::iter::repeat_n(&b'a', 10_000)) {

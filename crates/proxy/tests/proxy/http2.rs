@@ -82,12 +82,9 @@ async fn many_requests_on_one_connection() {
     assert_eq!(response.status(), StatusCode::NOT_FOUND);
 }
 
-/// One connection must not put more load on the upstreams than all clients together are allowed to.
-#[tokio::test]
-async fn the_connection_limit_also_limits_streams() {
-    let certificate = Certificate::new("meet", HOST);
-    let (go, wait) = tokio::sync::watch::channel(false);
-    let slow = scripted(move |mut stream| {
+/// Starts an upstream that responds only when `wait` is true.
+async fn gated_upstream(wait: tokio::sync::watch::Receiver<bool>) -> std::net::SocketAddr {
+    scripted(move |mut stream| {
         let mut wait = wait.clone();
         async move {
             read_until(&mut stream, b"\r\n\r\n").await;
@@ -95,7 +92,15 @@ async fn the_connection_limit_also_limits_streams() {
             stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlate").await.unwrap();
         }
     })
-    .await;
+    .await
+}
+
+/// One connection must not put more load on the upstreams than all clients together are allowed to.
+#[tokio::test]
+async fn the_connection_limit_also_limits_streams() {
+    let certificate = Certificate::new("meet", HOST);
+    let (go, wait) = tokio::sync::watch::channel(false);
+    let slow = gated_upstream(wait).await;
     let mut bench = TestProxy::with(&[("one", slow)], |spec| spec.proxy.connections_max = 3).await;
     let mut sender = client(&mut bench, &certificate).await;
     let mut ask = || tokio::spawn(sender.send_request(request(Method::GET, "/web/", "")));
@@ -115,12 +120,8 @@ async fn the_connection_limit_also_limits_streams() {
 #[tokio::test]
 async fn a_drain_shuts_a_connection_down_gracefully() {
     let certificate = Certificate::new("meet", HOST);
-    let slow = scripted(|mut stream| async move {
-        read_until(&mut stream, b"\r\n\r\n").await;
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlate").await.unwrap();
-    })
-    .await;
+    let (go, wait) = tokio::sync::watch::channel(false);
+    let slow = gated_upstream(wait).await;
     let mut bench = TestProxy::new(&[("one", slow)]).await;
     let mut sender = client(&mut bench, &certificate).await;
     let under_way = tokio::spawn(sender.send_request(request(Method::GET, "/web/", "")));
@@ -128,11 +129,12 @@ async fn a_drain_shuts_a_connection_down_gracefully() {
     bench.proxy.drain_floating(&public(), Duration::from_secs(1));
     // The client gets GOAWAY before the response, and the response still arrives.
     let gone = async {
-        while sender.ready().await.is_ok() {
+        while sender.send_request(request(Method::GET, "/nowhere", "")).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     timeout(SOON, gone).await.unwrap();
+    go.send_replace(true);
     let response = timeout(SOON, under_way).await.unwrap().unwrap().unwrap();
     assert_eq!(whole(response).await, "late");
     until("nothing is open any more", || bench.proxy.load().connections == 0).await;

@@ -39,7 +39,12 @@ async fn tunnels_count_towards_the_connection_limit() {
 #[tokio::test]
 async fn idle_connections_close_when_the_node_is_nearly_full() {
     let one = upstream("one").await;
-    let bench = TestProxy::with(&[("one", one)], |spec| spec.proxy.connections_max = 8).await;
+    let bench = TestProxy::with(&[("one", one)], |spec| {
+        spec.proxy.connections_max = 8;
+        // A connection is first checked after this time.
+        spec.proxy.head_timeout.0 = std::time::Duration::from_secs(4);
+    })
+    .await;
     let mut kept = Vec::new();
     for _ in 0..7 {
         let mut stream = TcpStream::connect(bench.own).await.unwrap();

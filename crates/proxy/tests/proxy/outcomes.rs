@@ -56,11 +56,11 @@ async fn a_hung_upstream_is_ejected_when_the_latency_limit_passes() {
 #[tokio::test]
 async fn a_slow_upload_ejects_no_upstream() {
     let upstreams = [("one", upstream("one").await)];
-    let mut proxy = with_routes(&upstreams, "{ name = 'a', eject_latency = '1s' }").await;
+    let mut proxy = with_routes(&upstreams, "{ name = 'a', eject_latency = '3s' }").await;
     proxy.change(|spec, _| spec.health.eject_after = 1);
     let mut client = TcpStream::connect(proxy.own).await.unwrap();
     client.write_all(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\na").await.unwrap();
-    sleep(Duration::from_millis(1_200)).await;
+    sleep(Duration::from_millis(3_200)).await;
     client.write_all(b"b").await.unwrap();
     read_until(&mut client, b"200 OK").await;
     assert_eq!(proxy.proxy.ejected(), [].into());

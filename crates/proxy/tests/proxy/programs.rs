@@ -1,42 +1,29 @@
 //! Test fixture: other programs as clients and as proxies in front.
 
-use std::io::Write;
-use std::path::Path;
+use std::path::PathBuf;
 use tokio::process::Command;
+use twinsite_test_support::{require, skip};
 
-/// Returns a command for an installed program. Without the program, it reports the test as left out.
+/// Returns a command for a program, or skips the test.
 pub(crate) fn program(name: &str) -> Option<Command> {
-    let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
-    let Some(file) = std::env::split_paths(&path).map(|folder| folder.join(name)).find(|file| file.exists())
-    else {
-        left_out(name);
-        return None;
-    };
-    let mut command = Command::new(file);
+    let mut command = Command::new(require(name)?);
     command.kill_on_drop(true);
     Some(command)
 }
 
-/// Whether a file is installed. Without the file, it reports the test as left out.
-pub(crate) fn is_installed(file: &str) -> bool {
-    let exists = Path::new(file).exists();
-    if !exists {
-        left_out(file);
+/// Returns the path of a file from an unpacked or installed package, or skips the test.
+pub(crate) fn package_file(relative: &str) -> Option<PathBuf> {
+    let roots = std::env::var_os("TWINSITE_TOOLS").into_iter().chain(["/".into()]);
+    let found = roots.map(|root| PathBuf::from(root).join(relative)).find(|file| file.exists());
+    if found.is_none() {
+        skip(&format!("/{relative} is missing; `cargo xtask test` fetches it"));
     }
-    exists
-}
-
-#[allow(clippy::print_stderr, reason = "a test run by hand reports it on the terminal")]
-fn left_out(missing: &str) {
-    let line = format!("{}: {missing} is not installed", std::thread::current().name().unwrap_or_default());
-    let Some(path) = std::env::var_os("TWINSITE_LEFT_OUT") else { return eprintln!("left out: {line}") };
-    let mut file = std::fs::OpenOptions::new().create(true).append(true).open(path).unwrap();
-    writeln!(file, "{line}").unwrap();
+    found
 }
 
 /// Returns a `curl` that ignores the user's settings and accepts the test certificate.
 pub(crate) fn curl() -> Option<Command> {
     let mut curl = program("curl")?;
-    curl.args(["--disable", "--silent", "--insecure", "--noproxy", "*", "--max-time", "10"]);
+    curl.args(["--disable", "--silent", "--insecure", "--noproxy", "*", "--max-time", "30"]);
     Some(curl)
 }

@@ -139,7 +139,7 @@ async fn a_bad_status_or_a_slow_response_ejects() {
     ] {
         let mut proxy =
             with_routes(&upstreams, &format!("{{ name = 'a', balance = 'first', {keys} }}")).await;
-        proxy.change(|spec, _| spec.health.eject_after = 2);
+        proxy.change(|spec, _| (spec.health.eject_after, spec.health.eject_for.0) = (2, crate::bench::SOON));
         for status in ["503", "503", third] {
             assert_eq!(&ask(proxy.own, &get("/")).await[9..12], status, "{keys}");
         }

@@ -1,11 +1,11 @@
 //! Route matching, direct responses, header edits and compression.
 
-use crate::bench::{SOON, TestProxy, ask, get, read_until, scripted, upstream};
+use crate::bench::{SOON, TestProxy, ask, get, read_until, reserved_address, scripted, upstream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use twinsite_model::spec::{ClusterSpec, RouteSpec};
 
 /// Starts a proxy with this route, given as TOML, before all others.
@@ -80,7 +80,7 @@ async fn headers_are_changed_in_both_directions() {
     assert_eq!(header(&answer, "cache-control"), ["public, max-age=31536000, immutable"]);
     assert_eq!(header(&answer, "x-served"), ["meet.example.org"]);
     // The route's edits also apply to the node's own error responses.
-    let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let nobody = reserved_address();
     let alone = with_route(&[("one", nobody)], written).await;
     let answer = ask(alone.own, &get("/web/")).await;
     assert!(answer.starts_with("HTTP/1.1 502 "), "{answer}");

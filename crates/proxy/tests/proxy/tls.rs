@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use std::{fs, io};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -225,6 +226,7 @@ async fn a_client_without_a_handshake_is_disconnected() {
     let certificate = Certificate::new("meet", HOST);
     let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     bench.enable_tls(&[&certificate]).await;
+    bench.change(|spec, _| spec.proxy.head_timeout.0 = Duration::from_millis(300));
     for payload in [&b""[..], b"\x16\x03\x01", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"] {
         let mut stream = TcpStream::connect(bench.floating).await.unwrap();
         stream.write_all(payload).await.unwrap();

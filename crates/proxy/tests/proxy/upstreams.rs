@@ -1,6 +1,6 @@
 //! Upstream protocols, weights, ejection and retries.
 
-use crate::bench::{SOON, TestProxy, ask, get, name, scripted, serve, upstream, websocket};
+use crate::bench::{SOON, TestProxy, ask, get, name, reserved_address, scripted, serve, upstream, websocket};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use http::{Request, Response};
@@ -114,11 +114,15 @@ async fn a_tls_upstream_is_used_and_verified() {
     let acceptor = TlsAcceptor::from(Arc::new(config));
     // A TLS terminator in front of a plain server.
     let plain = upstream("one").await;
+    let connections = AtomicUsize::new(0);
     let one = scripted(move |stream| {
         let acceptor = acceptor.clone();
+        let is_first = connections.fetch_add(1, Ordering::Relaxed) == 0;
         async move {
             // Longer than the response timeout, because connecting has its own limit.
-            tokio::time::sleep(Duration::from_millis(400)).await;
+            if is_first {
+                tokio::time::sleep(Duration::from_millis(3_200)).await;
+            }
             let Ok(mut stream) = acceptor.accept(stream).await else { return };
             let mut inner = TcpStream::connect(plain).await.unwrap();
             drop(tokio::io::copy_bidirectional(&mut stream, &mut inner).await);
@@ -135,7 +139,7 @@ async fn a_tls_upstream_is_used_and_verified() {
         spec.upstreams[0].tls.ca_file = Some(authorities);
         for route in &mut spec.routes {
             route.connect_timeout = HumanDuration(SOON);
-            route.response_timeout = HumanDuration(Duration::from_millis(300));
+            route.response_timeout = HumanDuration(Duration::from_secs(3));
         }
     })
     .await;
@@ -220,11 +224,7 @@ async fn a_recovered_upstream_starts_slowly() {
 
 #[tokio::test]
 async fn retries_are_bounded() {
-    let nobody = || {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.local_addr().unwrap()
-    };
-    let bench = TestProxy::with(&[("one", nobody()), ("two", nobody()), ("three", nobody())], |spec| {
+    let bench = TestProxy::with(&["one", "two", "three"].map(|name| (name, reserved_address())), |spec| {
         spec.proxy.retry_percent = 0;
         spec.routes[1].balance = Balance::RoundRobin;
     })
@@ -241,7 +241,7 @@ async fn retries_are_bounded() {
 
 /// Starts an upstream that responds after a short delay. Aborting its tasks kills it.
 async fn killable_upstream(tasks: &mut JoinSet<()>, connections: TaskTracker) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind(reserved_address()).await.unwrap();
     let address = listener.local_addr().unwrap();
     tasks.spawn(async move {
         let mut serving = JoinSet::new();

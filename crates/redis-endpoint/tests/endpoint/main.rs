@@ -14,8 +14,14 @@ use tokio::sync::watch;
 use twinsite_model::{BootTime, Token};
 use twinsite_redis_endpoint::{Permit, RedisEndpointListener, RedisEndpointOptions, Route};
 use twinsite_sessions::RedisServer;
+use twinsite_test_support::time_limit;
 
+/// The command timeout in tests that wait for it.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// A timeout that no passing test reaches.
+const SOON: Duration = Duration::from_secs(30);
+/// Repetitions of a command that must not wait. Their waits would exceed even the limit for a busy machine.
+const REPEATS: usize = 20;
 
 fn now() -> BootTime {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
@@ -33,7 +39,7 @@ fn server_settings(redis: &Redis) -> Arc<RedisServer> {
 }
 
 fn options() -> RedisEndpointOptions {
-    RedisEndpointOptions { timeout: TIMEOUT, response_timeout: TIMEOUT / 8, ..RedisEndpointOptions::new(now) }
+    RedisEndpointOptions { timeout: 2 * SOON, response_timeout: 2 * SOON, ..RedisEndpointOptions::new(now) }
 }
 
 impl Endpoint {
@@ -69,6 +75,11 @@ impl Endpoint {
         Self::start(Route::To { server: server_settings(redis), under: None })
     }
 
+    fn with_timeouts(redis: &Redis, timeout: Duration, response_timeout: Duration) -> Self {
+        let options = RedisEndpointOptions { timeout, response_timeout, ..options() };
+        Self::with(options, Route::To { server: server_settings(redis), under: None })
+    }
+
     fn client(&self) -> Client {
         Client::of(self.address)
     }
@@ -79,7 +90,7 @@ struct Client(TcpStream);
 impl Client {
     fn of(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        stream.set_read_timeout(Some(SOON)).unwrap();
         stream.set_nodelay(true).unwrap();
         Self(stream)
     }
@@ -146,7 +157,7 @@ fn a_server_restart_is_invisible_to_clients() {
 #[test]
 fn commands_time_out_and_a_later_retry_succeeds() {
     let Some(redis) = Redis::start() else { return };
-    let endpoint = Endpoint::before(&redis);
+    let endpoint = Endpoint::with_timeouts(&redis, TIMEOUT, TIMEOUT / 4);
     let mut client = endpoint.client();
     assert_eq!(client.ask(&["SET", "a", "1"]), "+OK");
     redis.freeze();
@@ -154,16 +165,18 @@ fn commands_time_out_and_a_later_retry_succeeds() {
     let answer = client.ask(&["GET", "a"]);
     let waited = begun.elapsed();
     assert!(answer.starts_with("-TRYAGAIN twinsite: no answer from Redis"), "{answer}");
-    assert!((TIMEOUT..TIMEOUT + Duration::from_millis(100)).contains(&waited), "{waited:?}");
+    assert!((TIMEOUT..time_limit(TIMEOUT + Duration::from_millis(100))).contains(&waited), "{waited:?}");
     // The outage has now lasted longer than the command timeout.
     std::thread::sleep(TIMEOUT / 2);
     let begun = Instant::now();
-    assert!(client.ask(&["GET", "a"]).starts_with("-TRYAGAIN"));
-    assert!(begun.elapsed() < TIMEOUT / 4, "{:?}", begun.elapsed());
+    for _ in 0..REPEATS {
+        assert!(client.ask(&["GET", "a"]).starts_with("-TRYAGAIN"));
+    }
+    assert!(begun.elapsed() < time_limit(TIMEOUT / 4), "{:?}", begun.elapsed());
     redis.thaw();
     let begun = Instant::now();
     while client.ask(&["GET", "a"]) != "1" {
-        assert!(begun.elapsed() < Duration::from_secs(10));
+        assert!(begun.elapsed() < SOON);
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -172,42 +185,44 @@ fn commands_time_out_and_a_later_retry_succeeds() {
 #[test]
 fn expired_commands_do_not_delay_later_timeouts() {
     let Some(redis) = Redis::start() else { return };
-    let options = RedisEndpointOptions { response_timeout: 2 * TIMEOUT, ..options() };
-    let endpoint = Endpoint::with(options, Route::To { server: server_settings(&redis), under: None });
+    let endpoint = Endpoint::with_timeouts(&redis, TIMEOUT, 2 * SOON);
     let (mut one, mut other) = (endpoint.client(), endpoint.client());
     assert_eq!(one.ask(&["SET", "a", "1"]), "+OK");
     redis.freeze();
     for client in [&mut one, &mut other] {
         let begun = Instant::now();
         assert!(client.ask(&["GET", "a"]).starts_with("-TRYAGAIN"));
-        assert!(begun.elapsed() < TIMEOUT + Duration::from_millis(100), "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < time_limit(TIMEOUT + Duration::from_millis(100)), "{:?}", begun.elapsed());
     }
 }
 
 #[test]
 fn stale_replies_keep_users_logged_in_during_an_outage() {
     let Some(mut redis) = Redis::start() else { return };
-    let options = RedisEndpointOptions { serve_stale: Some(Duration::from_mins(1)), ..options() };
+    let options =
+        RedisEndpointOptions { serve_stale: Some(Duration::from_mins(1)), timeout: 2 * TIMEOUT, ..options() };
     let endpoint = Endpoint::with(options, Route::To { server: server_settings(&redis), under: None });
     let (mut client, mut other) = (endpoint.client(), endpoint.client());
     assert_eq!(client.ask(&["SET", "sess:a", "ada", "EX", "3600"]), "+OK");
     assert_eq!(client.ask(&["SET", "sess:b", "bob", "EX", "3600"]), "+OK");
-    redis.kill();
     let begun = Instant::now();
+    redis.kill();
     other.send(&["DEL", "sess:b"]); // bob logs out
     assert_eq!(client.ask(&["GET", "sess:a"]), "ada", "a change of the primary would have been over by now");
-    assert!((TIMEOUT / 4..TIMEOUT).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+    assert!((TIMEOUT..time_limit(2 * TIMEOUT)).contains(&begun.elapsed()), "{:?}", begun.elapsed());
     let begun = Instant::now();
-    assert_eq!(client.ask(&["GET", "sess:a"]), "ada");
-    assert_eq!(client.ask(&["EXPIRE", "sess:a", "3600"]), ":1");
-    assert!(begun.elapsed() < TIMEOUT / 4, "{:?}", begun.elapsed());
+    for _ in 0..REPEATS {
+        assert_eq!(client.ask(&["GET", "sess:a"]), "ada");
+        assert_eq!(client.ask(&["EXPIRE", "sess:a", "3600"]), ":1");
+    }
+    assert!(begun.elapsed() < time_limit(TIMEOUT / 4), "{:?}", begun.elapsed());
     for (command, why) in [(&["GET", "sess:b"][..], "he has left"), (&["SET", "sess:c", "eve"], "a login")] {
         assert!(client.ask(command).starts_with("-TRYAGAIN"), "{why}");
     }
     redis.restart();
     let begun = Instant::now();
     while client.ask(&["GET", "sess:a"]) != "$-1" {
-        assert!(begun.elapsed() < Duration::from_secs(10), "what the server says counts again");
+        assert!(begun.elapsed() < SOON, "what the server says counts again");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -218,9 +233,13 @@ fn non_idempotent_commands_are_not_repeated() {
     let endpoint = Endpoint::before(&redis);
     let mut client = endpoint.client();
     assert_eq!(client.ask(&["INCR", "n"]), ":1");
-    redis.freeze();
+    let mut direct = Client::of(([127, 0, 0, 1], redis.port).into());
+    assert_eq!(direct.ask(&["CLIENT", "PAUSE", "600000", "WRITE"]), "+OK");
     client.send(&["INCR", "n"]);
-    std::thread::sleep(Duration::from_millis(50));
+    let begun = Instant::now();
+    while !direct.ask(&["INFO", "clients"]).contains("blocked_clients:1") {
+        assert!(begun.elapsed() < SOON, "the server gets no command");
+    }
     redis.kill();
     assert!(client.receive().contains("unknown whether"), "it was sent");
     client.send(&["INCR", "n"]);
@@ -262,7 +281,7 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
     assert_eq!(Client::of(([127, 0, 0, 1], old.port).into()).ask(&["SET", "a", "1"]), "+OK");
     let begun = Instant::now();
     while direct.ask(&["GET", "a"]) != "1" {
-        assert!(begun.elapsed() < Duration::from_secs(10), "it does not follow");
+        assert!(begun.elapsed() < SOON, "it does not follow");
         std::thread::sleep(Duration::from_millis(10));
     }
     let under = Permit { token: Token::new(1, 1), until: now() + Duration::from_secs(600) };
@@ -282,10 +301,14 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
 
     // A server that stays a replica has its errors passed on, so that clients do not wait in vain.
     assert_eq!(direct.ask(&["REPLICAOF", "127.0.0.1", &port]), "+OK");
+    let impatient = Endpoint::with_timeouts(&new, 3 * TIMEOUT, SOON);
+    let mut other = impatient.client();
     assert!(other.ask(&["SET", "b", "3"]).starts_with("-READONLY"));
     let begun = Instant::now();
-    assert!(other.ask(&["SET", "b", "3"]).starts_with("-READONLY"));
-    assert!(begun.elapsed() < TIMEOUT / 4);
+    for _ in 0..REPEATS {
+        assert!(other.ask(&["SET", "b", "3"]).starts_with("-READONLY"));
+    }
+    assert!(begun.elapsed() < time_limit(TIMEOUT / 4));
 }
 
 /// The endpoint replies as a server would, and clients do not interfere with each other.
@@ -354,7 +377,13 @@ fn replies_match_those_of_a_real_server() {
     ];
     for line in lines {
         let (ours, theirs) = (here.ask(line), there.ask(line));
-        let same = ours == theirs || (ours.starts_with("-ERR") && theirs.starts_with("-ERR"));
+        // Time passes between the commands to the two servers.
+        let seconds = |reply: &str| reply.strip_prefix(':')?.parse::<u64>().ok();
+        let is_close =
+            seconds(&ours).zip(seconds(&theirs)).is_some_and(|(one, other)| one.abs_diff(other) < 20);
+        let same = ours == theirs
+            || (line[0] == "TTL" && is_close)
+            || (ours.starts_with("-ERR") && theirs.starts_with("-ERR"));
         assert!(same, "{:?}: {ours:.200} instead of {theirs:.200}", line[0]);
     }
     assert_eq!(endpoint.client().ask(&["GET", "long"]), "$-1", "another client is in another database");
@@ -428,7 +457,7 @@ fn a_unix_socket_works_like_a_port() {
     let _route =
         Endpoint::listening(options(), Route::To { server: server_settings(&redis), under: None }, listen);
     let mut client = std::os::unix::net::UnixStream::connect(&path).unwrap();
-    client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    client.set_read_timeout(Some(SOON)).unwrap();
     let value = "x".repeat(1024 * 1024); // larger than the socket buffer
     client.write_all(&[encode(&["SET", "a", &value]), encode(&["GET", "a"])].concat()).unwrap();
     let expected = format!("+OK\r\n${}\r\n{value}\r\n", value.len());
@@ -459,7 +488,7 @@ fn bad_input_does_not_affect_other_clients() {
         let answer = client.receive();
         let is_fine = answer == "+PONG" || answer == "+OK";
         assert!(is_fine || answer.starts_with("-ERR"), "{answer}");
-        client.0.set_read_timeout(Some(Duration::from_millis(if closes { 5_000 } else { 50 }))).unwrap();
+        client.0.set_read_timeout(Some(if closes { SOON } else { Duration::from_millis(50) })).unwrap();
         let end = client.0.read(&mut [0]);
         assert_eq!(matches!(end, Ok(0)), closes, "{}: {end:?}", bad.escape_ascii());
         assert_eq!(good.ask(&["SET", "a", "1"]), "+OK");

@@ -1,9 +1,10 @@
 //! A real Redis server in its own folder.
 
-use rustix::process::{Pid, Signal, kill_process};
-use std::net::{TcpListener, TcpStream};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use twinsite_test_support::require;
 
 pub(crate) struct Redis {
     pub(crate) port: u16,
@@ -12,17 +13,10 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// Starts a server. Without `redis-server` it prints a notice and returns `None`, or panics where Redis is required.
-    #[allow(clippy::print_stdout, reason = "whoever reads the results must see what was not tested")]
+    /// Starts a server, or skips the test.
     pub(crate) fn start() -> Option<Self> {
-        if Command::new("redis-server").arg("--version").output().is_err() {
-            let required =
-                ["CI", "TWINSITE_REQUIRE_REDIS"].iter().any(|name| std::env::var_os(name).is_some());
-            assert!(!required, "there is no redis-server, and this must not be left out");
-            println!("LEFT OUT: there is no redis-server on this machine");
-            return None;
-        }
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        require("redis-server")?;
+        let port = reserved_port();
         let folder = tempfile::tempdir().unwrap();
         let process = begin(port, &folder);
         Some(Self { port, process, folder })
@@ -39,6 +33,7 @@ impl Redis {
 
     pub(crate) fn freeze(&self) {
         self.signal(Signal::STOP);
+        waitpid(Some(Pid::from_child(&self.process)), WaitOptions::UNTRACED).unwrap();
     }
 
     pub(crate) fn thaw(&self) {
@@ -81,8 +76,18 @@ fn begin(port: u16, folder: &tempfile::TempDir) -> Child {
         });
     let begun = Instant::now();
     while TcpStream::connect(("127.0.0.1", port.parse().unwrap())).is_err() {
-        assert!(begun.elapsed() < Duration::from_secs(10), "redis-server does not listen");
+        assert!(begun.elapsed() < crate::SOON, "redis-server does not listen");
         std::thread::sleep(Duration::from_millis(5));
     }
     process
+}
+
+/// Returns a port that refuses connections until a server with `SO_REUSEADDR` listens there.
+///
+/// The socket stays bound, so that the kernel gives its port to no other test.
+fn reserved_port() -> u16 {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    Box::leak(Box::new(socket)).local_addr().unwrap().port()
 }

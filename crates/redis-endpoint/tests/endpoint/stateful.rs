@@ -1,7 +1,7 @@
 //! Protocol version 3, transactions and subscriptions: the commands that give a connection a state.
 
 use crate::server::Redis;
-use crate::{Client, Endpoint, TIMEOUT, encode, server_settings};
+use crate::{Client, Endpoint, RedisEndpointOptions, SOON, TIMEOUT, encode, options, server_settings};
 use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ impl Client {
     fn wait_for(&mut self, line: &str, wanted: &str) {
         let begun = Instant::now();
         while self.line(line) != wanted {
-            assert!(begun.elapsed() < Duration::from_secs(10), "{line}: {}", self.line(line));
+            assert!(begun.elapsed() < SOON, "{line}: {}", self.line(line));
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -90,7 +90,7 @@ fn a_transaction_runs_once_when_its_replica_is_promoted() {
     client.send(&["EXEC"]);
     let (begun, mut watcher) = (Instant::now(), direct(&old));
     while !watcher.line("INFO errorstats").contains("READONLY") {
-        assert!(begun.elapsed() < TIMEOUT, "the replica gets no transaction");
+        assert!(begun.elapsed() < SOON, "the replica gets no transaction");
     }
     // A new route could overtake the rejection, and the outcome would then be unknown.
     assert_eq!(watcher.line("REPLICAOF NO ONE"), "+OK");
@@ -113,14 +113,14 @@ fn a_watch_that_lost_its_server_fails_the_transaction() {
     drop(client);
     let (begun, mut watcher) = (Instant::now(), direct(&redis));
     while watcher.line("CLIENT LIST").matches("twinsite-endpoint").count() != 1 {
-        assert!(begun.elapsed() < Duration::from_secs(10), "its own connection stays open");
+        assert!(begun.elapsed() < SOON, "its own connection stays open");
     }
 }
 
 #[test]
 fn subscriptions_outlive_their_server() {
     let (Some(mut first), Some(second)) = (Redis::start(), Redis::start()) else { return };
-    let endpoint = Endpoint::before(&first);
+    let endpoint = Endpoint::with_timeouts(&first, TIMEOUT, TIMEOUT);
     let (mut subscriber, mut publisher) = (endpoint.client(), endpoint.client());
     assert_eq!(subscriber.line("PSUBSCRIBE a*"), "psubscribe a* :1");
     first.kill();
@@ -156,7 +156,10 @@ fn a_server_that_sentinels_name_is_not_read_while_it_is_a_replica() {
     assert_eq!(direct(&redis).line(&format!("REPLICAOF 127.0.0.1 {}", primary.port)), "+OK");
     let mut server = Arc::unwrap_or_clone(server_settings(&redis));
     server.must_be_primary = true;
-    let endpoint = Endpoint::start(Route::To { server: Arc::new(server), under: None });
+    let endpoint = Endpoint::with(
+        RedisEndpointOptions { timeout: TIMEOUT, ..options() },
+        Route::To { server: Arc::new(server), under: None },
+    );
     let mut client = endpoint.client();
     assert!(client.line("GET a").starts_with("-TRYAGAIN"));
     assert_eq!(direct(&redis).line("REPLICAOF NO ONE"), "+OK");

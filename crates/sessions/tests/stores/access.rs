@@ -1,6 +1,6 @@
 //! Authentication with credentials from files and from the environment, and TLS.
 
-use crate::redis_server::{RedisServer, config, free_port};
+use crate::redis_server::{RedisServer, config, reserved_port};
 use crate::{TIMEOUT, name, place_request, status, up};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
 use std::net::Ipv4Addr;
@@ -131,7 +131,7 @@ async fn secured(folder: &Path, authority: &TestCa, names: Vec<SanType>) -> Opti
     let ca = authority.file(folder, "ca.pem");
     let certificate = written(folder, "server.pem", &certificate.pem());
     let key = written(folder, "server.key", &key.serialize_pem());
-    let port = free_port();
+    let port = reserved_port();
     let arguments = [
         "--tls-port",
         &port.to_string(),

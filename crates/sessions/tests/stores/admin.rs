@@ -1,5 +1,6 @@
 //! Role changes of password-protected servers that use the example configuration.
 
+use crate::TIMEOUT;
 use crate::redis_server::RedisServer;
 use rustix::process::Signal;
 use std::net::SocketAddr;
@@ -20,7 +21,7 @@ async fn start(password_file: &std::path::Path) -> Option<(RedisServer, RedisAdm
         password: SecretSource::File(password_file.to_owned()),
     };
     let at = ([127, 0, 0, 1], server.port()).into();
-    Some((server, RedisAdmin::new(way, at)))
+    Some((server, RedisAdmin::new(way, at).with_response_timeout(TIMEOUT)))
 }
 
 async fn becomes(what: &str, admin: &RedisAdmin, is: impl Fn(&RedisServerInfo) -> bool) {
@@ -30,7 +31,7 @@ async fn becomes(what: &str, admin: &RedisAdmin, is: impl Fn(&RedisServerInfo) -
         if seen.as_ref().is_ok_and(&is) {
             return;
         }
-        assert!(begun.elapsed() < Duration::from_secs(20), "{what}: {seen:?}");
+        assert!(begun.elapsed() < TIMEOUT, "{what}: {seen:?}");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -78,7 +79,7 @@ async fn a_replicas_failed_rewrite_counts_only_while_its_cause_lasts() {
     let arguments = ["--appendonly", "yes", "--replicaof", "127.0.0.1 1"];
     let Some(server) = RedisServer::start(&arguments).await else { return };
     let way = twinsite_sessions::RedisServer::new(&server.url(), None).unwrap();
-    let admin = RedisAdmin::new(way, ([127, 0, 0, 1], server.port()).into());
+    let admin = RedisAdmin::new(way, ([127, 0, 0, 1], server.port()).into()).with_response_timeout(TIMEOUT);
     becomes("loaded", &admin, |seen| !seen.partial).await;
     let (_, folder): (String, String) = server.ask(&["CONFIG", "GET", "dir"]).await;
     // A rewrite cannot rename its result to the name of a folder.
@@ -92,7 +93,7 @@ async fn a_replicas_failed_rewrite_counts_only_while_its_cause_lasts() {
     std::fs::remove_dir(&obstacle).unwrap();
     let begun = Instant::now();
     while !admin.examine().await.is_ok_and(|seen| !seen.disk_fails) {
-        assert!(begun.elapsed() < Duration::from_secs(20), "the repaired disk still counts as failing");
+        assert!(begun.elapsed() < TIMEOUT, "the repaired disk still counts as failing");
         sleep(Duration::from_millis(20)).await;
     }
 }

@@ -10,6 +10,7 @@ use twinsite_sessions::{
     PinStore, PinUpdate, PlaceRequest, Placement, RedisStore, RoomPin, StoreDownReason, StoreError,
     StoreStatus,
 };
+use twinsite_test_support::time_limit;
 
 const TOKEN: Token = Token::new(1, 7);
 
@@ -49,7 +50,11 @@ async fn a_restarted_store_reconnects_with_a_new_incarnation() {
     assert!(matches!(down(&store).await, StoreDownReason::Closed | StoreDownReason::Refused));
     let begun = Instant::now();
     assert!(matches!(store.place(place_request(2, "one", TOKEN)).await, Err(StoreError::Away(_))));
-    assert!(begun.elapsed() < Duration::from_secs(1), "nobody waits for it: {:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < time_limit(Duration::from_secs(1)),
+        "nobody waits for it: {:?}",
+        begun.elapsed()
+    );
 
     server.start_again(&[]).await;
     up(&store).await;
@@ -109,8 +114,8 @@ async fn a_demoted_store_is_down_until_promoted_again() {
 #[tokio::test]
 async fn a_paused_store_times_out_and_discards_late_commands() {
     let Some(server) = RedisServer::start(&[]).await else { return };
-    let config = config(&server.url(), None);
-    let limit = config.response_timeout;
+    let (mut config, limit) = (config(&server.url(), None), Duration::from_secs(2));
+    config.response_timeout = limit;
     let store = RedisStore::start(config);
     up(&store).await;
     place(&store, place_request(1, "one", TOKEN)).await;
@@ -119,11 +124,13 @@ async fn a_paused_store_times_out_and_discards_late_commands() {
     let begun = Instant::now();
     let answer = store.place(place_request(2, "one", TOKEN)).await;
     assert!(matches!(answer, Err(StoreError::Away(StoreDownReason::ResponseTimeout))), "{answer:?}");
-    assert!(begun.elapsed() < limit * 4, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < time_limit(limit * 2), "{:?}", begun.elapsed());
     assert_eq!(down(&store).await, StoreDownReason::ResponseTimeout);
     let begun = Instant::now();
-    assert!(store.place(place_request(3, "one", TOKEN)).await.is_err());
-    assert!(begun.elapsed() < limit, "known to be away: {:?}", begun.elapsed());
+    for _ in 0..20 {
+        assert!(store.place(place_request(3, "one", TOKEN)).await.is_err());
+    }
+    assert!(begun.elapsed() < time_limit(limit / 4), "known to be away: {:?}", begun.elapsed());
     // Wait until the command's deadline has long passed.
     tokio::time::sleep(limit).await;
 

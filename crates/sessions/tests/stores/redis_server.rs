@@ -2,15 +2,15 @@
 
 use crate::contract::StoreUnderTest;
 use crate::{TIMEOUT, up};
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use twinsite_model::{ClusterName, NodeId, Token};
 use twinsite_sessions::{PinStore, RedisConfig, RedisStore};
+use twinsite_test_support::require;
 
 /// A server process, killed on drop.
 pub(crate) struct RedisServer {
@@ -32,23 +32,14 @@ impl Drop for Process {
     }
 }
 
-/// Whether tests that need Redis are skipped. Prints a notice, and fails if skipping is not allowed.
-#[allow(clippy::print_stdout, reason = "whoever reads the results must see what was not tested")]
-fn is_left_out() -> bool {
-    let there = Command::new("redis-server").arg("--version").stdout(Stdio::null()).status();
-    if there.is_ok_and(|status| status.success()) {
-        return false;
-    }
-    let test = std::thread::current().name().unwrap_or("a test").to_owned();
-    println!("LEFT OUT: {test}: there is no redis-server on this machine");
-    let required = ["CI", "TWINSITE_REQUIRE_REDIS"].iter().any(|name| std::env::var_os(name).is_some());
-    assert!(!required, "CI or TWINSITE_REQUIRE_REDIS is set: {test} must not be left out");
-    true
-}
-
-/// Returns a port that is currently free.
-pub(crate) fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+/// Returns a port that refuses connections until a server with `SO_REUSEADDR` listens there.
+///
+/// The socket stays bound, so that the kernel gives its port to no other test.
+pub(crate) fn reserved_port() -> u16 {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    Box::leak(Box::new(socket)).local_addr().unwrap().port()
 }
 
 impl RedisServer {
@@ -65,19 +56,11 @@ impl RedisServer {
     }
 
     async fn begin(file: Option<String>, arguments: &[&str]) -> Option<Self> {
-        if is_left_out() {
-            return None;
-        }
+        require("redis-server")?;
         let folder = Arc::new(tempfile::tempdir().unwrap());
-        // Another process may take the port before the server binds it.
-        for _ in 0..5 {
-            let port = free_port();
-            let mut server = Self::spawn(port, Arc::clone(&folder), file.clone(), own(arguments));
-            if server.answers().await {
-                return Some(server);
-            }
-        }
-        panic!("redis-server does not start: {}", log(folder.path()));
+        let mut server = Self::spawn(reserved_port(), folder, file, own(arguments));
+        assert!(server.answers().await, "redis-server does not start: {}", log(server.folder.path()));
+        Some(server)
     }
 
     fn spawn(port: u16, folder: Arc<TempDir>, file: Option<String>, arguments: Vec<String>) -> Self {
@@ -135,18 +118,26 @@ impl RedisServer {
     pub(crate) fn signal(&self, signal: rustix::process::Signal) {
         let process = rustix::process::Pid::from_child(&self.process.0);
         rustix::process::kill_process(process, signal).unwrap();
+        if signal == rustix::process::Signal::STOP {
+            rustix::process::waitpid(Some(process), rustix::process::WaitOptions::UNTRACED).unwrap();
+        }
     }
 
     /// Runs a command and returns the response.
     pub(crate) async fn ask<T: redis::FromRedisValue>(&self, words: &[&str]) -> T {
-        let client = redis::Client::open(self.url()).unwrap();
-        let mut command = redis::cmd(words[0]);
-        command.arg(&words[1..]);
-        let request = async {
-            let mut connection = client.get_multiplexed_async_connection().await.unwrap();
-            command.query_async(&mut connection).await.unwrap()
-        };
-        timeout(TIMEOUT, request).await.unwrap()
+        redis::cmd(words[0]).arg(&words[1..]).query_async(&mut self.connect().await).await.unwrap()
+    }
+
+    /// Opens a connection. The client's default timeouts are too short for a busy machine.
+    pub(crate) async fn connect(&self) -> redis::aio::MultiplexedConnection {
+        let config = redis::AsyncConnectionConfig::new()
+            .set_connection_timeout(Some(TIMEOUT))
+            .set_response_timeout(Some(TIMEOUT));
+        redis::Client::open(self.url())
+            .unwrap()
+            .get_multiplexed_async_connection_with_config(&config)
+            .await
+            .unwrap()
     }
 }
 
@@ -158,9 +149,10 @@ fn log(folder: &Path) -> String {
     std::fs::read_to_string(folder.join("log")).unwrap_or_default()
 }
 
-/// Returns the default store configuration with faster retries.
+/// Returns the default store configuration with faster retries, and with periods that outlast a test.
 pub(crate) fn config(url: &str, ca_file: Option<&Path>) -> RedisConfig {
     let mut config = RedisConfig::new(ClusterName::new("meet").unwrap(), NodeId(1), url, ca_file).unwrap();
+    (config.response_timeout, config.settle) = (3 * TIMEOUT, 3 * TIMEOUT);
     config.beat_interval = Duration::from_millis(100);
     config.backoff_max = Duration::from_millis(200);
     config

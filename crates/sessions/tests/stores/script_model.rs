@@ -14,6 +14,7 @@ use scripts::Scripts;
 use std::collections::BTreeMap;
 use twinsite_model::{RoomKey, Token, UpstreamName};
 use twinsite_sessions::{PinUpdate, RoomPin};
+use twinsite_test_support::is_strict;
 
 /// Number of commands compared per seed, and the maximum number sent, because a busy machine needs more.
 const COMPARED: u32 = 3_000;
@@ -48,11 +49,14 @@ fn pin_key(room: RoomKey) -> String {
     format!("{PREFIX}pin:{room}")
 }
 
+/// Converts the response to `TIME`.
+const fn millis((seconds, micros): (u64, u64)) -> u64 {
+    seconds * 1_000 + micros / 1_000
+}
+
 impl Fixture {
     async fn now(&mut self) -> u64 {
-        let (seconds, micros): (u64, u64) =
-            redis::cmd("TIME").query_async(&mut self.connection).await.unwrap();
-        seconds * 1_000 + micros / 1_000
+        millis(redis::cmd("TIME").query_async(&mut self.connection).await.unwrap())
     }
 
     async fn dump(&mut self) -> Data {
@@ -133,8 +137,8 @@ impl Fixture {
         Call { token: self.token(), not_after, what }
     }
 
-    /// Sends the command to the real server and returns its response.
-    async fn ask(&mut self, call: &Call) -> Vec<String> {
+    /// Sends the command to the real server and returns its response, with the server's times before and after.
+    async fn ask(&mut self, call: &Call) -> (u64, Vec<String>, u64) {
         let (script, keys) = match &call.what {
             ScriptCommand::Place { room, .. } => (&self.scripts.place, vec![pin_key(*room)]),
             ScriptCommand::Keep { pins, .. } => {
@@ -171,8 +175,13 @@ impl Fixture {
                 }
             }
         }
-        let answer: Vec<redis::Value> = script.invoke_async(&mut self.connection).await.unwrap();
-        answer.into_iter().map(|value| redis::from_redis_value(value).unwrap()).collect()
+        // In one transaction, the three commands mostly share a millisecond, also on a busy machine.
+        let mut timed = redis::pipe();
+        timed.atomic().cmd("TIME").invoke_script(&script).cmd("TIME");
+        let (before, answer, after): (_, Vec<redis::Value>, _) =
+            timed.query_async(&mut self.connection).await.unwrap();
+        let answer = answer.into_iter().map(|value| redis::from_redis_value(value).unwrap()).collect();
+        (millis(before), answer, millis(after))
     }
 }
 
@@ -206,11 +215,10 @@ fn assert_same(model: &Data, real: &Data, seed: u64, step: u32) {
 #[tokio::test]
 async fn the_simulations_model_matches_the_scripts() {
     let Some(server) = RedisServer::start(&[]).await else { return };
-    let client = redis::Client::open(server.url()).unwrap();
     let mut came: BTreeMap<String, u32> = BTreeMap::new();
-    for seed in 1..=4 {
+    for seed in 1..=if is_strict() { 4 } else { 2 } {
         let mut bench = Fixture {
-            connection: client.get_multiplexed_async_connection().await.unwrap(),
+            connection: server.connect().await,
             scripts: Scripts::new(),
             random: fastrand::Rng::with_seed(seed),
             audited: seed % 2 == 0,
@@ -218,6 +226,10 @@ async fn the_simulations_model_matches_the_scripts() {
             base: 0,
         };
         let _: String = redis::cmd("FLUSHALL").query_async(&mut bench.connection).await.unwrap();
+        for script in [&bench.scripts.place, &bench.scripts.keep, &bench.scripts.beat, &bench.scripts.replace]
+        {
+            script.load_async(&mut bench.connection).await.unwrap();
+        }
         let mut compared = 0;
         let mut step = 0;
         while compared < COMPARED {
@@ -228,11 +240,11 @@ async fn the_simulations_model_matches_the_scripts() {
                 bench.data = Data::default();
             }
             bench.base += u64::from(bench.random.u32(..50) == 0);
-            let before = bench.now().await;
+            let now = bench.now().await;
+            let call = bench.call(now);
+            let (before, answer, after) = bench.ask(&call).await;
             bench.data.forget(before);
-            let call = bench.call(before);
-            let answer = bench.ask(&call).await;
-            if bench.now().await != before {
+            if after != before {
                 // The command crossed a millisecond boundary, so the script's clock value is unknown.
                 bench.data = bench.dump().await;
                 continue;

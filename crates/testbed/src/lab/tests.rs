@@ -4,16 +4,16 @@ mod partial;
 
 use super::*;
 use crate::layout::{ClusterShape as Size, Family, NetworkMode, StoreChoice};
-use crate::left_out;
 use crate::measure::hosts::{DurationSummary, HostProbeAnalysis, Period, find};
 use crate::wan::LossPercent;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 use twinsite_model::{NodeName, Profile};
+use twinsite_test_support::{require, skip};
 
 const PORT: u16 = 7;
 /// Ports take a moment to come up, and hosts retry address resolution after a second.
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = Duration::from_secs(30);
 /// No packet takes this long in a lab without slow links.
 const SILENCE: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ fn lab_of(family: Family) -> Option<(Arc<LabNetwork>, Layout)> {
             panic!("{command}: {problem}")
         }
         Err(why @ LabError::Link(_)) => panic!("{why}"),
-        Err(why) => left_out(&format!("links of a lab: {why}")),
+        Err(why) => skip(&format!("links of a lab: {why}")),
     }
     None
 }
@@ -101,6 +101,14 @@ impl EchoClient {
         }
     }
 
+    /// Runs an exchange whose replies must all arrive, however late.
+    fn patiently<T>(&mut self, exchange: impl FnOnce(&mut Self) -> T) -> T {
+        self.socket.set_read_timeout(Some(SOON)).unwrap();
+        let result = exchange(self);
+        self.socket.set_read_timeout(Some(SILENCE)).unwrap();
+        result
+    }
+
     /// Measures one round trip. Skips replies to earlier datagrams.
     fn round_trip(&mut self) -> Option<Duration> {
         let (sent_at, number) = (Instant::now(), self.send(100));
@@ -114,6 +122,7 @@ impl EchoClient {
 }
 
 #[test]
+#[ignore = "needs root and a process of its own"]
 fn links_apply_delay_rate_loss_and_cuts() {
     let Some((lab, layout)) = lab() else { return };
     let (gra, sbg) = (&layout.sites[0], &layout.sites[1]);
@@ -130,10 +139,10 @@ fn links_apply_delay_rate_loss_and_cuts() {
 
     let slow = LinkShape { delay: Duration::from_millis(60), ..whole };
     lab.set_link(gra, sbg, slow).unwrap();
-    let one_way = asker.round_trip().unwrap();
+    let one_way = asker.patiently(EchoClient::round_trip).unwrap();
     assert!(one_way >= slow.delay, "{one_way:?}");
     lab.set_link(sbg, gra, slow).unwrap();
-    let both_ways = asker.round_trip().unwrap();
+    let both_ways = asker.patiently(EchoClient::round_trip).unwrap();
     assert!(both_ways >= 2 * slow.delay, "{both_ways:?}");
     lab.set_link(sbg, gra, whole).unwrap();
 
@@ -141,7 +150,7 @@ fn links_apply_delay_rate_loss_and_cuts() {
     lab.set_link(gra, sbg, LinkShape { rate: Some(100_000), ..whole }).unwrap();
     let began = Instant::now();
     let sent: Vec<_> = (0..20).map(|_| asker.send(1_000)).collect();
-    let answered: Vec<_> = sent.iter().map_while(|_| asker.answer()).collect();
+    let answered: Vec<_> = sent.iter().map_while(|_| asker.patiently(|asker| asker.answer())).collect();
     assert_eq!(answered, sent, "in order, and none is lost");
     assert!(began.elapsed() >= Duration::from_millis(190), "{:?}", began.elapsed());
 
@@ -159,11 +168,11 @@ fn links_apply_delay_rate_loss_and_cuts() {
     for (from, to) in [(gra, sbg), (sbg, gra)] {
         lab.set_link(gra, sbg, whole).unwrap();
         lab.set_link(sbg, gra, whole).unwrap();
-        assert!(asker.round_trip().is_some());
+        assert!(asker.patiently(EchoClient::round_trip).is_some());
         lab.set_link(from, to, LinkShape { cut: true, ..whole }).unwrap();
         assert_eq!(asker.round_trip(), None, "{from} -> {to} is cut");
         assert_eq!(neighbour.round_trip(), None, "in both networks");
-        assert!(client.round_trip().is_some(), "and clients have ways of their own");
+        assert!(client.patiently(EchoClient::round_trip).is_some(), "and clients have ways of their own");
     }
     let bridge = std::thread::spawn(move || {
         enter(&lab.clients()).unwrap();
@@ -188,6 +197,7 @@ fn output_on(host: &str, command: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs root and a process of its own"]
 fn a_cut_host_is_unreachable_but_its_link_stays_up() {
     let Some((lab, layout)) = lab() else { return };
     let ((near, near_ip), (far, far_ip)) =
@@ -207,12 +217,10 @@ fn a_cut_host_is_unreachable_but_its_link_stays_up() {
 }
 
 #[test]
+#[ignore = "needs root and a process of its own"]
 fn a_flushed_packet_filter_has_no_rules_and_the_neighbours_keep_theirs() {
     let Some((_lab, layout)) = lab() else { return };
-    if Command::new("nft").arg("-v").output().is_err() {
-        left_out("a packet filter that is flushed: there is no `nft`");
-        return;
-    }
+    let Some(_nft) = require("nft") else { return };
     let [(one, _), (other, _)] = [0, 1].map(|site| place(&layout, &layout.sites[site]));
     for host in [&one, &other] {
         output_on(host, &["nft", "add", "table", "inet", "some"]);
@@ -223,13 +231,14 @@ fn a_flushed_packet_filter_has_no_rules_and_the_neighbours_keep_theirs() {
 }
 
 #[test]
+#[ignore = "needs root and a process of its own"]
 fn a_disk_is_filled_freed_and_unmounted() {
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path().join("data");
     std::fs::create_dir(&at).unwrap();
     let disk = match Disk::mount(&at, 8) {
         Ok(disk) => disk,
-        Err(why) => return left_out(&format!("a disk that is full: {why}")),
+        Err(why) => return skip(&format!("a disk that is full: {why}")),
     };
     let write = || std::fs::write(at.join("file"), [0; 100]).map_err(|error| error.kind());
     assert_eq!(write(), Ok(()));
@@ -289,6 +298,7 @@ fn found(prober: Prober) -> HostProbeAnalysis {
 
 /// The prober detects two answering hosts and measures the overlap. It does not report a clean handover as an overlap.
 #[test]
+#[ignore = "needs root and a process of its own"]
 fn the_prober_distinguishes_an_overlap_from_a_handover() {
     for family in [Family::Ipv4, Family::Ipv6] {
         let Some((lab, layout)) = lab_of(family) else { return };
@@ -343,6 +353,7 @@ fn probe_leaking_host(family: Family, answers_nobody: &'static str) -> Option<Ho
 }
 
 #[test]
+#[ignore = "needs root and a process of its own"]
 fn ipv4_frames_of_a_blocked_host_are_detected() {
     let ignore = "/proc/sys/net/ipv4/icmp_echo_ignore_all";
     let Some(found) = probe_leaking_host(Family::Ipv4, ignore) else { return };
@@ -351,6 +362,7 @@ fn ipv4_frames_of_a_blocked_host_are_detected() {
 }
 
 #[test]
+#[ignore = "needs root and a process of its own"]
 fn ipv6_frames_of_a_blocked_host_are_detected() {
     let ignore = "/proc/sys/net/ipv6/icmp/echo_ignore_all";
     let Some(found) = probe_leaking_host(Family::Ipv6, ignore) else { return };

@@ -173,13 +173,14 @@ mod tests {
 
     #[test]
     fn a_listener_is_found_with_its_process() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = TcpListener::bind("127.44.5.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let found = listening(address).unwrap();
         assert_eq!(found.len(), 1);
         assert!(holds(std::process::id(), &found));
         assert!(!holds(1, &BTreeSet::from([u64::MAX])));
-        drop(listener);
+        // After a mere close, a child of another test could still have a copy of the socket.
+        socket2::SockRef::from(&listener).shutdown(std::net::Shutdown::Both).unwrap();
         assert!(listening(address).unwrap().is_empty());
     }
 

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Server {
     address: SocketAddr,
@@ -208,6 +208,10 @@ async fn a_truncated_answer_lacks_its_last_byte_and_does_not_end() {
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = Vec::new();
+        while String::from_utf8_lossy(&answer).split_once("\r\n\r\n").is_none_or(|(_, body)| body.is_empty())
+        {
+            answer.push(timeout(TIMEOUT, stream.read_u8()).await.unwrap().unwrap());
+        }
         let read = timeout(Duration::from_millis(500), stream.read_to_end(&mut answer)).await;
         assert!(read.is_err(), "the connection stays open: {read:?}");
         let answer = String::from_utf8(answer).unwrap();

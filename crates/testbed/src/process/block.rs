@@ -41,15 +41,22 @@ impl LoopbackBlock {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::{Duration, Instant};
 
     #[test]
     fn a_block_is_claimed_once_and_given_back() {
         let first = LoopbackBlock::claim().unwrap();
         let second = LoopbackBlock::claim().unwrap();
         assert_ne!(first.number(), second.number());
-        let number = second.number();
-        assert!(LoopbackBlock::claim_number(number).is_none());
-        drop(second);
-        assert!(LoopbackBlock::claim_number(number).is_some());
+        assert!(LoopbackBlock::claim_number(second.number()).is_none());
+
+        // Other runs would take a low number as soon as it is free.
+        let number = BLOCKS.rev().find_map(LoopbackBlock::claim_number).unwrap().number();
+        // A child of another test has a copy of the socket until it executes its program.
+        let dropped = Instant::now();
+        while LoopbackBlock::claim_number(number).is_none() {
+            assert!(dropped.elapsed() < Duration::from_secs(30), "the block stays claimed");
+            std::thread::yield_now();
+        }
     }
 }

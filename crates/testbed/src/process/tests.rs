@@ -13,7 +13,7 @@ use twinsite_model::{NodeId, Profile};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn node(name: &str) -> ProcessName {
     ProcessName::Node(name.parse().unwrap())

@@ -8,29 +8,27 @@ use crate::netlink::socket::NetlinkSocket;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
-use std::io::Write as _;
 use std::net::UdpSocket;
 use std::os::fd::AsFd;
 use std::process::Command;
 use std::thread;
 use twinsite_model::Token;
+use twinsite_test_support::skip;
 
 const ADDRESS: &str = "192.0.2.7";
+const LONG: Duration = Duration::from_hours(1);
 
 fn ip(arguments: &str) -> bool {
     let output = Command::new("ip").args(arguments.split(' ')).output();
     output.is_ok_and(|output| output.status.success())
 }
 
-/// Runs `work` in a new namespace whose loopback interface has the address. Records the test as skipped if
+/// Runs `work` in a new namespace whose loopback interface has the address. Skips the test if
 /// that is impossible.
 fn on_a_host(what: &str, work: impl FnOnce() + Send + 'static) {
     let namespace = format!("twfw{}-{}", std::process::id(), what.len());
     if !rustix::process::geteuid().is_root() || !ip(&format!("netns add {namespace}")) {
-        let Some(path) = std::env::var_os("TWINSITE_LEFT_OUT") else { return };
-        let mut file = File::options().create(true).append(true).open(path).unwrap();
-        writeln!(file, "netlink: {what}: network namespaces cannot be made here").unwrap();
-        return;
+        return skip("network namespaces need root and `ip`");
     }
     assert!(ip(&format!("-n {namespace} link set lo up")));
     assert!(ip(&format!("-n {namespace} address add {ADDRESS}/32 dev lo")));
@@ -55,37 +53,48 @@ fn passes() -> bool {
 /// The process stalls between checking the lease and writing to the kernel. The late set element is valid,
 /// but the deadline written with it has passed.
 #[test]
+#[ignore = "needs root"]
 fn the_deadline_blocks_a_late_unblock() {
     on_a_host("the_deadline_blocks_a_late_unblock", || {
         let mut firewall = Firewall::establish("public", ADDRESS.parse().unwrap(), "lo").unwrap();
         assert!(!passes(), "it begins dark");
-        let mut unblock = |layers: Layers, stands_still: Duration| {
-            let lease = Lease::new(Token::new(1, 1), boot_now() + Duration::from_millis(300));
+        let mut unblock = |layers: Layers, is_late: bool| {
+            let (lease, moment) = loop {
+                let length = if is_late { Duration::from_millis(300) } else { LONG };
+                let lease = Lease::new(Token::new(1, 1), boot_now() + length);
+                if let Some(moment) = layers.window(&lease) {
+                    break (lease, moment);
+                }
+            };
             let unblocked = firewall.unblock(|| {
-                let moment = layers.window(&lease);
-                thread::sleep(stands_still);
-                moment
+                if is_late {
+                    thread::sleep(Duration::from_millis(400));
+                }
+                // The element must not expire before the test has sent its packet.
+                Some(UnblockWindow { timeout: Some(LONG), ..moment })
             });
             assert!(unblocked.unwrap(), "the kernel was told");
             let passes = (passes(), lease.holds());
             firewall.block().unwrap();
             passes
         };
-        let late = Duration::from_millis(400);
-        assert_eq!(unblock(Layers::ALL, Duration::ZERO), (true, true), "in time");
-        assert_eq!(unblock(Layers::ALL, late), (false, false), "too late");
+        assert_eq!(unblock(Layers::ALL, false), (true, true), "in time");
+        assert_eq!(unblock(Layers::ALL, true), (false, false), "too late");
         let without_deadline = Layers::only(&[Layer::Element, Layer::Lifetime]);
-        assert_eq!(unblock(without_deadline, late), (true, false), "and what would be without the deadline");
+        assert_eq!(unblock(without_deadline, true), (true, false), "and what would be without the deadline");
         assert!(!passes(), "it ends dark");
     });
 }
 
+/// Returns a window that outlasts the test.
 fn a_window() -> Option<UnblockWindow> {
-    Layers::ALL.window(&Lease::new(Token::new(1, 1), boot_now() + Duration::from_secs(5)))
+    let window = Layers::ALL.window(&Lease::new(Token::new(1, 1), boot_now() + LONG))?;
+    Some(UnblockWindow { timeout: Some(LONG), ..window })
 }
 
 /// The transactions of one address do not make the others verify their rules. A change by another program does.
 #[test]
+#[ignore = "needs root"]
 fn addresses_share_the_generation_and_each_detects_a_foreign_change() {
     on_a_host("addresses_share_the_generation_and_each_detects_a_foreign_change", || {
         let establish =
@@ -121,6 +130,7 @@ fn addresses_share_the_generation_and_each_detects_a_foreign_change() {
 
 /// A refresh within one lease keeps the deadline rule. The rule follows a renewal, a shorter lease and a block.
 #[test]
+#[ignore = "needs root"]
 fn the_deadline_rule_is_rewritten_only_when_it_changes() {
     on_a_host("the_deadline_rule_is_rewritten_only_when_it_changes", || {
         let mut firewall = Firewall::establish("public", ADDRESS.parse().unwrap(), "lo").unwrap();
@@ -149,6 +159,7 @@ fn the_deadline_rule_is_rewritten_only_when_it_changes() {
 
 /// Sixty addresses need three transactions. An address without a window stays blocked, and so do all after a foreign change.
 #[test]
+#[ignore = "needs root"]
 fn addresses_are_unblocked_in_shared_transactions() {
     on_a_host("addresses_are_unblocked_in_shared_transactions", || {
         let establish = |n: u8| Firewall::establish(&format!("ip-{n}"), [192, 0, 2, n].into(), "lo").unwrap();

@@ -2,12 +2,13 @@
 
 use super::*;
 use crate::clock::boot_now;
+use crate::own_process::passed_in_own_process;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::AtomicUsize;
 use tokio::time::Instant;
 
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = Duration::from_secs(30);
 
 /// Responds with the token under which it serves.
 struct TokenResponder(ServePermit);
@@ -69,6 +70,9 @@ impl Host {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn serves_without_a_lease_but_attaches_only_with_one() {
+    if passed_in_own_process() {
+        return;
+    }
     let host = host("127.0.0.1");
     wait_until("it listens", || host.answers().is_some() && host.provider.observe().error.is_none()).await;
     assert_eq!(host.answers().unwrap(), "0.0", "before it was ever held");
@@ -95,6 +99,9 @@ async fn serves_without_a_lease_but_attaches_only_with_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn admission_controls_which_clients_are_served() {
+    if passed_in_own_process() {
+        return;
+    }
     let host = host("127.0.0.1");
     wait_until("it listens", || host.answers().is_some() && host.provider.observe().error.is_none()).await;
     host.admission.store(1, Ordering::Relaxed);
@@ -116,6 +123,9 @@ async fn admission_controls_which_clients_are_served() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_address_is_reported_with_its_remedy() {
+    if passed_in_own_process() {
+        return;
+    }
     let host = host("203.0.113.251");
     wait_until("it was looked for", || {
         host.provider.observe().error.is_some_and(|why| why.contains("ip address add 203.0.113.251 dev lo"))

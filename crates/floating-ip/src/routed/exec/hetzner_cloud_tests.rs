@@ -6,9 +6,10 @@ use crate::routed::strict_server::{MockResponse, RecordedRequest, StrictServer, 
 use serde_json::json;
 use std::sync::Mutex;
 use twinsite_model::NodeId;
+use twinsite_test_support::require;
 
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/exec/hetzner-cloud");
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_mins(1);
 
 /// The assigned server, and whether an action is running.
 type Assignment = Arc<Mutex<(Option<u64>, bool)>>;
@@ -55,7 +56,9 @@ fn respond(assignment: &Assignment, request: &RecordedRequest) -> MockResponse {
 }
 
 #[tokio::test]
+#[ignore = "needs python3"]
 async fn the_program_for_hetzner_cloud_reads_moves_and_checks() {
+    let Some(_python) = require("python3") else { return };
     let assignment = Assignment::default();
     let shared = Arc::clone(&assignment);
     let server = StrictServer::start(move |request| respond(&shared, request)).await;

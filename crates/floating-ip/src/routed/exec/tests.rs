@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 use twinsite_model::{Incarnation, NodeId, ProviderCallId, Token, WallTime};
 
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = Duration::from_secs(30);
 
 pub(super) fn provider_call(to: u64) -> ProviderCall {
     ProviderCall {
@@ -69,7 +69,7 @@ async fn sends_complete_requests_and_parses_the_responses() {
     assert_eq!((&route["version"], &route["errand"]), (&1.into(), &3.into()));
     assert_eq!((&route["token"], &route["floating_ip"]), (&"1.7".into(), &"public".into()));
     assert_eq!((&route["address"], &route["moved"]), (&"203.0.113.60".into(), &"203.0.113.60/32".into()));
-    assert!(route["within_ms"].as_u64().unwrap() <= 10_000);
+    assert!(route["within_ms"].as_u64().unwrap() <= 30_000);
     let routing = saved_request(&folder, "routing");
     assert!(routing.get("to").is_none() && routing.get("errand").is_none(), "{routing}");
 }
@@ -132,10 +132,18 @@ async fn is_written(path: &Path) {
 #[tokio::test]
 async fn a_slow_program_is_killed_with_its_children() {
     let lines = "sleep 600 & echo $! > child; wait";
-    let (folder, api) = script(lines, Duration::from_secs(1));
-    let late = api.routing().await.unwrap_err().to_string();
-    assert!(late.contains("no answer within 1000 ms"), "{late}");
-    is_gone(&folder.path().join("child")).await;
+    // On a busy machine, the timeout may pass before the program has started its child.
+    for millis in (0..).map(|doublings| 250 << doublings) {
+        let (folder, api) = script(lines, Duration::from_millis(millis));
+        let late = api.routing().await.unwrap_err().to_string();
+        assert!(late.contains(&format!("no answer within {millis} ms")), "{late}");
+        let child = folder.path().join("child");
+        if std::fs::read(&child).is_ok_and(|pid| !pid.is_empty()) {
+            is_gone(&child).await;
+            break;
+        }
+        assert!(Duration::from_millis(millis) < SOON, "it did not begin");
+    }
 
     // The caller cancels.
     let (folder, api) = script(lines, Duration::from_mins(1));

@@ -3,7 +3,7 @@
 use super::*;
 use crate::routed::strict_server::{MockResponse, StrictServer};
 
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = Duration::from_secs(30);
 
 async fn ask(
     https: &HttpsClient,
@@ -44,7 +44,14 @@ async fn distinguishes_unsent_requests_from_lost_responses() {
     let right = https(&server);
     assert!(matches!(ask(&right, SOON, None).await, Err(HttpsError::Lost(_))));
     let silent = StrictServer::start(|_| MockResponse::Silence).await;
-    let lost = ask(&https(&silent), Duration::from_millis(500), None).await;
+    // On a busy machine, the timeout may pass during the handshake.
+    let deadline = boot_now() + SOON;
+    let lost = loop {
+        match ask(&https(&silent), Duration::from_millis(500), None).await {
+            Err(HttpsError::NotSent(_)) if boot_now() < deadline && silent.requests().is_empty() => {}
+            result => break result,
+        }
+    };
     assert!(matches!(&lost, Err(HttpsError::Lost(why)) if why.contains("within 500 ms")), "{lost:?}");
 
     // No listener, an untrusted certificate, no TLS.

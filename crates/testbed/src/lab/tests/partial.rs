@@ -92,7 +92,7 @@ impl Paths {
 
 fn lab_with_nft(family: Family) -> Option<(Arc<LabNetwork>, Layout)> {
     if let Err(why) = require_nft() {
-        left_out(&format!("partial faults of a network: {why}"));
+        skip(&format!("partial faults of a network: {why}"));
         return None;
     }
     lab_of(family)
@@ -126,16 +126,19 @@ fn each_fault_breaks_only_its_paths(family: Family) {
 }
 
 #[test]
+#[ignore = "needs root and a process of its own"]
 fn each_fault_breaks_only_its_ipv4_paths() {
     each_fault_breaks_only_its_paths(Family::Ipv4);
 }
 
 #[test]
+#[ignore = "needs root and a process of its own"]
 fn each_fault_breaks_only_its_ipv6_paths() {
     each_fault_breaks_only_its_paths(Family::Ipv6);
 }
 
 #[test]
+#[ignore = "needs root and a process of its own"]
 fn heavy_loss_applies_to_both_directions() {
     let Some((lab, layout)) = lab_with_nft(Family::Ipv4) else { return };
     let server = echo("gra-1", layout.public_address(layout.nodes[0].ip));
@@ -155,6 +158,7 @@ fn heavy_loss_applies_to_both_directions() {
 }
 
 #[test]
+#[ignore = "needs root and a process of its own"]
 fn the_router_drops_foreign_source_addresses() {
     for family in [Family::Ipv4, Family::Ipv6] {
         let Some((_lab, layout)) = lab_of(family) else { return };
