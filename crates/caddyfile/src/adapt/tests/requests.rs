@@ -149,7 +149,7 @@ fn directives() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(if twinsite_test_support::is_strict() { 2_000 } else { 400 }))]
 
     #[test]
     fn routes_do_what_directives_do(directives in directives()) {
