@@ -1,12 +1,17 @@
 //! Calls for node ids and certificates.
 
 use super::calls::new_mutation;
-use super::{Client, MESSAGE_BYTES_MAX, service};
+use super::{Client, MESSAGE_BYTES_MAX, service, should_retry};
 use crate::error::{ApiError, ErrorReason};
 use crate::v1::{self, membership_service_client::MembershipServiceClient};
 use std::net::SocketAddr;
+use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_model::{CertificateSerial, NodeId, Revision};
+
+/// Number of further attempts after a broken connection. No other node can take this call.
+const INSTALL_RETRIES: u32 = 2;
+const INSTALL_PAUSE: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Returns the lowest node id above all ids ever used.
@@ -100,7 +105,7 @@ impl Client {
     ) -> Result<v1::InstallCertificateResponse, ApiError> {
         let unknown = || ApiError::new(ErrorReason::UnknownNode, format!("this client has no node at {at}"));
         let node = self.inner.nodes.iter().find(|node| node.address == at).ok_or_else(unknown)?;
-        let deadline = Instant::now() + self.inner.options.timeout;
+        let deadline = || Instant::now() + self.inner.options.timeout;
         let ask = |channel| {
             let files = files.clone();
             async move {
@@ -108,6 +113,13 @@ impl Client {
                 answer.map(tonic::Response::into_inner)
             }
         };
-        self.call_node(node, deadline, &ask).await
+        // A second installation of the same files changes nothing.
+        for _ in 0..INSTALL_RETRIES {
+            match self.call_node(node, deadline(), &ask).await {
+                Err(error) if should_retry(&error) => tokio::time::sleep(INSTALL_PAUSE).await,
+                result => return result,
+            }
+        }
+        self.call_node(node, deadline(), &ask).await
     }
 }
