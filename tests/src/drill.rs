@@ -32,9 +32,10 @@ pub fn assert_drill_holds(report: &Value) {
     let timeline: Vec<_> =
         timeline.iter().map(|entry| format!("{} {}", entry["at_ms"], entry["what"])).collect();
     let found = format!("{:#}\n{audit:#}\n{}", report["broken"], timeline.join("\n"));
-    let in_lab: &[&str] =
-        if report["origin"] == "lab" { &["two_hosts_ms", "dark_frames", "unreported_ms"] } else { &[] };
-    for harm in ["dual_answer_ms", "stale_epoch_writes", "split_rooms"].iter().chain(in_lab) {
+    // Only a lab has these, and it does not probe the hosts of a routed address.
+    let of_lab =
+        ["two_hosts_ms", "dark_frames", "unreported_ms"].into_iter().filter(|harm| !audit[harm].is_null());
+    for harm in ["dual_answer_ms", "stale_epoch_writes", "split_rooms"].into_iter().chain(of_lab) {
         assert_eq!(audit[harm], 0, "{harm}: {found}");
     }
     assert_eq!(audit["epochs_monotonic"], true, "{found}");

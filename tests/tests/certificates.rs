@@ -142,7 +142,13 @@ impl FakeClockCluster {
 }
 
 impl Drop for FakeClockCluster {
+    #[allow(clippy::print_stdout, reason = "the logs explain a failed test")]
     fn drop(&mut self) {
+        for (name, _) in self.processes.iter().filter(|_| std::thread::panicking()) {
+            let log = fs::read_to_string(self.path(&format!("{name}.log"))).unwrap_or_default();
+            let lines: Vec<_> = log.lines().collect();
+            println!("--- {name}\n{}", lines[lines.len().saturating_sub(10)..].join("\n"));
+        }
         for (_, process) in &mut self.processes {
             process.kill().ok();
             process.wait().ok();

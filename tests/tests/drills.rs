@@ -438,7 +438,8 @@ fn without_root_the_error_gives_the_remedy() {
     };
     without_root(&["host-cut"]).assert_one_line(&["`host-cut`", "needs root", "sudo", "--no-lab"]);
     without_root(&["owner-killed", "--lab"]).assert_one_line(&["needs root", "sudo", "--no-lab"]);
-    let output = without_root(&["owner-killed", "--embedded", "--profile", "wan", "--json"]);
+    let output = without_root(&["site-isolated", "--embedded", "--profile", "wan", "--json"]);
+    assert_drill_holds(&output.json());
     assert_eq!(output.json()["origin"], "loopback", "{output:?}");
     assert!(output.err.lines().any(|line| line.starts_with("on loopback addresses; as root,")), "{output:?}");
 }

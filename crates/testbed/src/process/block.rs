@@ -1,6 +1,8 @@
 //! Claims a private block of loopback addresses, so that concurrent runs do not collide.
 
 use crate::layout::BLOCKS;
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 
@@ -29,7 +31,8 @@ impl LoopbackBlock {
     fn claim_number(number: u8) -> Option<Self> {
         let address = SocketAddr::from_abstract_name(format!("twinsite/demo/{number}")).ok()?;
         let claim = UnixListener::bind_addr(&address).ok()?;
-        Some(Self { number, _claim: claim })
+        // The processes of a killed run outlive its claim for a moment.
+        (!has_listener(number)).then_some(Self { number, _claim: claim })
     }
 
     /// The block's number: `P` of `127.P.0.0/16`.
@@ -38,10 +41,32 @@ impl LoopbackBlock {
     }
 }
 
+/// Whether any process listens at an address of a block.
+fn has_listener(block: u8) -> bool {
+    const LISTEN: &str = "0A";
+    let Ok(table) = File::open("/proc/thread-self/net/tcp") else { return false };
+    // The kernel lists the listeners first.
+    let mut listeners = BufReader::new(table).lines().skip(1).map_while(|line| {
+        let line = line.ok()?;
+        let [_, local, _, LISTEN, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+        u32::from_str_radix(local.split(':').next()?, 16).ok()
+    });
+    listeners.any(|address| address.to_ne_bytes().starts_with(&[127, block]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::time::{Duration, Instant};
+
+    #[test]
+    fn a_block_with_a_leftover_listener_is_not_claimed() {
+        let block = LoopbackBlock::claim().unwrap();
+        let number = block.number();
+        let _leftover = std::net::TcpListener::bind(format!("127.{number}.1.1:0")).unwrap();
+        drop(block);
+        assert!(LoopbackBlock::claim_number(number).is_none());
+    }
 
     #[test]
     fn a_block_is_claimed_once_and_given_back() {

@@ -26,6 +26,9 @@ use std::time::{Duration, Instant};
 use tokio::process::Command;
 use twinsite_model::{NodeName, Profile, SiteName, UpstreamName};
 
+/// Time until a started Redis accepts connections.
+const REDIS_START_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How long a new cluster may take until it is healthy.
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
 /// `RestartSec` of a node's unit.
@@ -527,7 +530,16 @@ impl Cluster {
     async fn run_redis_command(&self, command: &redis::Cmd) -> Result<(), ProcessError> {
         self.own_redis()?;
         let client = redis::Client::open(format!("redis://{}/0", self.layout.redis()))?;
-        let mut connection = client.get_multiplexed_async_connection().await?;
+        // The server may just have been started.
+        let began = Instant::now();
+        let mut connection = loop {
+            match client.get_multiplexed_async_connection().await {
+                Err(_) if began.elapsed() < REDIS_START_TIMEOUT => {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+                connected => break connected?,
+            }
+        };
         command.exec_async(&mut connection).await?;
         Ok(())
     }

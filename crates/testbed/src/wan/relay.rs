@@ -102,7 +102,16 @@ impl Relay {
             return Ok(());
         }
         let socket = SockRef::from(&self.listener);
-        if dark { socket.attach_filter(&DROP_ALL) } else { socket.detach_filter() }
+        let changed = if dark { socket.attach_filter(&DROP_ALL) } else { socket.detach_filter() };
+        match changed {
+            // Some kernels let only root filter a TCP socket. An attempt then connects, and the cut holds its bytes.
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound) =>
+            {
+                Ok(())
+            }
+            changed => changed,
+        }
     }
 
     pub(super) async fn serve(&self) {

@@ -87,7 +87,6 @@ async fn a_healthy_path_forwards_both_ways_and_closes_cleanly() {
 }
 
 #[tokio::test]
-#[ignore = "needs root on kernels that restrict filters on TCP sockets"]
 async fn healing_a_cut_resets_connections_that_lost_bytes() {
     let bench = Bench::new().await;
     let (mut near, mut far) = bench.connect().await;
@@ -105,7 +104,6 @@ async fn healing_a_cut_resets_connections_that_lost_bytes() {
 }
 
 #[tokio::test]
-#[ignore = "needs root on kernels that restrict filters on TCP sockets"]
 async fn a_one_way_cut_lets_the_other_way_pass() {
     let bench = Bench::new().await;
     let (mut near, mut far) = bench.connect().await;
@@ -117,8 +115,11 @@ async fn a_one_way_cut_lets_the_other_way_pass() {
 }
 
 #[tokio::test]
-#[ignore = "needs root on kernels that restrict filters on TCP sockets"]
+#[ignore = "needs root"]
 async fn connection_attempts_over_a_cut_get_no_answer_until_it_heals() {
+    if !rustix::process::geteuid().is_root() {
+        return twinsite_test_support::skip("some kernels let only root filter a TCP socket");
+    }
     for (from, to) in [("gra", "sbg"), ("sbg", "gra")] {
         let bench = Bench::new().await;
         bench.cut(from, to);
@@ -132,7 +133,6 @@ async fn connection_attempts_over_a_cut_get_no_answer_until_it_heals() {
 }
 
 #[tokio::test]
-#[ignore = "needs root on kernels that restrict filters on TCP sockets"]
 async fn a_close_does_not_cross_a_cut() {
     let bench = Bench::new().await;
     let (near, mut far) = bench.connect().await;
@@ -210,7 +210,6 @@ async fn dropping_the_wan_ends_its_connections() {
 }
 
 #[tokio::test]
-#[ignore = "needs root on kernels that restrict filters on TCP sockets"]
 async fn an_address_that_moves_is_cut_with_the_site_that_holds_it() {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     // A floating relay does not expose its port, so this socket reserves one without listening.
