@@ -181,8 +181,11 @@ mod tests {
     }
 
     #[tokio::test]
-    #[ignore = "needs root on kernels that restrict filters on TCP sockets"]
+    #[ignore = "needs root"]
     async fn a_client_between_two_holders_reaches_the_next_one() {
+        if !rustix::process::geteuid().is_root() {
+            return twinsite_test_support::skip("some kernels let only root filter a TCP socket");
+        }
         if passed_in_own_process() {
             return;
         }

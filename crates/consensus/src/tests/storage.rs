@@ -339,7 +339,7 @@ async fn a_power_failure_loses_no_acknowledged_command() {
         std::fs::write(remains.path().join(RedbDisk::WATERMARK_FILE), &watermark).unwrap();
         let found = contents(remains.path()).unwrap();
         let indexes: Vec<_> = found.log.iter().map(|(index, _)| *index).collect();
-        assert_eq!(indexes, Vec::from_iter(0..=applied.revision.0), "an acknowledged entry is lost");
+        assert_eq!(indexes, (0..=applied.revision.0).collect::<Vec<_>>(), "an acknowledged entry is lost");
         assert!(found.vote.is_some(), "the vote is lost");
     }
     node.shutdown().await;

@@ -38,7 +38,7 @@ fn every_lease_rule_holds_and_is_needed() {
         DisabledRules::set_for_thread(None);
         assert!(holds(), "the code has the mistake {fault:?}");
         DisabledRules::set_for_thread(Some(fault));
-        assert_eq!(holds(), !DisabledRules::AVAILABLE, "{fault:?} is not noticed");
+        assert!(!holds(), "{fault:?} is not noticed");
     }
 }
 

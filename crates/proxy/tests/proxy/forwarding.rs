@@ -192,7 +192,7 @@ async fn a_handshake_follows_a_room_that_moves() {
 #[tokio::test]
 async fn only_an_idle_tunnel_times_out() {
     let bench = TestProxy::with(&[("one", upstream("one").await)], |spec| {
-        spec.routes[0].tunnel_idle_timeout.0 = Duration::from_secs(3)
+        spec.routes[0].tunnel_idle_timeout.0 = Duration::from_secs(3);
     })
     .await;
     let mut living = websocket(bench.own, "/rooms/?roomId=c").await;

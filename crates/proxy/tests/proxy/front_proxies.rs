@@ -1,7 +1,7 @@
 //! `HAProxy` and nginx in front of the proxy, with forwarding headers or the PROXY protocol.
 
 use crate::bench::{TestProxy, reserved_address, until, upstream};
-use crate::programs::{curl, package_file, program};
+use crate::programs::{curl, program};
 use crate::tls::{Certificate, HOST};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -110,7 +110,7 @@ async fn nginx_reaches_the_proxy_by_http1() {
 
 #[tokio::test]
 async fn nginx_reaches_the_proxy_with_the_proxy_protocol() {
-    if let Some(module) = package_file(STREAM_MODULE) {
+    if let Some(module) = twinsite_test_support::require_file(STREAM_MODULE) {
         let (bench, at) = (behind(true).await, reserved_address());
         let server = format!(
             "stream {{ server {{ listen {at}; proxy_pass {}; proxy_protocol on; }} }}",

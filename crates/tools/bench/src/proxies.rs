@@ -256,6 +256,9 @@ http {{
   access_log off;
   client_body_temp_path {home}/body;
   proxy_temp_path {home}/proxy;
+  fastcgi_temp_path {home}/fastcgi;
+  uwsgi_temp_path {home}/uwsgi;
+  scgi_temp_path {home}/scgi;
   keepalive_requests 1000000000;
   upstream instances {{
     ip_hash;

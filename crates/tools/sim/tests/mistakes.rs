@@ -2,7 +2,6 @@
 //!
 //! `mistakes.json` stores a seed that exposes each seeded bug. A change of the simulation can make a seed stale. The test
 //! then fails, and `cargo xtask mistakes` runs it with a search that rewrites the file.
-#![cfg(seeded_faults)]
 
 use std::collections::BTreeMap;
 use std::fs;

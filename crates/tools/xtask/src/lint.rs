@@ -5,15 +5,19 @@ use crate::tools::{self, CARGO_DENY};
 use std::fs;
 use std::path::Path;
 
-/// The product's workspace, and the packages that have their own.
-const MANIFESTS: [&str; 3] =
-    ["Cargo.toml", "crates/tools/models/Cargo.toml", "crates/tools/fuzz/targets/Cargo.toml"];
+/// The product's workspace and the packages that have their own, each with the compiler flags that it needs.
+const MANIFESTS: [(&str, Option<&str>); 3] = [
+    ("Cargo.toml", None),
+    ("crates/tools/models/Cargo.toml", None),
+    ("crates/tools/fuzz/targets/Cargo.toml", Some("--cfg fuzzing")),
+];
 
 /// Runs the checks until one fails.
 pub fn run_all() -> Result<(), TaskError> {
-    for manifest in MANIFESTS {
+    for (manifest, flags) in MANIFESTS {
         run(&mut cargo(&["fmt", "--all", "--check", "--manifest-path", manifest]))?;
         let mut clippy = cargo(&["clippy", "--workspace", "--all-targets", "--manifest-path", manifest]);
+        clippy.envs(flags.map(|flags| ("RUSTFLAGS", flags)));
         run(clippy.arg("--target-dir").arg(target()).args(["--", "--deny", "warnings"]))?;
     }
     tools::ensure_cargo_tool(CARGO_DENY)?;
