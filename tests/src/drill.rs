@@ -24,7 +24,7 @@ pub fn run_drill(scenario: &str, options: &[&str]) -> Value {
 }
 
 /// Asserts safety, every step, the expected outcome, the limits on counts, and the recovery. A stall of the machine
-/// excuses nothing. The scenario's limits on gaps are left to `cargo xtask accept`, which takes the median of many runs.
+/// is no excuse. The scenario's limits on gaps are left to `cargo xtask accept`, which takes the median of many runs.
 #[track_caller]
 pub fn assert_drill_holds(report: &Value) {
     let (audit, run) = (&report["audit"], &report["runs"][0]);

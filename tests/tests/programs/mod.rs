@@ -54,7 +54,7 @@ fn json_lines(mut command: Command, mut is_last: impl FnMut(&Value) -> bool) -> 
         }
     }
     LoneNode::end(&mut child);
-    assert!(!lines.is_empty(), "{command:?} printed nothing");
+    assert!(!lines.is_empty(), "{command:?} had no output");
     lines
 }
 

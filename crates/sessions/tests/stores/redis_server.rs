@@ -58,6 +58,13 @@ impl RedisServer {
     async fn begin(file: Option<String>, arguments: &[&str]) -> Option<Self> {
         require("redis-server")?;
         let folder = Arc::new(tempfile::tempdir().unwrap());
+        // Redis enters the file's `dir` at once, and only an installed package has that folder.
+        let file = file.map(|file| {
+            let copy = folder.path().join("redis.conf");
+            std::fs::write(&copy, std::fs::read_to_string(file).unwrap().replace("\ndir ", "\n# dir "))
+                .unwrap();
+            copy.display().to_string()
+        });
         let mut server = Self::spawn(reserved_port(), folder, file, own(arguments));
         assert!(server.answers().await, "redis-server does not start: {}", log(server.folder.path()));
         Some(server)

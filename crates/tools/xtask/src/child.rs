@@ -56,6 +56,7 @@ fn wait(child: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
     }
 }
 
+/// Lists each parent before its children, so that no shell goes on after the end of its child.
 fn descendants(parent: Pid) -> Vec<Pid> {
     let line = format!("\nPPid:\t{}\n", parent.as_raw_nonzero());
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -64,7 +65,7 @@ fn descendants(parent: Pid) -> Vec<Pid> {
             fs::read_to_string(entry.path().join("status")).is_ok_and(|text| text.contains(&line))
         })
         .filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
-        .flat_map(|child| descendants(child).into_iter().chain([child]))
+        .flat_map(|child| [child].into_iter().chain(descendants(child)))
         .collect()
 }
 

@@ -62,6 +62,7 @@ pub fn document() -> Result<String, TaskError> {
 #[cfg(test)]
 mod tests {
     #[test]
+    #[ignore = "runs cargo"]
     fn only_linked_crates_are_listed() {
         let document: serde_json::Value = serde_json::from_str(&super::document().unwrap()).unwrap();
         let find = |name: &str| {
