@@ -418,7 +418,7 @@ impl FrameReader {
                 return Ok(Some(frame));
             }
             self.stream.readable().await?;
-            match self.fill() {
+            match self.fill(UnixStream::try_read) {
                 Ok(0) => return Ok(None),
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -429,7 +429,8 @@ impl FrameReader {
 
     /// Returns a frame that has already arrived.
     fn ready(&mut self) -> io::Result<Option<Frame>> {
-        drop(self.fill()); // `next` reports the same error
+        // `try_read` would miss bytes that the runtime has not noticed yet. `next` reports any error.
+        drop(self.fill(|stream, bytes| Ok(rustix::io::read(stream, bytes)?)));
         self.decoded()
     }
 
@@ -439,13 +440,28 @@ impl FrameReader {
 
     /// Confirms to the process that it is watched.
     fn acknowledge(&self) -> io::Result<()> {
-        self.stream.try_write(&[WATCHED]).map(drop)
+        Ok(rustix::io::write(&self.stream, &[WATCHED]).map(drop)?)
     }
 
-    fn fill(&mut self) -> io::Result<usize> {
+    fn fill(&mut self, read: fn(&UnixStream, &mut [u8]) -> io::Result<usize>) -> io::Result<usize> {
         let mut bytes = [0; FRAME_BYTES_MAX];
-        let read = self.stream.try_read(&mut bytes)?;
+        let read = read(&self.stream, &mut bytes)?;
         self.buffer.extend_from_slice(&bytes[..read]);
         Ok(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::guardian::protocol::encode;
+
+    #[tokio::test]
+    async fn a_frame_is_read_before_the_runtime_has_noticed_it() {
+        let (stream, node) = UnixStream::pair().unwrap();
+        rustix::io::write(&node, &encode(&Frame::Alive)).unwrap();
+        let mut reader = FrameReader { stream, buffer: Vec::new() };
+        assert_eq!(reader.ready().unwrap(), Some(Frame::Alive));
+        reader.acknowledge().unwrap();
     }
 }
