@@ -101,7 +101,7 @@ fn alarms_arrive_without_the_cable_of_the_owner() {
 
 #[test]
 fn alarms_arrive_without_the_cable_of_the_witness() {
-    in_lab(async |lab| lab.pull_cable(lab.witness.clone(), "drift").await);
+    in_lab(async |lab| lab.pull_cable(lab.witness.clone(), "node-degraded").await);
 }
 
 #[test]

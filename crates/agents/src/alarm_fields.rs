@@ -65,6 +65,7 @@ impl<'a> AlarmFields<'a> {
                 (Some(*node), format!("external probes reach another node with token {token}"))
             }
             Drift::OutsideSilent => (None, "no answer to external probes".to_owned()),
+            Drift::PortSilent { port } => (None, format!("no answer to external probes at port {port}")),
             Drift::OutsideLossy => (None, "many large external probes fail".to_owned()),
             Drift::AnnouncedDiffers { instances } => {
                 (None, format!("meeting instances with a wrong media address: {instances}"))

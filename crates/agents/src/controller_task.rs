@@ -16,8 +16,9 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus};
 use twinsite_controller::{
-    CallId, Controller, ControllerEffect, Input, NodeReport, Notice, OperatorAnswer, OperatorRefusal,
-    OperatorRequest, ProposalFailure, ProposalId, QuorumRoundError, Release, Renewal, RenewalAnswer, RoundId,
+    CallId, Controller, ControllerEffect, HealthDigest, Input, NodeReport, Notice, OperatorAnswer,
+    OperatorRefusal, OperatorRequest, ProposalFailure, ProposalId, QuorumRoundError, Release, Renewal,
+    RenewalAnswer, RoundId,
 };
 use twinsite_model::{NodeId, Proposal, WallTime};
 
@@ -45,6 +46,7 @@ pub struct ControllerHandle {
     urgent: mpsc::Sender<Message>,
     messages: mpsc::Sender<Message>,
     notices: broadcast::Sender<Notice>,
+    health: watch::Sender<HealthDigest>,
 }
 
 /// The controller task is overloaded or has stopped.
@@ -66,7 +68,10 @@ impl ControllerHandle {
         let (messages, inbox) = mpsc::channel(INPUTS_MAX);
         let inboxes = Inboxes { urgent: urgent_inbox, ordinary: inbox };
         let (notices, _) = broadcast::channel(NOTICES_MAX);
+        let health = watch::Sender::default();
         let driver = ControllerTask {
+            health: health.clone(),
+            alarm_counts: BTreeMap::new(),
             controller: Controller::new(me),
             notices: notices.clone(),
             raft,
@@ -83,7 +88,17 @@ impl ControllerHandle {
         drop(M::spawn_urgent(
             supervisor.permanent("the controller", driver.run(inboxes, results, done, stop)),
         ));
-        Self { urgent, messages, notices }
+        Self { urgent, messages, notices, health }
+    }
+
+    /// Returns the leader's findings, as this node last learnt them.
+    pub fn health_digest(&self) -> HealthDigest {
+        self.health.borrow().clone()
+    }
+
+    /// Stores the findings of another node that leads.
+    pub(crate) fn store_health_digest(&self, digest: HealthDigest) {
+        self.health.send_replace(digest);
     }
 
     /// Subscribes to the notices that the controller emits while this node is the leader. A slow subscriber
@@ -162,11 +177,14 @@ struct Inboxes {
 struct ControllerTask<M: NodeRuntime, P> {
     controller: Controller,
     notices: broadcast::Sender<Notice>,
+    health: watch::Sender<HealthDigest>,
     raft: Consensus<M>,
     peers: P,
     supervisor: Supervisor,
     renewals: BTreeMap<CallId, oneshot::Sender<RenewalAnswer>>,
     operators: BTreeMap<CallId, oneshot::Sender<Result<OperatorAnswer, OperatorRefusal>>>,
+    /// The values of the alarm gauges.
+    alarm_counts: BTreeMap<&'static str, u32>,
     /// Inputs for the next step.
     inputs: Vec<Input>,
     calls: u64,
@@ -250,11 +268,11 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         }
         if self.term.is_some() {
             self.step(Input::LostLeadership, results);
-            notices::clear_alarms();
         }
         self.term = term;
         if let Some(term) = term {
             tracing::info!(term, "this node became leader");
+            self.controller.inherit_alarms(self.health.borrow().alarms.clone());
             self.step(Input::BecameLeader { term }, results);
         }
     }
@@ -319,6 +337,14 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         }
         if !proposals.is_empty() {
             self.propose(proposals, results.clone());
+        }
+        let digest = self.controller.health_digest();
+        if digest.alarms != self.alarm_counts {
+            notices::set_alarms(&digest.alarms);
+            self.alarm_counts.clone_from(&digest.alarms);
+        }
+        if self.controller.term().is_some() {
+            self.health.send_replace(digest);
         }
     }
 

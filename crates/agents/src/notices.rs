@@ -1,12 +1,13 @@
 //! Turns controller notices into log lines and metrics.
 
 use crate::alarm_fields::AlarmFields;
+use std::collections::BTreeMap;
 use twinsite_controller::{Alarm, Decision, Notice};
 use twinsite_model::OperationKind;
 
 /// Registers the metrics at zero, because Prometheus cannot see an increase in a series that did not exist before.
 pub(crate) fn register_metrics() {
-    clear_alarms();
+    set_alarms(&BTreeMap::new());
     near_failovers().increment(0);
     for kind in [
         OperationKind::Placement,
@@ -19,15 +20,11 @@ pub(crate) fn register_metrics() {
     }
 }
 
-/// Clears the alarm gauges after the leadership is lost. The new leader raises its own alarms.
-pub(crate) fn clear_alarms() {
+/// Sets the alarm gauges. Only the leader has alarms.
+pub(crate) fn set_alarms(counts: &BTreeMap<&'static str, u32>) {
     for name in Alarm::NAMES {
-        alarm(name).set(0.0);
+        metrics::gauge!("twinsite_alarm", "alarm" => name).set(counts.get(name).copied().unwrap_or_default());
     }
-}
-
-fn alarm(name: &'static str) -> metrics::Gauge {
-    metrics::gauge!("twinsite_alarm", "alarm" => name)
 }
 
 fn near_failovers() -> metrics::Counter {
@@ -67,12 +64,10 @@ pub(crate) fn log(notice: &Notice) {
         }
         Notice::LeadershipMoves { to, why } => tracing::info!(%to, %why, "transferring leadership"),
         Notice::AlarmRaised(raised) => {
-            alarm(raised.as_str()).increment(1.0);
             let AlarmFields { ip, node, detail } = AlarmFields::of(raised);
             tracing::error!(alarm = raised.as_str(), ip, node, detail, "alarm");
         }
         Notice::AlarmCleared(cleared) => {
-            alarm(cleared.as_str()).decrement(1.0);
             let AlarmFields { ip, node, detail } = AlarmFields::of(cleared);
             tracing::warn!(alarm = cleared.as_str(), ip, node, detail, "alarm cleared");
         }

@@ -17,7 +17,11 @@ const WINDOW: usize = 8;
 const FAILURES_MIN: usize = 4;
 /// Number of successes in a row that end a loss.
 const SUCCESSES_MIN: usize = 3;
-/// Factor by which probes run faster while a path is in doubt.
+/// Number of interruptions that make a path unsteady, and the number of successes in a row that ends their count.
+const INTERRUPTIONS_MIN: usize = 3;
+const STEADY_AFTER: usize = 12;
+/// Factor by which probes run faster until a failure is judged. A lasting failure keeps the normal pace, because its cause
+/// may be a rate limit.
 const DOUBT_FACTOR: u32 = 4;
 
 /// The size of a probe.
@@ -57,7 +61,8 @@ pub async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>(
             send(ProbeSize::Large).await
         };
         publish(history.record(outcome));
-        let next = began + if history.is_in_doubt() { interval() / DOUBT_FACTOR } else { interval() };
+        let is_undecided = history.is_in_doubt() && !history.quality.is_bad();
+        let next = began + if is_undecided { interval() / DOUBT_FACTOR } else { interval() };
         M::sleep(next.max(M::boot_now()).since(M::boot_now())).await;
     }
 }
@@ -68,6 +73,10 @@ struct ProbeHistory {
     recent: VecDeque<ProbeOutcome>,
     quality: PathQuality,
     has_connected: bool,
+    /// Number of successes since the last failure.
+    successes: usize,
+    /// Number of failures that followed a success, since the path was last steady.
+    interruptions: usize,
 }
 
 impl ProbeHistory {
@@ -88,7 +97,17 @@ impl ProbeHistory {
             self.recent.clear();
         }
         self.quality = quality;
-        quality
+        let is_success = outcome == ProbeOutcome::Complete;
+        self.interruptions += usize::from(!is_success && self.successes > 0);
+        self.successes = if is_success { self.successes.saturating_add(1) } else { 0 };
+        if self.successes >= STEADY_AFTER {
+            self.interruptions = 0;
+        }
+        if self.interruptions >= INTERRUPTIONS_MIN && !quality.is_bad() {
+            PathQuality::Unsteady
+        } else {
+            quality
+        }
     }
 
     fn judge(&self) -> PathQuality {
@@ -101,7 +120,8 @@ impl ProbeHistory {
             PathQuality::Lossy if self.recent.iter().all(is_unconnected) => PathQuality::Silent,
             PathQuality::Lossy => PathQuality::Lossy,
             _ if successes > 0 => PathQuality::Good,
-            _ if failures < FAILURES_MIN || !self.has_connected => PathQuality::Unknown,
+            _ if failures < FAILURES_MIN => PathQuality::Unknown,
+            _ if !self.has_connected => PathQuality::Unreached,
             _ if self.recent.iter().skip_while(is_complete).all(is_unconnected) => PathQuality::Silent,
             _ => PathQuality::Lossy,
         }
@@ -113,6 +133,7 @@ mod tests {
     use super::*;
 
     /// Returns the first letter of the quality after each outcome: `+` complete, `c` connected, `-` unconnected.
+    /// `n` stands for never reached, and `~` for unsteady.
     fn qualities(outcomes: &str) -> String {
         let mut history = ProbeHistory::default();
         let outcome = |letter| match letter {
@@ -120,12 +141,17 @@ mod tests {
             'c' => ProbeOutcome::Connected,
             _ => ProbeOutcome::Unconnected,
         };
-        outcomes.chars().flat_map(|letter| history.record(outcome(letter)).as_str().chars().take(1)).collect()
+        let initial = |quality| match quality {
+            PathQuality::Unreached => "n",
+            PathQuality::Unsteady => "~",
+            other => &other.as_str()[..1],
+        };
+        outcomes.chars().map(|letter| initial(history.record(outcome(letter)))).collect()
     }
 
     #[test]
-    fn a_path_that_never_worked_is_unknown() {
-        assert_eq!(qualities("----------+-"), "uuuuuuuuuugu");
+    fn a_path_that_never_worked_is_unreached() {
+        assert_eq!(qualities("----------+-"), "uuunnnnnnngu");
     }
 
     #[test]
@@ -140,12 +166,17 @@ mod tests {
 
     #[test]
     fn loss_lasts_through_single_successes() {
-        assert_eq!(qualities("+-+c--+-++-+++-"), "guguullllllllgu");
+        assert_eq!(qualities("+-+c--+-++-+++-"), "guguullllllll~~");
     }
 
     #[test]
     fn loss_becomes_silence_after_a_whole_window() {
         assert_eq!(qualities("cccc--------"), "uuulllllllls");
+    }
+
+    #[test]
+    fn a_few_successes_do_not_make_an_unsteady_path_good() {
+        assert_eq!(qualities("+-+++-+++-++++++++++++"), "guggguggg~~~~~~~~~~~~g");
     }
 
     #[test]

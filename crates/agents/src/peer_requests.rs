@@ -50,7 +50,7 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
         } else {
             ProviderDigest::default()
         };
-        Ok(ReportAck { leads, quorum_age, providers })
+        Ok(ReportAck { health: self.controller_task.health_digest(), leads, quorum_age, providers })
     }
 
     /// Handles an owner's lease renewal.

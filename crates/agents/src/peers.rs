@@ -4,12 +4,14 @@ use futures_util::future::try_join_all;
 use std::future::Future;
 use std::time::Duration;
 use twinsite_consensus::LogIndex;
-use twinsite_controller::{NodeReport, ProviderDigest, Release, Renewal, RenewalAnswer};
+use twinsite_controller::{HealthDigest, NodeReport, ProviderDigest, Release, Renewal, RenewalAnswer};
 use twinsite_model::{NodeId, Token};
 
 /// A node's response to a report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReportAck {
+    /// The leader's alarms, and the addresses to announce again.
+    pub health: HealthDigest,
     /// Whether the node is the leader.
     pub leads: bool,
     /// Time since a quorum confirmed the node as leader; `None` unless that was recent.

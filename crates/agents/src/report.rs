@@ -220,6 +220,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             return;
         }
         let (peers, quorum, timeout) = (self.peers.clone(), self.quorum.clone(), timing.lease);
+        let controller_task = self.controller_task.clone();
         drop(M::spawn(async move {
             let Ok(heard) = peers.report(leader, report, timeout).await else { return };
             if let Some(age) = heard.quorum_age {
@@ -228,6 +229,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             if heard.leads {
                 votes.taken();
                 adopt(heard.providers);
+                controller_task.store_health_digest(heard.health);
             }
         }));
     }

@@ -1700,6 +1700,15 @@ pub struct Candidate {
     /// The reason why the node is not eligible.
     #[prost(string, tag = "4")]
     pub unfit: ::prost::alloc::string::String,
+    /// How well the node serves the address, or would: `good`, `unknown`, `impaired` or `dead`. Only the leader knows it.
+    #[prost(string, tag = "5")]
+    pub grade: ::prost::alloc::string::String,
+    /// The cause of a grade other than `good`.
+    #[prost(string, tag = "6")]
+    pub grade_cause: ::prost::alloc::string::String,
+    /// Time for which this leader has seen that grade.
+    #[prost(uint64, tag = "7")]
+    pub grade_age_ms: u64,
 }
 /// Consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -1,17 +1,17 @@
 //! Alarms: conditions that need an operator. An alarm is raised when its condition persists, and cleared when it ends.
 
 use crate::breaker;
+use crate::difference;
+use crate::grade::{self, Evidence, Impact, Outside};
 use crate::journal;
-use crate::legs::{self, Evidence, Symptom};
 use crate::notice::{Alarm, Drift, Obstacle};
 use crate::placement::{self, PlacementDecision};
 use crate::provider_calls;
-use crate::reachability::{self, OutsideResult};
 use crate::redis;
 use crate::report::{FaultKind, OutsideView};
 use crate::rules;
 use crate::view::View;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{NodeId, Outcome, SafetyRule, UpstreamName, Verdict};
@@ -47,7 +47,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         alarms.insert(Alarm::SiteUnhealthy { site: site.name.clone() });
     }
     alarms.extend(redis::alarms(view));
-    alarms.extend(lesser_faults(view));
+    alarms.extend(lesser_faults(view).chain(probe_warnings(view)));
     let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
     for ip in &view.spec.floating_ips {
         let owner = view.owner(&ip.name).map(|owner| owner.node);
@@ -63,7 +63,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         alarms.extend(strangers.map(|hardware| Alarm::AddressConflict { ip: ip.name.clone(), hardware }));
         let unable = provider_calls::unable(view, &ip.name);
         alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable { ip: ip.name.clone(), node }));
-        alarms.extend(view.spec.candidates(ip).flat_map(|node| broken_legs(view, ip, node.id)));
+        alarms.extend(view.spec.candidates(ip).filter_map(|node| node_unable(view, ip, node.id)));
         // A running move raises no alarm as long as some node can call the provider.
         let is_stuck =
             view.operation(&ip.name).is_none() || provider_calls::no_caller_reason(view, ip).is_some();
@@ -78,6 +78,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
             alarms.insert(Alarm::NotVerified { ip: ip.name.clone(), operation });
         }
         if view.operation(&ip.name).is_none() {
+            alarms.extend(owner.into_iter().flat_map(|owner| owner_alarms(view, ip, owner)));
             let drifts = drifts(view, ip, misannounced);
             alarms.extend(drifts.into_iter().map(|what| Alarm::Drift { ip: ip.name.clone(), what }));
         }
@@ -85,25 +86,48 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     alarms
 }
 
-/// Returns the alarms for the broken legs of a candidate. Failing probes of an owner are a [`Drift`].
-fn broken_legs(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm> {
+/// Returns the alarms for what the clients of an owner notice.
+fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm> {
+    let found = grade::findings(view, ip, node);
+    let drift = found.iter().filter(|it| it.evidence.is_from_observers()).find_map(|it| match it.impact {
+        Impact::NotServed => Some(Drift::OutsideSilent),
+        Impact::PortSilent(port) => Some(Drift::PortSilent { port }),
+        Impact::Lossy => Some(Drift::OutsideLossy),
+        Impact::Unconfirmed | Impact::Served => None,
+    });
+    let mut outages =
+        difference::current(view, ip).into_iter().filter(|it| it.finding.impact < Impact::Lossy);
+    let waiting = outages.find_map(|it| {
+        let until = it.waits_until(view, ip)?;
+        Some(format!(
+            "the address stays until {until}, because it has just moved for a fault; {}",
+            it.finding.why
+        ))
+    });
+    let own = found.into_iter().find(|it| !it.evidence.is_from_observers() && it.impact == Impact::NotServed);
+    let obstacle = waiting.or(own.map(|it| it.why)).map(|why| Obstacle::OwnerBroken { node, why });
+    let not_served = obstacle.map(|obstacle| Alarm::NotServed { ip: ip.name.clone(), obstacle });
+    not_served.into_iter().chain(drift.map(|what| Alarm::Drift { ip: ip.name.clone(), what })).collect()
+}
+
+/// Returns the alarm for a fault of a candidate, unless another alarm names that fault.
+fn node_unable(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Alarm> {
     let is_owner = view.owner(&ip.name).is_some_and(|owner| owner.node == node);
-    let mut alarms = Vec::new();
-    let own = legs::broken(view, ip, node);
-    let Some(leg) = own.into_iter().find(|leg| !is_owner || !matches!(leg.evidence, Evidence::Probes(..)))
-    else {
-        return alarms;
+    let fault = grade::fault(view, ip, node)?;
+    let fault = match fault.evidence {
+        Evidence::Unable => fault,
+        _ if is_owner => return None,
+        Evidence::Path(_) => fault,
+        _ => grade::drawback(view, ip, node).filter(|fault| fault.evidence != Evidence::Files)?,
     };
-    if is_owner && view.operation(&ip.name).is_none() {
-        let obstacle = Obstacle::OwnerBroken { node, why: leg.why.clone() };
-        alarms.push(Alarm::NotServed { ip: ip.name.clone(), obstacle });
-    }
-    // Upstreams that fail for all nodes have their own alarm.
-    let is_shared = leg.evidence == Evidence::Upstreams && legs::drawback(view, ip, node).is_none();
-    if leg.evidence == Evidence::Unable || !(is_owner || is_shared) {
-        alarms.push(Alarm::NodeUnable { ip: ip.name.clone(), node, why: leg.why });
-    }
-    alarms
+    Some(Alarm::NodeUnable { ip: ip.name.clone(), node, why: fault.why })
+}
+
+/// Returns one alarm for each node whose failing probes lower no grade.
+fn probe_warnings(view: &View<'_>) -> impl Iterator<Item = Alarm> {
+    let settled = view.spec.floating_ips.iter().filter(|ip| view.operation(&ip.name).is_none());
+    let warnings: BTreeMap<_, _> = settled.flat_map(|ip| Outside::of(view, ip).warnings()).collect();
+    warnings.into_iter().map(|(node, why)| Alarm::NodeDegraded { node, kind: FaultKind::Probes, why })
 }
 
 /// Returns an alarm for each lesser fault that a node reports.
@@ -168,14 +192,8 @@ fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::Op
     let last = view.state.history.iter().rev().find(|operation| operation.ip == ip.name)?;
     let (_, outcome) = last.ended?;
     let owner = view.owner(&ip.name)?;
-    let seen = view.leader_term.reports().any(|(_, report)| {
-        report.node != owner.node
-            && view
-                .fresh_report(report.node)
-                .and_then(|report| report.floating_ips.get(&ip.name)?.outside.as_ref()?.token())
-                == Some(owner.token)
-    });
-    (outcome == Outcome::Unverified && last.token == Some(owner.token) && !seen).then_some(last.id)
+    let is_unverified = outcome == Outcome::Unverified && last.token == Some(owner.token);
+    (is_unverified && !Outside::of(view, ip).is_reached()).then_some(last.id)
 }
 
 /// Returns the differences between the committed owner, the kernels' state, the external probes and the announcements.
@@ -199,11 +217,6 @@ fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift>
         {
             drifts.push(Drift::OutsideSeesOther { node: *node, token: *token });
         }
-    }
-    match reachability::outside_result(view, ip) {
-        OutsideResult::Fails(Symptom::Silence) => drifts.push(Drift::OutsideSilent),
-        OutsideResult::Fails(Symptom::Loss) => drifts.push(Drift::OutsideLossy),
-        OutsideResult::Reached | OutsideResult::Unknown => {}
     }
     if misannounced > 0 {
         drifts.push(Drift::AnnouncedDiffers { instances: misannounced });

@@ -6,6 +6,7 @@
 
 use crate::clock::ClusterClock;
 use crate::explanation::Explanation;
+use crate::grade::Outside;
 use crate::headline::{self, Summary};
 use crate::index::Index;
 use crate::input::{CallId, ControllerEffect, Input, ProposalId, QuorumRoundError, RoundId};
@@ -17,7 +18,7 @@ use crate::notice::Alarm;
 use crate::notice::Notice;
 use crate::operator::OperatorRefusal;
 use crate::plan::{self, Plan};
-use crate::report::NodeReport;
+use crate::report::{HealthDigest, NodeReport};
 use crate::verdicts::ProbeEvidence;
 use crate::view::View;
 use crate::{difference, drills, explain, provider_calls};
@@ -44,6 +45,8 @@ pub struct Controller {
     pub(crate) tickets: u64,
     rounds: u64,
     pub(crate) transfer_planner: TransferPlanner,
+    /// The last leader's alarms. They stand until this leader has evaluated the conditions itself.
+    pub(crate) inherited_alarms: BTreeMap<&'static str, u32>,
 }
 
 /// Scope of the re-evaluation after an input.
@@ -83,6 +86,7 @@ impl Controller {
             tickets: 0,
             rounds: 0,
             transfer_planner: TransferPlanner::default(),
+            inherited_alarms: BTreeMap::new(),
         }
     }
 
@@ -157,7 +161,7 @@ impl Controller {
         self.with_view(now, wall, state, |view, leads| explain::explain(view, self.me, leads, ip)).flatten()
     }
 
-    /// Returns the headline and the broken legs; `None` on a follower.
+    /// Returns the headline and the faults of the candidates; `None` on a follower.
     pub fn summary(&self, now: BootTime, wall: WallTime, state: &State) -> Option<Summary> {
         self.with_view(now, wall, state, |view, leads| leads.then(|| headline::summary(view, self.me)))?
     }
@@ -224,6 +228,21 @@ impl Controller {
     /// Returns the raised alarms. Empty on a follower.
     pub fn alarms(&self) -> Vec<Alarm> {
         self.leader_term.iter().flat_map(|leader_term| leader_term.alarms.iter().cloned()).collect()
+    }
+
+    /// Takes over the last leader's alarms, before [`Input::BecameLeader`].
+    pub fn inherit_alarms(&mut self, alarms: BTreeMap<&'static str, u32>) {
+        self.inherited_alarms = alarms;
+    }
+
+    /// Returns the findings for the other nodes. Empty on a follower.
+    pub fn health_digest(&self) -> HealthDigest {
+        let Some(leader_term) = &self.leader_term else { return HealthDigest::default() };
+        let mut alarms = self.inherited_alarms.clone();
+        for alarm in &leader_term.alarms {
+            *alarms.entry(alarm.as_str()).or_default() += 1;
+        }
+        HealthDigest { unreached: leader_term.unreached.clone(), alarms }
     }
 
     /// Returns the latest report of every node whose report is fresh. Empty on a follower.
@@ -406,7 +425,10 @@ impl Controller {
             let Some(leader_term) = &self.leader_term else { return };
             let view = View { leader_term, index, state, spec, timing, now, wall };
             let timers = difference::timers(&view, ip);
+            let needs_announcement = Outside::of(&view, ip).needs_announcement();
             let Some(leader_term) = &mut self.leader_term else { return };
+            leader_term.unreached.remove(&ip.name);
+            leader_term.unreached.extend(needs_announcement.then(|| ip.name.clone()));
             match timers {
                 Some(timers) => drop(leader_term.differences.insert(ip.name.clone(), timers)),
                 None => drop(leader_term.differences.remove(&ip.name)),

@@ -9,7 +9,7 @@ use crate::placement::{self, PlacementDecision};
 use crate::report::report_freshness;
 use crate::view::View;
 use crate::{
-    alarms, certificates, drills, format, journal, pause, provider_calls, redis, rooms, site_health,
+    alarms, certificates, drills, format, grade, journal, pause, provider_calls, redis, rooms, site_health,
     withdrawal,
 };
 use std::collections::BTreeSet;
@@ -312,15 +312,28 @@ impl EvaluationPass<'_> {
         // Kept out of `conditions`, because those forbid drills.
         conditions.extend(certificates::alarm(&view));
         conditions.extend(certificates::order_alarms(&view));
-        let now = self.now;
+        let (heard, missing) = alarms::voters(&view, self.controller.me);
+        if heard.len() <= missing.len() {
+            // The others may have another leader, and this node's state may be outdated.
+            conditions.retain(|alarm| !alarm.is_critical() || view.leader_term.alarms.contains(alarm));
+        }
+        let candidates = view
+            .spec
+            .floating_ips
+            .iter()
+            .flat_map(|ip| view.spec.candidates(ip).map(move |node| (ip, node.id)));
+        let grades =
+            candidates.map(|(ip, node)| ((ip.name.clone(), node), grade::of(&view, ip, node))).collect();
+        let (now, inherited) = (self.now, std::mem::take(&mut self.controller.inherited_alarms));
         let Some(leader_term) = &mut self.controller.leader_term else { return };
-        leader_term.alarms_evaluated_at = Some(now);
+        (leader_term.alarms_evaluated_at, leader_term.grades) = (Some(now), grades);
         leader_term.pending_alarms.retain(|alarm, _| conditions.contains(alarm));
         let over: Vec<_> = leader_term.alarms.difference(&conditions).cloned().collect();
         let mut raised = BTreeSet::new();
         for alarm in conditions {
             let since = *leader_term.pending_alarms.entry(alarm.clone()).or_insert(now);
-            if now >= since + delay && leader_term.alarms.insert(alarm.clone()) {
+            let has_lasted = now >= since + delay || inherited.contains_key(alarm.as_str());
+            if has_lasted && leader_term.alarms.insert(alarm.clone()) {
                 raised.insert(alarm);
             }
         }

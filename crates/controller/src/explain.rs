@@ -3,12 +3,13 @@
 use crate::explanation::{
     CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,
 };
+use crate::grade::{self, Impact};
 use crate::leader_term::Subject;
 use crate::placement::{self, BlockedMove, PlacementDecision, Preference};
 use crate::prediction;
 use crate::rules::{self, MoveUrgency};
 use crate::view::View;
-use crate::{alarms, journal, legs, provider_calls, redis, site_health};
+use crate::{alarms, difference, journal, provider_calls, redis, site_health};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FailoverStats, FloatingIpName, NodeId, OperationKind, Owner, Reason};
 
@@ -87,9 +88,9 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
         PlacementDecision::Move(_) if view.spec.policy.observe_only => vec![NoMoveReason::ObserveOnly],
         PlacementDecision::Move(_) => vec![NoMoveReason::Proposing],
         PlacementDecision::Blocked(blocked) => {
-            let BlockedMove { cause, rules, .. } = *blocked;
+            let BlockedMove { cause, rules, unfit } = *blocked;
             vec![if rules.is_empty() {
-                NoMoveReason::NoCandidate { reason: cause.reason }
+                NoMoveReason::NoCandidate { reason: cause.reason, unfit }
             } else {
                 NoMoveReason::RulesForbid { reason: cause.reason, rules }
             }]
@@ -101,15 +102,14 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     let Some(owner) = view.owner(&ip.name) else { return Vec::new() };
     let pending = provider_calls::pending(view, ip).map(|why| NoMoveReason::FailoverPending { why });
     let mut quiet: Vec<_> = pending.into_iter().collect();
-    if let Some(site) = view.site_of(owner.node)
-        && view.health(site).all_bad()
-    {
+    let differences = difference::current(view, ip);
+    let timed = differences.into_iter().find(|found| !found.better.is_empty()).map(|found| found.finding);
+    if timed.is_none() && view.site_of(owner.node).is_some_and(|site| view.health(site).all_bad()) {
         quiet.push(site_health::reason_to_stay(view, owner).unwrap_or(NoMoveReason::NoSiteBetter));
     }
-    if let Some(leg) = legs::broken(view, ip, owner.node).into_iter().next() {
-        let has_better = view.leader_term.differences.contains_key(&ip.name);
-        quiet.push(NoMoveReason::OwnerBroken { why: leg.why, has_better });
-    }
+    let has_better = timed.is_some();
+    let fault = timed.or_else(|| grade::fault(view, ip, owner.node));
+    quiet.extend(fault.map(|fault| NoMoveReason::OwnerBroken { why: fault.why, has_better }));
     let last = view.leader_term.lease_manager.last_grant(&ip.name, owner.token);
     let renews = last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew);
     if !renews {
@@ -137,8 +137,9 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
     let can_move = why.is_empty();
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
         // An unready node gets an address as a last resort, but that does not guarantee service.
-        let broken = || legs::broken(view, ip, node.id).into_iter().next();
-        let broken = || broken().map(|leg| format!("{} cannot serve {}: {}", node.name, ip.name, leg.why));
+        let broken = || grade::fault(view, ip, node.id).filter(|fault| fault.impact != Impact::Served);
+        let broken =
+            || broken().map(|fault| format!("{} cannot serve {}: {}", node.name, ip.name, fault.why));
         if let Some(unfit) = rules::unfit(view, ip, node).or_else(broken) {
             why.push(unfit);
             continue;
@@ -188,7 +189,16 @@ fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation>
         let unfit = rules::unfit(view, ip, node);
         let own_rank = unfit.is_none().then_some(rank);
         rank += u32::from(unfit.is_none());
-        CandidateExplanation { node: node.id, rank: own_rank, unfit }
+        let (grade, since) = grade::of(view, ip, node.id);
+        let grade_cause = grade::findings(view, ip, node.id).into_iter().next().map(|finding| finding.why);
+        CandidateExplanation {
+            node: node.id,
+            rank: own_rank,
+            unfit,
+            grade,
+            grade_cause,
+            grade_age: view.now.since(since),
+        }
     });
     explained.collect()
 }

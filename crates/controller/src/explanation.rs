@@ -1,5 +1,6 @@
 //! The result of `explain`.
 
+use crate::grade::Grade;
 use crate::prediction::Prediction;
 use crate::rule_result::RuleResult;
 use std::time::Duration;
@@ -75,7 +76,7 @@ pub enum NoMoveReason {
     NotLeader,
     /// The owner renews its lease, and its site has healthy upstreams.
     OwnerWell,
-    /// The owner has a broken leg.
+    /// The owner is impaired or dead.
     OwnerBroken {
         /// The cause.
         why: String,
@@ -114,6 +115,8 @@ pub enum NoMoveReason {
     NoCandidate {
         /// The reason to move.
         reason: Reason,
+        /// The reason that excludes each node.
+        unfit: Vec<String>,
     },
     /// Moves are only logged.
     ObserveOnly,
@@ -155,4 +158,10 @@ pub struct CandidateExplanation {
     pub rank: Option<u32>,
     /// Reason why the node is not a candidate.
     pub unfit: Option<String>,
+    /// Its grade.
+    pub grade: Grade,
+    /// The cause, unless the grade is good.
+    pub grade_cause: Option<String>,
+    /// Time for which this leader has seen the grade.
+    pub grade_age: Duration,
 }

@@ -1,13 +1,11 @@
 //! The most important fact about the cluster. Every display shows this one, so that they cannot disagree.
 
 use crate::explanation::Forecast;
-use crate::legs::{self, Symptom};
-use crate::notice::Alarm;
-use crate::reachability::{self, OutsideResult};
+use crate::grade::{self, Impact};
+use crate::notice::{Alarm, Drift};
 use crate::view::View;
 use crate::{alarms, explain};
 use std::collections::BTreeSet;
-use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FloatingIpName, NodeId};
 
 /// The leader's summary of the cluster.
@@ -15,7 +13,7 @@ use twinsite_model::{FloatingIpName, NodeId};
 pub struct Summary {
     /// The most important fact.
     pub headline: Headline,
-    /// The candidates that have a broken leg, with the address and the cause.
+    /// The candidates that are impaired or dead, with the address and the cause.
     pub unable: Vec<(FloatingIpName, NodeId, String)>,
 }
 
@@ -69,10 +67,9 @@ impl Headline {
 
 pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
     let unable = view.spec.floating_ips.iter().flat_map(|ip| {
-        view.spec.candidates(ip).filter_map(move |node| {
-            let leg = legs::broken(view, ip, node.id).into_iter().next()?;
-            Some((ip.name.clone(), node.id, leg.why))
-        })
+        view.spec
+            .candidates(ip)
+            .filter_map(move |node| Some((ip.name.clone(), node.id, grade::fault(view, ip, node.id)?.why)))
     });
     Summary { headline: headline(view, me), unable: unable.collect() }
 }
@@ -80,21 +77,20 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
 fn headline(view: &View<'_>, me: NodeId) -> Headline {
     let ips = &view.spec.floating_ips;
     let settled = ips.iter().filter(|ip| view.operation(&ip.name).is_none());
-    let results: Vec<_> = settled.map(|ip| (&ip.name, service(view, ip))).collect();
-    let find = |wanted| results.iter().find(|(_, result)| *result == wanted).map(|(ip, _)| (*ip).clone());
-    if let Some(ip) = find(OutsideResult::Fails(Symptom::Silence)) {
-        return Headline::NotServed(ip);
-    }
-    if let Some(operation) = ips.iter().find_map(|ip| view.operation(&ip.name)) {
-        return Headline::Moving(operation.ip.clone(), operation.target);
-    }
-    if let Some(ip) = find(OutsideResult::Fails(Symptom::Loss)) {
-        return Headline::Lossy(ip);
+    let worst = settled.map(|ip| (grade::impact(view, ip), &ip.name)).min_by_key(|(impact, _)| *impact);
+    match (worst, ips.iter().find_map(|ip| view.operation(&ip.name))) {
+        (Some((Impact::NotServed, ip)), _) => return Headline::NotServed(ip.clone()),
+        (Some((Impact::PortSilent(port), ip)), _) => {
+            return Headline::Alarm(Alarm::Drift { ip: ip.clone(), what: Drift::PortSilent { port } });
+        }
+        (_, Some(operation)) => return Headline::Moving(operation.ip.clone(), operation.target),
+        (Some((Impact::Lossy, ip)), _) => return Headline::Lossy(ip.clone()),
+        _ => {}
     }
     if let Some(alarm) = view.leader_term.alarms.iter().find(|alarm| alarm.is_critical()) {
         return Headline::Alarm(alarm.clone());
     }
-    if !view.settled() || find(OutsideResult::Unknown).is_some() {
+    if !view.settled() || matches!(worst, Some((Impact::Unconfirmed, _))) {
         return Headline::Unconfirmed;
     }
     if ips.iter().any(|ip| !matches!(explain::forecast(view, me, ip), Forecast::Possible { .. })) {
@@ -105,15 +101,6 @@ fn headline(view: &View<'_>, me: NodeId) -> Headline {
         0 => Headline::Ready,
         count => Headline::Problems(count),
     }
-}
-
-/// Whether clients are served at an address, by the owner's legs and the view from outside.
-fn service(view: &View<'_>, ip: &FloatingIpSpec) -> OutsideResult {
-    let Some(owner) = view.owner(&ip.name) else { return OutsideResult::Fails(Symptom::Silence) };
-    if legs::broken(view, ip, owner.node).iter().any(|leg| !leg.evidence.is_partial()) {
-        return OutsideResult::Fails(Symptom::Silence);
-    }
-    reachability::outside_result(view, ip)
 }
 
 /// Counts the alarms, the conditions that will become alarms, and the problems that raise none.

@@ -1,10 +1,10 @@
 //! The journal of a move: derives the next commands from the recorded step. The logic is level-triggered, so
 //! that a new leader can resume at any step.
 
+use crate::grade::{self, Outside};
 use crate::next::NextAction;
 use crate::placement::{self, Preference};
 use crate::provider_calls::{self, Route};
-use crate::reachability;
 use crate::rules::{self, MoveUrgency};
 use crate::view::View;
 use std::time::Duration;
@@ -153,18 +153,11 @@ impl Journal<'_> {
         })
     }
 
-    /// Verify step: waits until another node's external probe sees the new token.
+    /// Verify step: waits until the farthest observer sees the new token, and reaches every port.
     fn verify(&self) -> NextAction {
-        let target = self.operation.target;
         self.settle(Step::Verify, None, self.view.timing.verify_timeout(), || {
-            let saw = |node: NodeId| {
-                let outside =
-                    self.view.fresh_report(node)?.floating_ips.get(&self.ip.name)?.outside.as_ref()?;
-                (outside.token() == self.operation.token).then_some(())
-            };
-            let others = self.view.spec.nodes.iter().filter(|node| node.id != target);
-            let can_look = |node: &NodeSpec| reachability::can_probe(self.view, self.ip, node);
-            match others.into_iter().find(|node| saw(node.id).is_some()) {
+            let can_look = |node: &NodeSpec| grade::can_probe(self.view, self.ip, node);
+            match Outside::of(self.view, self.ip).verifier() {
                 Some(node) => Ok(format!("{} reached the address and saw the new token", node.name)),
                 None if !self.view.spec.nodes.iter().any(can_look) => Ok(
                     "the provider says so; every node has the address itself, and none can look from outside"
@@ -211,7 +204,14 @@ impl Journal<'_> {
         let ended = self.view.leader_term.has_ended(node.id, self.operation.target_incarnation);
         let draining = self.operation.current() == Some(Step::Drain);
         // Abandon an unready target if the owner still serves, or if another candidate is ready.
-        let unready = rules::unready(self.view, self.ip, node)
+        // A move for a fault has compared the grades, and its former owner looks better as soon as it is fenced.
+        let is_for_fault = self.operation.reason == Reason::Unreachable;
+        let unready = if is_for_fault {
+            rules::unprepared(self.view, node)
+        } else {
+            rules::unready(self.view, self.ip, node)
+        };
+        let unready = unready
             .filter(|_| draining || self.other_target(OldSite::Left).is_some_and(|(_, _, ready)| ready));
         match rules::absent(self.view, node).or(unready) {
             None => Fitness::Fit,

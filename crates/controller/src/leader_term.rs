@@ -1,6 +1,7 @@
 //! The evidence that a leader collects in one term. A later leader must collect it again.
 
 use crate::difference::DifferenceTimers;
+use crate::grade::Grade;
 use crate::input::{CallId, ProposalId};
 use crate::lease_manager::LeaseManager;
 use crate::notice::Alarm;
@@ -66,8 +67,12 @@ pub(crate) struct LeaderTerm {
     revisions: [(BootTime, Revision); 2],
     /// Time since which an owner with a lease has been reporting that it does not hold the address.
     pub(crate) unattached: BTreeMap<FloatingIpName, (Token, BootTime)>,
-    /// The addresses whose owner is worse than another candidate.
+    /// The grade of each candidate at the last evaluation of the alarms, and its start.
+    pub(crate) grades: BTreeMap<(FloatingIpName, NodeId), (Grade, BootTime)>,
+    /// The addresses whose owner has a fault.
     pub(crate) differences: BTreeMap<FloatingIpName, DifferenceTimers>,
+    /// The addresses that their owners should announce again.
+    pub(crate) unreached: BTreeSet<FloatingIpName>,
     /// Addresses whose old owner an operator attested to be powered off, with the operation.
     pub(crate) attested: BTreeMap<FloatingIpName, OperationId>,
     /// Times at which an operator aborted a move. Non-urgent moves are suppressed for a while afterwards.
@@ -189,7 +194,9 @@ impl LeaderTerm {
             repaired: BTreeMap::new(),
             revisions: [(now, Revision(0)); 2],
             unattached: BTreeMap::new(),
+            grades: BTreeMap::new(),
             differences: BTreeMap::new(),
+            unreached: BTreeSet::new(),
             attested: BTreeMap::new(),
             called_off: BTreeMap::new(),
             last_notices: BTreeMap::new(),

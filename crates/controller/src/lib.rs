@@ -15,6 +15,7 @@ mod drills;
 mod explain;
 mod explanation;
 mod format;
+mod grade;
 mod headline;
 pub mod in_memory;
 mod index;
@@ -25,7 +26,6 @@ mod leadership;
 pub mod lease;
 mod lease_manager;
 mod lease_messages;
-mod legs;
 mod manual_moves;
 mod next;
 mod notice;
@@ -36,7 +36,6 @@ mod plan;
 mod prediction;
 mod proposals;
 mod provider_calls;
-mod reachability;
 mod records;
 mod redis;
 pub mod report;
@@ -53,6 +52,7 @@ pub use controller::Controller;
 pub use explanation::{
     CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,
 };
+pub use grade::Grade;
 pub use headline::{Headline, Severity, Summary};
 pub use input::{CallId, ControllerEffect, Input, ProposalFailure, ProposalId, QuorumRoundError, RoundId};
 pub use leadership::election_order;
@@ -64,9 +64,9 @@ pub use plan::{MovePlanStep, Plan};
 pub use prediction::Prediction;
 pub use report::CertificateView;
 pub use report::{
-    AnnouncedView, EndpointView, FaultKind, FloatingIpView, LoadView, MediaView, NodeFaults, NodeReport,
-    ObserverView, OutsideView, PathFault, PathQuality, PathView, ProviderDigest, ProviderView, RedisRole,
-    RedisServerView, RedisView, RoutingView, StoreView, UpstreamView, VoteChanges,
+    AnnouncedView, EndpointView, FaultKind, FloatingIpView, HealthDigest, LoadView, MediaView, NodeFaults,
+    NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView, ProviderDigest, ProviderView,
+    RedisRole, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView, VoteChanges,
 };
 pub use rule_result::RuleResult;
 pub use verdicts::ProbeEvidence;

@@ -307,6 +307,11 @@ pub enum Drift {
     },
     /// External probes get no response.
     OutsideSilent,
+    /// External probes get no response at one port.
+    PortSilent {
+        /// The port.
+        port: u16,
+    },
     /// Many large external probes fail.
     OutsideLossy,
     /// A meeting instance announces an address that does not match the owner's location.

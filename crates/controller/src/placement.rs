@@ -1,13 +1,14 @@
 //! Placement: decides which node should own an address, and why a move should begin.
 
+use crate::crash_loop;
 use crate::difference::{self, Difference};
+use crate::grade::{self, Evidence, Impact};
 use crate::lease_messages::ReleaseSource;
-use crate::legs::{self, Evidence};
 use crate::notice::Decision;
 use crate::rule_result::RuleResult;
 use crate::rules::{self, MoveUrgency};
 use crate::view::View;
-use crate::{crash_loop, site_health};
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::{Failback, FloatingIpSpec, NodeSpec};
@@ -22,9 +23,6 @@ pub(crate) const CALLED_OFF: Duration = Duration::from_mins(10);
 /// Maximum time that a service manager takes to restart a node after a crash.
 const RESTART: Duration = Duration::from_secs(10);
 
-/// Time for which an owner must serve before a failure of its probes counts as a new fault.
-const PROVEN: Duration = Duration::from_mins(1);
-
 /// A reason to move, with its evidence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cause {
@@ -32,26 +30,24 @@ pub(crate) struct Cause {
     pub(crate) evidence: Vec<String>,
     /// Whether the address is unserved, or soon will be.
     pub(crate) dark: bool,
-    /// The broken leg of a running owner, with the only candidates that may replace it.
+    /// The fault of a running owner, with the only candidates that may replace it.
     difference: Option<Difference>,
-    /// Whether the nodes that lately failed to serve may fail in the same way again.
-    may_recur: bool,
 }
 
 impl Cause {
     /// A reason to move an unserved address.
     fn unserved(reason: Reason, line: String) -> Self {
-        Self { reason, evidence: vec![line], dark: true, difference: None, may_recur: true }
+        Self { reason, evidence: vec![line], dark: true, difference: None }
     }
 
     /// A reason to move an address from an owner that serves.
     fn served(reason: Reason, line: String) -> Self {
-        Self { reason, evidence: vec![line], dark: false, difference: None, may_recur: true }
+        Self { reason, evidence: vec![line], dark: false, difference: None }
     }
 
-    /// Whether no client is served: the address has no working owner, or its owner has a broken leg.
+    /// Whether the address, or one of its ports, serves no client.
     fn is_outage(&self) -> bool {
-        self.dark || self.difference.as_ref().is_some_and(|found| !found.leg.evidence.is_partial())
+        self.dark || self.difference.as_ref().is_some_and(|found| found.finding.impact < Impact::Lossy)
     }
 }
 
@@ -160,7 +156,7 @@ fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bo
         |node: &NodeSpec| view.fresh_report(node.id).is_some_and(|report| report.not_ready.is_some());
     let is_unready = |node: &NodeSpec| {
         is_starting(node)
-            || legs::drawback(view, ip, node.id).is_some_and(|leg| leg.evidence == Evidence::Upstreams)
+            || grade::drawback(view, ip, node.id).is_some_and(|found| found.evidence == Evidence::Upstreams)
     };
     let is_first = view.state.history.is_empty() && view.owner(&ip.name).is_none();
     let lacks_verdicts = view.state.verdicts.len() < view.spec.upstreams.len();
@@ -207,9 +203,7 @@ fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<
     if let Some(cause) = owner_ineligible(view, ip, owner) {
         return Ok(cause);
     }
-    let cause = broken_owner(view, ip, owner)
-        .or_else(|| site_unhealthy(view, ip, owner))
-        .or_else(|| preference(view, ip, owner));
+    let cause = broken_owner(view, ip, owner).or_else(|| preference(view, ip, owner));
     if let Some(cause) = cause {
         return Ok(cause);
     }
@@ -266,38 +260,15 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
 
 /// Returns a cause if the owner has been worse than another candidate for long enough.
 fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
-    let (difference, since) = difference::due(view, ip, owner)?;
-    let line =
-        format!("{} holds the address and cannot serve it: {}", view.name(owner.node), difference.leg.why);
-    let served_for = view.wall().since(owner.since).saturating_sub(view.now.since(since));
-    // A node's own checks show whether it was repaired. Probes of an address can fail alike at every owner.
-    let may_recur = matches!(difference.leg.evidence, Evidence::Probes(..)) && served_for < PROVEN;
-    Some(Cause { difference: Some(difference), may_recur, ..Cause::served(Reason::Unreachable, line) })
-}
-
-/// Returns a cause if every upstream at the owner's site has an unhealthy verdict and another site is demonstrably better.
-fn site_unhealthy(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
-    let site = view.site_of(owner.node)?;
-    if !view.health(site).all_bad() || site_health::reason_to_stay(view, owner).is_some() {
-        return None;
-    }
-    let better = better_site(view, ip, site)?;
-    let line = format!(
-        "all {} upstreams of site {site} are unhealthy; site {better} has {} healthy ones",
-        view.health(site).upstreams,
-        view.health(better).healthy
-    );
-    Some(Cause::served(Reason::SiteUnhealthy, line))
-}
-
-/// Returns a site that is demonstrably better than one without healthy upstreams.
-pub(crate) fn better_site<'a>(
-    view: &View<'a>,
-    ip: &'a FloatingIpSpec,
-    than: &SiteName,
-) -> Option<&'a SiteName> {
-    let wanted = view.healthy_min().max(1);
-    view.spec.owner_sites(ip).into_iter().find(|site| *site != than && view.health(site).healthy >= wanted)
+    let difference = difference::due(view, ip)?;
+    let (name, why) = (view.name(owner.node), &difference.finding.why);
+    let cause = match difference.finding.evidence {
+        Evidence::Site => Cause::served(Reason::SiteUnhealthy, why.clone()),
+        _ => {
+            Cause::served(Reason::Unreachable, format!("{name} holds the address and cannot serve it: {why}"))
+        }
+    };
+    Some(Cause { difference: Some(difference), ..cause })
 }
 
 /// Returns a cause if the preferred site has been fully healthy for the configured time. This uses the wall
@@ -344,8 +315,8 @@ pub(crate) fn ranked<'a>(
         let listed = sites.iter().position(|site| **site == node.site)?;
         let away = preference.near.is_some_and(|near| *near != node.site);
         Some((
-            failed(&node),
-            rules::unready(view, ip, node).is_some(),
+            (grade::drawback(view, ip, node.id).map(|found| Reverse(found.grade)), failed(&node)),
+            rules::unprepared(view, node).is_some(),
             preference.fatal_version.is_some() && preference.fatal_version == version(node),
             preference.last == Some(node.id),
             view.health(&node.site).healthy < view.healthy_min(),
@@ -417,7 +388,11 @@ fn choose(
         {
             continue;
         }
-        let obstacle = if cause.dark { rules::absent(view, node) } else { rules::unfit(view, ip, node) };
+        let obstacle = match cause.difference {
+            _ if cause.dark => rules::absent(view, node),
+            Some(_) => rules::absent(view, node).or_else(|| rules::unprepared(view, node)),
+            None => rules::unfit(view, ip, node),
+        };
         let obstacle = obstacle
             .or_else(|| misses_grants(view, owner, cause.reason, node))
             .or_else(|| failed_lately(view, ip, cause, node));
@@ -439,7 +414,14 @@ fn choose(
 /// Returns the reason for skipping a node that recently failed to serve the address. All other nodes come
 /// first. An address that no node can hold is therefore retried in rounds, with a growing back-off.
 fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &NodeSpec) -> Option<String> {
-    if !cause.may_recur || (cause.dark && can_hold(view, ip, node)) {
+    if let Some(difference) = &cause.difference {
+        let until = difference.back_off(view, ip, node.id)?;
+        return Some(format!(
+            "the address has just moved for a fault, so {} gets it at {until} at the earliest",
+            node.name
+        ));
+    }
+    if cause.dark && can_hold(view, ip, node) {
         return None;
     }
     let failures = failures(view, ip);

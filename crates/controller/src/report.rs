@@ -148,6 +148,8 @@ pub struct FloatingIpView {
     pub last_clients: BTreeMap<u16, Duration>,
     /// The same, for the clients that are not on this host's own networks.
     pub last_routed_clients: BTreeMap<u16, Duration>,
+    /// Time since such a client last acknowledged data on an open connection, at each port.
+    pub last_traffic: BTreeMap<u16, Duration>,
     /// This node's path to the clients of the address, if it is a candidate.
     pub path: PathView,
     /// Further results of this node's probes from outside.
@@ -228,6 +230,15 @@ pub struct ProviderDigest {
     pub views: BTreeMap<FloatingIpName, RoutingView>,
     /// Recent requests of all nodes.
     pub requests: RequestLog,
+}
+
+/// The leader's findings that other nodes act on. Every node receives them in response to its own report.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct HealthDigest {
+    /// The addresses that their owners should announce again, because observers fail.
+    pub unreached: BTreeSet<FloatingIpName>,
+    /// The number of raised alarms of each name. The next leader begins with them.
+    pub alarms: BTreeMap<&'static str, u32>,
 }
 
 /// Result of an external probe of an address.

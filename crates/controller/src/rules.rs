@@ -3,7 +3,7 @@
 use crate::report::{FaultKind, StoreView};
 use crate::rule_result::RuleResult;
 use crate::view::View;
-use crate::{breaker, legs, provider_calls};
+use crate::{breaker, grade, provider_calls};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{DisabledRule, DisabledRules, Format, OperationKind, Reason, SafetyRule};
 
@@ -136,12 +136,16 @@ pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
 
 /// Returns the reason why a live node would probably not serve this address. Such a node remains the last resort.
 pub(crate) fn unready(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> Option<String> {
-    let (name, report) = (&node.name, view.fresh_report(node.id)?);
-    if let Some(why) = &report.not_ready {
+    unprepared(view, node).or_else(|| {
+        Some(format!("{} cannot serve {}: {}", node.name, ip.name, grade::drawback(view, ip, node.id)?.why))
+    })
+}
+
+/// Returns the reason why a live node would probably not take any address.
+pub(crate) fn unprepared(view: &View<'_>, node: &NodeSpec) -> Option<String> {
+    let name = &node.name;
+    if let Some(why) = &view.fresh_report(node.id)?.not_ready {
         return Some(format!("{name} is not ready: {why}"));
-    }
-    if let Some(leg) = legs::drawback(view, ip, node.id) {
-        return Some(format!("{name} cannot serve {}: {}", ip.name, leg.why));
     }
     view.lags(node.id).then(|| format!("{name} is heard, and does not hear what is agreed"))
 }

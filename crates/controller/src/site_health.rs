@@ -1,10 +1,11 @@
-//! Reasons to keep an address at a site whose upstreams are all unhealthy. The owner sends new clients to the other site meanwhile.
+//! Whether an address should leave a site whose upstreams are all unhealthy. The owner sends new clients to the other site meanwhile.
 
 use crate::report::StoreView;
 use crate::view::View;
 use crate::{Alarm, NoMoveReason, redis};
 use std::time::Duration;
-use twinsite_model::Owner;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{NodeId, Owner};
 
 /// Time that meeting servers may need to recover after a Redis outage, before the probes that show it.
 const RECOVERY: Duration = Duration::from_secs(10);
@@ -21,6 +22,20 @@ pub(crate) fn is_redis_down(view: &View<'_>) -> bool {
     is_store_down
         || heard().any(|report| report.redis.endpoint_waits)
         || redis::alarm(view) == Some(Alarm::RedisMissing)
+}
+
+/// Returns the cause if every upstream at a node's site is unhealthy, and another site is demonstrably better.
+pub(crate) fn fault(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<String> {
+    let site = view.site_of(node).filter(|site| view.health(site).all_bad())?;
+    if view.owner(&ip.name).is_some_and(|owner| owner.node == node && reason_to_stay(view, owner).is_some()) {
+        return None;
+    }
+    let wanted = view.healthy_min().max(1);
+    let better = view.spec.owner_sites(ip).into_iter().find(|site| view.health(site).healthy >= wanted)?;
+    let (upstreams, healthy) = (view.health(site).upstreams, view.health(better).healthy);
+    Some(format!(
+        "all {upstreams} upstreams of site {site} are unhealthy; site {better} has {healthy} healthy ones"
+    ))
 }
 
 /// Returns the reason to stay. There is none if the owner cannot connect to any upstream of its site.

@@ -1,8 +1,14 @@
 //! External probes of floating IPs. Their result is authoritative, because they take the same path as clients.
 
+mod ports;
+
+pub use ports::{PortResults, PortState};
+
 use crate::exchange::get;
 use crate::probe_slots::ProbeSlots;
+use futures_util::future::join_all;
 use http::HeaderValue;
+use ports::PortHistory;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,8 +20,10 @@ use twinsite_connector::{ConnectTarget, Connector, Purpose};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterName, FloatingIpName, Incarnation, NodeId, Token};
 
-/// While an address is silent, probes run this many times faster.
+/// When an address falls silent or moves, probes run this many times faster.
 const SILENCE_FACTOR: u32 = 4;
+/// Time after which they return to the normal pace, because the cause of a lasting silence may be a rate limit.
+const FAST_FOR: Duration = Duration::from_secs(10);
 /// The shortest pause between probes.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The shortest pause between checks of the other ports.
@@ -72,6 +80,8 @@ pub struct ExternalProber {
     connector: Arc<Connector>,
     answers: watch::Sender<ExternalProbeResults>,
     running: Mutex<BTreeMap<FloatingIpName, ProbeHandle>>,
+    /// Whether this node owns each address.
+    local: Mutex<BTreeMap<FloatingIpName, bool>>,
     slots: Arc<Mutex<ProbeSlots>>,
 }
 
@@ -119,8 +129,7 @@ impl ProbePace {
 }
 
 struct ProbeHandle {
-    config: ProbeConfig,
-    soon: Arc<Notify>,
+    probe: Arc<AddressProbe>,
     _stop: DropGuard,
 }
 
@@ -131,6 +140,7 @@ impl ExternalProber {
             connector: Arc::new(Connector::new(dial)),
             answers: watch::Sender::default(),
             running: Mutex::default(),
+            local: Mutex::default(),
             slots: Arc::default(),
         }
     }
@@ -140,7 +150,7 @@ impl ExternalProber {
         let mut running = self.running();
         let config = |(ip, address, others)| (ip, ProbeConfig { address, others, pace });
         let wanted: BTreeMap<_, _> = targets.into_iter().map(config).collect();
-        running.retain(|ip, probe| wanted.get(ip) == Some(&probe.config));
+        running.retain(|ip, handle| wanted.get(ip) == Some(&handle.probe.config));
         self.answers.send_if_modified(|answers| {
             let outdated = answers.keys().any(|ip| !running.contains_key(ip));
             if outdated {
@@ -152,18 +162,21 @@ impl ExternalProber {
             if running.contains_key(&ip) {
                 continue;
             }
-            let (stop, soon) = (CancellationToken::new(), Arc::new(Notify::new()));
-            let work = probe(
-                ip.clone(),
-                config.clone(),
-                Arc::clone(&self.connector),
-                self.answers.clone(),
-                Arc::clone(&soon),
-                Arc::clone(&self.slots),
-            );
-            let stopped = stop.clone();
-            tokio::spawn(async move { stopped.run_until_cancelled(work).await });
-            running.insert(ip, ProbeHandle { config, soon, _stop: stop.drop_guard() });
+            let probe = Arc::new(AddressProbe {
+                ip: ip.clone(),
+                config,
+                connector: Arc::clone(&self.connector),
+                answers: self.answers.clone(),
+                soon: Notify::new(),
+                slots: Arc::clone(&self.slots),
+                history: Mutex::default(),
+            });
+            locked(&probe.history).is_local = locked(&self.local).get(&ip) == Some(&true);
+            let (stop, work) = (CancellationToken::new(), Arc::clone(&probe));
+            tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+                tokio::join!(work.follow_identity(), work.follow_other_ports());
+            }));
+            running.insert(ip, ProbeHandle { probe, _stop: stop.drop_guard() });
         }
     }
 
@@ -172,9 +185,16 @@ impl ExternalProber {
         self.answers.subscribe()
     }
 
-    /// Probes this address soon, because its state has changed.
-    pub fn probe_soon(&self, ip: &FloatingIpName) {
-        if let Some(probe) = self.running().get(ip) {
+    /// Returns the latest results for the ports of an address.
+    pub fn ports(&self, ip: &FloatingIpName) -> PortResults {
+        self.running().get(ip).map(|handle| locked(&handle.probe.history).results()).unwrap_or_default()
+    }
+
+    /// Probes this address soon, because it has a new owner. `is_local`: that is this node.
+    pub fn owner_changed(&self, ip: &FloatingIpName, is_local: bool) {
+        locked(&self.local).insert(ip.clone(), is_local);
+        if let Some(ProbeHandle { probe, .. }) = self.running().get(ip) {
+            locked(&probe.history).is_local = is_local;
             let ProbePace { move_delay, interval, .. } = probe.config.pace;
             locked(&self.slots).pause(Instant::now(), move_delay, interval);
             probe.soon.notify_one();
@@ -200,61 +220,90 @@ async fn wait_for_slot(slots: &Mutex<ProbeSlots>, gap: Duration) {
     }
 }
 
-async fn probe(
+/// The probes of one address.
+struct AddressProbe {
     ip: FloatingIpName,
     config: ProbeConfig,
     connector: Arc<Connector>,
     answers: watch::Sender<ExternalProbeResults>,
-    soon: Arc<Notify>,
+    soon: Notify,
     slots: Arc<Mutex<ProbeSlots>>,
-) {
-    let (mut others_due, mut closed) = (Instant::now(), None);
-    loop {
-        let began = Instant::now();
-        let mut answer = ask(&connector, &config).await;
-        if matches!(answer, ExternalProbeResult::Answered { .. }) {
-            if began >= others_due {
-                closed = closed_port(&connector, &config).await;
-                others_due = began + OTHER_PORTS_PAUSE;
+    history: Mutex<PortHistory>,
+}
+
+impl AddressProbe {
+    async fn follow_identity(&self) {
+        let (pace, mut fast_until) = (self.config.pace, Instant::now() + FAST_FOR);
+        loop {
+            let began = Instant::now();
+            let identity = ask(&self.connector, &self.config).await;
+            let silent = matches!(identity, ExternalProbeResult::Silent { .. });
+            // The results of another owner must not verify a move.
+            let is_new = !silent && locked(&self.history).identity().as_ref() != Some(&identity);
+            let others = if is_new { self.probe_other_ports().await } else { Vec::new() };
+            self.publish(|history| {
+                history.record(others);
+                history.record_identity(self.config.address.port(), identity);
+            });
+            if !silent {
+                fast_until = began + FAST_FOR;
             }
-            answer = closed.clone().unwrap_or(answer);
+            let every = if silent && began < fast_until { pace.silent_interval } else { pace.interval };
+            tokio::select! {
+                () = sleep(every.saturating_sub(began.elapsed()).max(PAUSE_MIN)) => {}
+                () = self.soon.notified() => {
+                    fast_until = Instant::now() + FAST_FOR;
+                    if !pace.move_delay.is_zero() {
+                        sleep(pace.move_delay).await;
+                    }
+                }
+            }
+            if !silent && !pace.gap.is_zero() {
+                wait_for_slot(&self.slots, pace.gap).await;
+            }
         }
-        let silent = matches!(answer, ExternalProbeResult::Silent { .. });
-        answers.send_if_modified(|answers| {
-            let changed = answers.get(&ip) != Some(&answer);
+    }
+
+    /// Runs on its own, so that one silent port delays no other.
+    async fn follow_other_ports(&self) {
+        if self.config.others.is_empty() {
+            return;
+        }
+        loop {
+            sleep(OTHER_PORTS_PAUSE.max(self.config.pace.interval)).await;
+            let identity = locked(&self.history).identity();
+            let results = self.probe_other_ports().await;
+            if locked(&self.history).identity() == identity {
+                self.publish(|history| history.record(results));
+            }
+        }
+    }
+
+    /// Returns the error at each of the other ports.
+    async fn probe_other_ports(&self) -> Vec<(u16, Option<String>)> {
+        let probe = |port: u16| async move {
+            let target =
+                ConnectTarget::cleartext(SocketAddr::new(self.config.address.ip(), port).to_string());
+            let connected =
+                self.connector.connect(&target, Purpose::Requests, self.config.pace.timeout).await;
+            (port, connected.err().map(|error| format!("port {port}: {error}")))
+        };
+        join_all(self.config.others.iter().copied().map(probe)).await
+    }
+
+    fn publish(&self, change: impl FnOnce(&mut PortHistory)) {
+        let mut history = locked(&self.history);
+        change(&mut history);
+        let Some(answer) = history.conclude(Instant::now()) else { return };
+        drop(history);
+        self.answers.send_if_modified(|answers| {
+            let changed = answers.get(&self.ip) != Some(&answer);
             if changed {
-                Arc::make_mut(answers).insert(ip.clone(), answer);
+                Arc::make_mut(answers).insert(self.ip.clone(), answer);
             }
             changed
         });
-        let every = if silent { config.pace.silent_interval } else { config.pace.interval };
-        let pause = every.max(PAUSE_MIN).saturating_sub(began.elapsed()).max(PAUSE_MIN);
-        tokio::select! {
-            () = sleep(pause) => {}
-            () = soon.notified() => {
-                if !config.pace.move_delay.is_zero() {
-                    sleep(config.pace.move_delay).await;
-                }
-            }
-        }
-        if !silent && !config.pace.gap.is_zero() {
-            wait_for_slot(&slots, config.pace.gap).await;
-        }
     }
-}
-
-/// Returns a silent result for the first other port that rejects a connection.
-async fn closed_port(connector: &Connector, config: &ProbeConfig) -> Option<ExternalProbeResult> {
-    for port in &config.others {
-        let target = ConnectTarget::cleartext(SocketAddr::new(config.address.ip(), *port).to_string());
-        if let Err(error) = connector.connect(&target, Purpose::Requests, config.pace.timeout).await {
-            return Some(ExternalProbeResult::Silent {
-                port: Some(*port),
-                detail: format!("port {port}: {error}"),
-            });
-        }
-    }
-    None
 }
 
 async fn ask(connector: &Connector, config: &ProbeConfig) -> ExternalProbeResult {
@@ -294,6 +343,57 @@ fn parse_identity(body: &[u8]) -> Option<ExternalProbeResult> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    /// Starts probes of two ports. The first is the one with the identity page.
+    async fn probe_two_ports(host: &str) -> (ExternalProber, FloatingIpName, TcpListener, TcpListener) {
+        let (first, second) =
+            (TcpListener::bind((host, 0)).await.unwrap(), TcpListener::bind((host, 0)).await.unwrap());
+        let (prober, ip) =
+            (ExternalProber::start(DialMap::default()), FloatingIpName::new("public").unwrap());
+        let pace = ProbePace { timeout: Duration::from_secs(20), ..ProbePace::of_lease(Duration::ZERO) };
+        let others = vec![second.local_addr().unwrap().port()];
+        prober.configure(pace, vec![(ip.clone(), first.local_addr().unwrap(), others)]);
+        (prober, ip, first, second)
+    }
+
+    async fn respond(listener: &TcpListener, token: &str) {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        assert_ne!(stream.read(&mut [0; 1_024]).await.unwrap(), 0);
+        let body = format!(r#"{{"cluster":"demo","node_id":1,"token":"{token}","incarnation":"1"}}"#);
+        stream.write_all(format!("HTTP/1.0 200 OK\r\n\r\n{body}").as_bytes()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_new_owner_inherits_no_open_port() {
+        let (prober, ip, first, second) = probe_two_ports("127.44.9.3").await;
+        let (mut answers, closed) = (prober.answers(), second.local_addr().unwrap().port());
+        respond(&first, "1.1").await;
+        answers.changed().await.unwrap();
+        assert!(matches!(answers.borrow()[&ip], ExternalProbeResult::Answered { .. }));
+        drop(second);
+        respond(&first, "1.2").await;
+        answers.changed().await.unwrap();
+        assert!(
+            matches!(answers.borrow()[&ip], ExternalProbeResult::Silent { port, .. } if port == Some(closed))
+        );
+    }
+
+    #[tokio::test]
+    async fn a_closed_first_port_hides_no_other() {
+        let (prober, ip, first, second) = probe_two_ports("127.44.9.4").await;
+        let [closed, open] = [&first, &second].map(|listener| listener.local_addr().unwrap().port());
+        drop(first);
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while prober.ports(&ip).states.len() < 2 && Instant::now() < deadline {
+            sleep(PAUSE_MIN).await;
+        }
+        assert_eq!(
+            prober.ports(&ip).states,
+            [(closed, PortState::Unreached), (open, PortState::Open)].into()
+        );
+    }
 
     #[test]
     fn many_addresses_lengthen_only_the_interval_of_responding_ones() {

@@ -18,7 +18,9 @@ mod rise_fall;
 mod upstream;
 
 pub use announced::{AnnouncedPage, AnnouncementPoller};
-pub use external::{ExternalProbeResult, ExternalProbeResults, ExternalProber, ProbePace};
+pub use external::{
+    ExternalProbeResult, ExternalProbeResults, ExternalProber, PortResults, PortState, ProbePace,
+};
 pub use media::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media};
-pub use path::{PathProbeError, probe_handshake, probe_padded};
+pub use path::{PathProbeError, probe_handshake, probe_handshake_from, probe_padded};
 pub use upstream::{HealthStatus, HealthStatuses, UpstreamProbes, UpstreamTarget};

@@ -4,8 +4,9 @@ use crate::exchange::{ProbeError, get};
 use crate::external::WHO_PATH;
 use http::{HeaderName, HeaderValue};
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
+use tokio::net::TcpSocket;
 use twinsite_connector::{ConnectError, ConnectTarget, Connector, Purpose};
 
 /// Length of the padding, which a node echoes: three full packets.
@@ -31,6 +32,25 @@ pub async fn probe_handshake(
         Ok(_) => Ok(()),
         Err(ConnectError::Refused(error)) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
         Err(_) => Err(PathProbeError::Unconnected),
+    }
+}
+
+/// Like [`probe_handshake`], from a source address that selects the route.
+pub async fn probe_handshake_from(
+    source: IpAddr,
+    address: SocketAddr,
+    timeout: Duration,
+) -> Result<(), PathProbeError> {
+    let connect = async {
+        let socket = if source.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.bind((source, 0).into())?;
+        // A closed socket must not stay behind at an address that may move.
+        socket.connect(address).await?.set_zero_linger()
+    };
+    match tokio::time::timeout(timeout, connect).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
+        _ => Err(PathProbeError::Unconnected),
     }
 }
 
@@ -63,11 +83,18 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_proves_the_path() {
         let connector = Connector::new(DialMap::default());
-        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.44.9.1:0".parse().unwrap()).unwrap();
         let closed = socket.local_addr().unwrap();
         assert_eq!(probe_handshake(&connector, closed, LONG).await, Ok(()));
         assert_eq!(probe_padded(&connector, closed, LONG).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_probe_leaves_from_the_given_address() {
+        let (listener, source) = (TcpListener::bind("127.44.9.5:0").await.unwrap(), [127, 44, 9, 6].into());
+        assert_eq!(probe_handshake_from(source, listener.local_addr().unwrap(), LONG).await, Ok(()));
+        assert_eq!(listener.accept().await.unwrap().1.ip(), source);
     }
 
     #[tokio::test]

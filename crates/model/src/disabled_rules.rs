@@ -110,9 +110,9 @@ pub enum DisabledRule {
     UnhealthySiteNeverOwns,
     /// Controller: an owner that reports an expired certificate keeps the address.
     UnableOwnerStays,
-    /// Controller: a host's lost carrier, route or gateway breaks no leg.
+    /// Controller: a host's lost carrier, route or gateway lowers no grade.
     OwnPathIgnored,
-    /// Controller: a node that reaches no upstream breaks no leg.
+    /// Controller: a node that reaches no upstream lowers no grade.
     OwnProbesIgnored,
     /// Controller: only unbroken silence counts against an owner.
     LossIgnored,
@@ -122,17 +122,21 @@ pub enum DisabledRule {
     MovesWithoutDifference,
     /// Controller: a difference moves an address without lasting.
     DifferenceActsAtOnce,
-    /// Controller: probes that a full node rejects break its leg.
+    /// Controller: probes that a full node rejects lower its grade.
     FullNodeCountsAsBroken,
     /// Controller: the headline needs no evidence from outside.
     GreenWithoutOutsideView,
+    /// Controller: a node that has just lost an address for a fault gets it back without a pause.
+    BackOffIgnored,
+    /// Controller: one failing observer outweighs all other evidence.
+    ObserverAlwaysTrusted,
     /// Permits: an endpoint accepts a permit for a primary that it has reported as stopped.
     PermitAfterStop,
 }
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 61] = [
+    pub const ALL: [Self; 63] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -193,6 +197,8 @@ impl DisabledRule {
         Self::DifferenceActsAtOnce,
         Self::FullNodeCountsAsBroken,
         Self::GreenWithoutOutsideView,
+        Self::BackOffIgnored,
+        Self::ObserverAlwaysTrusted,
         Self::PermitAfterStop,
     ];
 

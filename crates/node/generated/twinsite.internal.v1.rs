@@ -279,6 +279,25 @@ pub struct ReportedPaths {
     /// Like `last_clients`, for the clients that are not on the host's own networks.
     #[prost(message, repeated, tag = "7")]
     pub last_routed_clients: ::prost::alloc::vec::Vec<LastClient>,
+    /// Time since such a client last acknowledged data on an open connection, at each port.
+    #[prost(message, repeated, tag = "8")]
+    pub last_traffic: ::prost::alloc::vec::Vec<LastClient>,
+    /// Result of the probes of each port.
+    #[prost(message, repeated, tag = "9")]
+    pub ports: ::prost::alloc::vec::Vec<ProbedPort>,
+    /// Time for which a port of the address has been silent.
+    #[prost(uint64, optional, tag = "10")]
+    pub silent_for_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbedPort {
+    /// The candidate whose own public address was probed. Not set for the floating IP.
+    #[prost(uint64, optional, tag = "1")]
+    pub candidate: ::core::option::Option<u64>,
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+    #[prost(string, tag = "3")]
+    pub quality: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LastClient {
@@ -355,6 +374,12 @@ pub struct ReportResponse {
     /// With has_quorum: the time since that confirmation, in milliseconds.
     #[prost(uint64, tag = "6")]
     pub quorum_age_ms: u64,
+    /// Set by the leader: the floating IPs that their owners should announce again.
+    #[prost(string, repeated, tag = "7")]
+    pub unreached: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set by the leader: the number of raised alarms of each name.
+    #[prost(map = "string, uint32", tag = "8")]
+    pub alarms: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewRequest {

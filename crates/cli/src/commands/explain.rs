@@ -105,6 +105,19 @@ pub(super) fn text(explained: &v1::Explanation) -> String {
             None => say("not", candidate.unfit.clone()),
         }
     }
+    for candidate in explained
+        .candidates
+        .iter()
+        .filter(|it| explained.tolerated_failures.is_some() && !it.grade.is_empty())
+    {
+        let v1::Candidate { node_name, grade, grade_cause, grade_age_ms, .. } = candidate;
+        let cause = if grade_cause.is_empty() {
+            String::new()
+        } else {
+            format!(" for {} s: {grade_cause}", grade_age_ms / 1_000)
+        };
+        say("grade", format!("{node_name}: {grade}{cause}"));
+    }
     if let Some(tolerated) = explained.tolerated_failures {
         let failures = if tolerated == 1 { "failure" } else { "failures" };
         say("tolerates", format!("{tolerated} more voter {failures} while keeping a quorum"));
@@ -176,6 +189,9 @@ fn to_json(explained: &v1::Explanation) -> Value {
             "node": candidate.node_name,
             "rank": candidate.rank,
             "unfit": (!candidate.unfit.is_empty()).then_some(&candidate.unfit),
+            "grade": (!candidate.grade.is_empty()).then_some(&candidate.grade),
+            "grade_cause": (!candidate.grade_cause.is_empty()).then_some(&candidate.grade_cause),
+            "grade_age_ms": candidate.grade_age_ms,
         })).collect::<Vec<_>>(),
         "tolerated_failures": explained.tolerated_failures,
     })

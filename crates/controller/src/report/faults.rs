@@ -1,4 +1,4 @@
-//! Lesser faults of a node. They raise an alarm and order the candidates, but never move an address.
+//! Lesser faults of a node. They raise an alarm and order the candidates. Only missing files lower a grade.
 
 use std::collections::BTreeMap;
 
@@ -26,11 +26,13 @@ pub enum FaultKind {
     ProbeTarget,
     /// Another node belongs to a second founding, or has lost its disk.
     History,
+    /// Probes of a floating IP fail, but clients are not known to. The leader finds this fault.
+    Probes,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Disk,
         Self::Clock,
         Self::Descriptors,
@@ -40,6 +42,7 @@ impl FaultKind {
         Self::Requests,
         Self::ProbeTarget,
         Self::History,
+        Self::Probes,
     ];
 
     /// Returns the name in messages between nodes, and in logs.
@@ -54,6 +57,7 @@ impl FaultKind {
             Self::Requests => "requests",
             Self::ProbeTarget => "probe-target",
             Self::History => "history",
+            Self::Probes => "probes",
         }
     }
 }

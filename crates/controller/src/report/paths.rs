@@ -1,6 +1,7 @@
 //! The part of a report that is about the network path between clients and a candidate.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 use twinsite_model::NodeId;
 
 /// A candidate's own view of its path to clients.
@@ -23,7 +24,7 @@ pub enum PathView {
 /// A fault on a host's path to clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PathFault {
-    /// The interface has no carrier.
+    /// The address's interface has no carrier. For a routed address, that is the interface of the route.
     NoCarrier,
     /// The host had a route to clients beyond its segment, and has lost it.
     LostRoute,
@@ -68,12 +69,18 @@ pub struct ObserverView {
     pub quality: PathQuality,
     /// Result of the probes of the other candidates' own public addresses.
     pub candidates: BTreeMap<NodeId, PathQuality>,
+    /// The same for the ports of the floating IP that `candidates` does not cover.
+    pub candidate_ports: BTreeMap<(NodeId, u16), PathQuality>,
+    /// Result of the last small probe of each port of the address. An older node sends none.
+    pub ports: BTreeMap<u16, PathQuality>,
+    /// Time for which a port has been silent.
+    pub silent_for: Option<Duration>,
 }
 
 /// Result of the recent probes of one address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum PathQuality {
-    /// The address was never reached, or too few probes have failed to judge it.
+    /// Too few probes have failed to judge the path.
     #[default]
     Unknown,
     /// The last probe succeeded, as did most others.
@@ -82,11 +89,16 @@ pub enum PathQuality {
     Lossy,
     /// No connection can be opened any more.
     Silent,
+    /// No connection could be opened since the node started.
+    Unreached,
+    /// Probes fail again and again, but too few for a loss.
+    Unsteady,
 }
 
 impl PathQuality {
     /// All values.
-    pub const ALL: [Self; 4] = [Self::Unknown, Self::Good, Self::Lossy, Self::Silent];
+    pub const ALL: [Self; 6] =
+        [Self::Unknown, Self::Good, Self::Lossy, Self::Silent, Self::Unreached, Self::Unsteady];
 
     /// Whether the path worked before, and now fails in whole or in part.
     pub const fn is_bad(self) -> bool {
@@ -100,6 +112,8 @@ impl PathQuality {
             Self::Good => "good",
             Self::Lossy => "lossy",
             Self::Silent => "silent",
+            Self::Unreached => "unreached",
+            Self::Unsteady => "unsteady",
         }
     }
 }

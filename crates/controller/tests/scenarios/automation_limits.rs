@@ -40,7 +40,7 @@ fn the_breaker_blocks_and_reports_moves_from_a_live_owner() {
     let before = cluster.owner();
     let site = cluster.core.state.owner_site(&ip()).unwrap().to_string();
     cluster.fail_upstreams(&site);
-    cluster.run(3 * SECOND);
+    cluster.run(6 * SECOND);
     assert_eq!(cluster.owner(), before);
     assert_eq!(forbidden(&cluster), Some((Reason::SiteUnhealthy, vec![SafetyRule::BreakerClosed])));
     let is_blocked_by_breaker = |notice: &&Notice| matches!(notice, Notice::Blocked { rules, .. } if failing(rules) == [SafetyRule::BreakerClosed]);

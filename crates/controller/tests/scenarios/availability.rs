@@ -152,15 +152,14 @@ fn successive_host_losses_are_not_a_crash_loop() {
 }
 
 #[test]
-fn an_address_unreachable_everywhere_tries_each_node_once() {
+fn an_address_unreachable_everywhere_tries_each_node_once_in_a_round() {
     let mut cluster = Cluster::new(|_| {});
     let before = cluster.core.state.history.len();
     cluster.unreachable.extend(CANDIDATES);
     cluster.run(60 * SECOND);
     assert_eq!(owners_since(&cluster, before).len(), 3);
-    let owner = cluster.owner();
-    cluster.run(observation(5));
-    assert_eq!(cluster.owner(), owner);
+    cluster.run(observation(4));
+    assert_eq!(owners_since(&cluster, before).len(), 7, "the third round waits for four minutes");
 }
 
 #[test]
@@ -237,11 +236,10 @@ fn a_node_that_cannot_receive_gets_no_address() {
 fn clients_veto_a_move_only_at_the_silent_port() {
     let mut cluster = Cluster::new(|_| {});
     cluster.unreachable.insert(GRA_1);
-    cluster.client_port = Some(443);
+    cluster.client_port = Some(80);
     cluster.run(30 * SECOND);
     assert_eq!(cluster.owner_node(), Some(GRA_1), "only the observers are blocked");
-    // Browsers still get their redirect to HTTPS.
-    cluster.client_port = Some(80);
+    cluster.client_port = Some(443);
     let took = cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
     assert!(took < 5 * SECOND, "{took:?}");
 }

@@ -85,7 +85,7 @@ pub(crate) struct Cluster {
     pub(crate) deaf: BTreeSet<NodeId>,
     /// Nodes at which external clients cannot reach the address.
     pub(crate) unreachable: BTreeSet<NodeId>,
-    /// Port of the owner at which clients keep arriving. Observers of an unreachable owner find port 443 silent.
+    /// Port of the owner at which clients keep arriving. Observers of an unreachable owner find port 80 silent.
     pub(crate) client_port: Option<u16>,
     /// Nodes whose certificate for clients has expired.
     pub(crate) expired: BTreeSet<NodeId>,
@@ -116,6 +116,8 @@ pub(crate) struct Cluster {
     /// Time of the owner's last grant.
     pub(crate) granted_at: Duration,
     pub(crate) now: Duration,
+    /// Length of one time step. Long tests with slow timings use a multiple of [`BEAT`].
+    pub(crate) time_step: Duration,
     /// While set, the controller sees this stale state and gets no results for its effects.
     behind: Option<State>,
     /// Effects held back while the controller is behind.
@@ -185,6 +187,7 @@ impl Cluster {
             proposed: Vec::new(),
             granted_at: Duration::ZERO,
             now,
+            time_step: STEP,
             behind: None,
             held: Vec::new(),
             answers: BTreeMap::new(),
@@ -195,7 +198,9 @@ impl Cluster {
 
     /// Elects a new leader, which knows only the committed state.
     pub(crate) fn elect(&mut self) {
+        let alarms = self.core.leader.health_digest().alarms;
         let input = self.core.begin_term(WITNESS);
+        self.core.leader.inherit_alarms(alarms);
         self.send(input);
     }
 
@@ -274,7 +279,7 @@ impl Cluster {
     pub(crate) fn run(&mut self, how_long: Duration) {
         let end = self.now + how_long;
         while self.now < end {
-            self.now += STEP;
+            self.now += self.time_step;
             if self.now.as_millis().is_multiple_of(BEAT.as_millis()) {
                 self.beat();
             }
@@ -311,7 +316,7 @@ impl Cluster {
     /// Sends a report from every live node, and a renewal or release from every live owner.
     fn beat(&mut self) {
         for node in [GRA_1, GRA_2, SBG_1, SBG_2, WITNESS] {
-            if !self.silent.contains(&node) {
+            if !self.silent.contains(&node) && self.core.state.spec.as_ref().unwrap().node(node).is_some() {
                 let report = self.report(node);
                 self.send(Input::Report(Box::new(report)));
             }
@@ -370,7 +375,7 @@ impl Cluster {
                 seen.drained.take_if(|_| !self.drains);
             } else if self.outside && (self.unreachable.contains(&owner.node) || !self.acts(owner)) {
                 seen.outside = Some(OutsideView::Silent {
-                    port: Some(443),
+                    port: Some(80),
                     detail: "no answer within 1000 ms".to_owned(),
                 });
             } else if self.outside {
@@ -380,7 +385,7 @@ impl Cluster {
         if spec.node(node).unwrap().kind.serves() && !spec.redis.servers.is_empty() {
             report.redis = self.redis.as_seen(node, &self.core.state, self.now);
         }
-        self.network.observe(&self.core.state, &mut report);
+        self.network.observe(&self.core.state, self.now, &mut report);
         report
     }
 

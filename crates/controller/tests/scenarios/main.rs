@@ -18,4 +18,5 @@ mod partial_failures;
 mod placement;
 mod provider_calls;
 mod redis;
+mod situations;
 mod withdrawal;

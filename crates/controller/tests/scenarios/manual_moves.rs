@@ -93,7 +93,7 @@ fn an_abort_suppresses_non_urgent_moves() {
     cluster.fail_upstreams("gra");
     cluster.run_until("the move", |cluster| cluster.step() == Some(Step::Fence));
     cluster.request(abort()).unwrap();
-    cluster.run(Duration::from_secs(2));
+    cluster.run(Duration::from_secs(5));
     assert_eq!((cluster.owner_node(), cluster.running()), (Some(GRA_1), None));
     assert_eq!(cluster.explain().quiet, [NoMoveReason::AbortedByHand]);
     assert!(matches!(cluster.explain().failover, Forecast::Possible { .. }));

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use twinsite_controller::{NodeReport, OutsideView, PathFault, PathQuality, PathView};
+use twinsite_controller::{
+    FaultKind, FloatingIpView, NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView,
+};
+use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{NodeId, State};
 
 /// Partial failures. The default is a network that no node measures, as in an earlier version.
@@ -10,8 +13,25 @@ use twinsite_model::{NodeId, State};
 pub(crate) struct Network {
     /// The node that probes through a router; `None` if no node measures the network.
     pub(crate) far_observer: Option<NodeId>,
-    /// Nodes of an earlier version.
+    /// Nodes of release `13dacd4d`, which measures no paths.
     pub(crate) older: BTreeSet<NodeId>,
+    /// Nodes of release `a05f5d55`, which reports neither single ports nor traffic.
+    pub(crate) without_ports: BTreeSet<NodeId>,
+    /// Hosts that no other host reaches.
+    pub(crate) cut_off: BTreeSet<NodeId>,
+    /// Ports that a host's firewall closes.
+    pub(crate) closed: BTreeSet<(NodeId, u16)>,
+    /// Hosts whose firewall admits only the floating IP.
+    pub(crate) tightened: BTreeSet<NodeId>,
+    /// Whether the faults existed before the nodes started.
+    pub(crate) is_from_start: bool,
+    /// Whether the far observer's own link loses many packets.
+    pub(crate) has_lossy_observer: bool,
+    /// Nodes that lack the files of a route.
+    pub(crate) without_files: BTreeSet<NodeId>,
+    /// Time until which open connections carry data.
+    pub(crate) traffic_until: Option<Duration>,
+    silent_since: BTreeMap<NodeId, Duration>,
     /// The faults that hosts find themselves.
     pub(crate) faults: BTreeMap<NodeId, PathFault>,
     /// Hosts whose packets the router drops.
@@ -30,40 +50,100 @@ pub(crate) struct Network {
 
 impl Network {
     /// Adds a node's observations to its report.
-    pub(crate) fn observe(&self, state: &State, report: &mut NodeReport) {
+    pub(crate) fn observe(&mut self, state: &State, now: Duration, report: &mut NodeReport) {
         let (me, spec) = (report.node, state.spec.as_ref().unwrap());
         for vote in report.upstreams.iter_mut().flatten() {
             vote.healthy &= !self.without_upstreams.contains(&me);
         }
-        if self.far_observer.is_none() || self.older.contains(&me) {
+        if self.far_observer.is_none() {
             return;
         }
         (report.load.is_full, report.load.is_busy) = (self.full.contains(&me), self.busy.contains(&me));
-        let is_far = self.far_observer == Some(me);
-        let quality = |host: NodeId| match () {
-            () if is_far && self.dropped.contains(&host) => PathQuality::Silent,
-            () if self.lossy.contains(&host) => PathQuality::Lossy,
-            () => PathQuality::Good,
-        };
+        if self.without_files.contains(&me) {
+            report.faults.insert(FaultKind::Files, "files.root is missing".to_owned());
+        }
         for ip in &spec.floating_ips {
             let seen = report.floating_ips.entry(ip.name.clone()).or_default();
             let broken =
                 |fault: &PathFault| PathView::Broken { fault: *fault, why: fault.as_str().to_owned() };
             seen.path = self.faults.get(&me).map_or(PathView::Good, broken);
-            (seen.observer.beyond_router, seen.observer.has_reached) = (Some(is_far), true);
-            let others = spec.candidates(ip).map(|node| node.id).filter(|node| *node != me);
-            seen.observer.candidates = others.map(|node| (node, quality(node))).collect();
+            (seen.observer.beyond_router, seen.observer.has_reached) =
+                (Some(self.far_observer == Some(me)), true);
             let Some(owner) = state.owner(&ip.name) else { continue };
             if owner.node == me {
                 seen.outside = Some(OutsideView::Answered { node: me, token: owner.token });
-                seen.last_routed_clients.extend(self.has_routed_clients.then_some((443, Duration::ZERO)));
-                continue;
+                // Clients use the last port.
+                let port = *ip.ports.last().unwrap();
+                seen.last_routed_clients.extend(self.has_routed_clients.then_some((port, Duration::ZERO)));
+                seen.last_clients.extend(&seen.last_routed_clients);
+                seen.last_traffic.extend(self.traffic_until.map(|end| (port, now.saturating_sub(end))));
+            } else {
+                self.probe_owner(ip, (me, owner.node), now, seen);
+                for host in spec.candidates(ip).map(|node| node.id).filter(|node| *node != me) {
+                    self.probe_host(ip, (me, host), &mut seen.observer);
+                }
             }
-            seen.observer.quality = quality(owner.node);
-            if seen.observer.quality == PathQuality::Silent {
-                seen.outside =
-                    Some(OutsideView::Silent { port: Some(443), detail: "no response".to_owned() });
-            }
+            self.strip_for_older_releases(me, seen);
+        }
+    }
+
+    fn silence(&self) -> PathQuality {
+        if self.is_from_start { PathQuality::Unreached } else { PathQuality::Silent }
+    }
+
+    fn quality(&self, (me, host): (NodeId, NodeId), port: u16) -> PathQuality {
+        let is_far = self.far_observer == Some(me);
+        let is_cut = self.cut_off.contains(&host) || self.cut_off.contains(&me);
+        if is_cut || (is_far && self.dropped.contains(&host)) || self.closed.contains(&(host, port)) {
+            self.silence()
+        } else if self.lossy.contains(&host) || (is_far && self.has_lossy_observer) {
+            PathQuality::Lossy
+        } else {
+            PathQuality::Good
+        }
+    }
+
+    fn probe_host(&self, ip: &FloatingIpSpec, (me, host): (NodeId, NodeId), observer: &mut ObserverView) {
+        let quality = |port| {
+            if self.tightened.contains(&host) { self.silence() } else { self.quality((me, host), port) }
+        };
+        observer.candidates.insert(host, quality(ip.ports[0]));
+        observer.candidate_ports.extend(ip.ports[1..].iter().map(|port| ((host, *port), quality(*port))));
+    }
+
+    fn probe_owner(
+        &mut self,
+        ip: &FloatingIpSpec,
+        (me, owner): (NodeId, NodeId),
+        now: Duration,
+        seen: &mut FloatingIpView,
+    ) {
+        let Some(outside) = &seen.outside else { return };
+        let is_gone = outside.token().is_none();
+        let quality = |port| if is_gone { PathQuality::Silent } else { self.quality((me, owner), port) };
+        let small =
+            |port| if quality(port) == PathQuality::Lossy { PathQuality::Good } else { quality(port) };
+        seen.observer.quality = quality(ip.ports[0]);
+        seen.observer.ports = ip.ports.iter().map(|port| (*port, small(*port))).collect();
+        let counts = |port: &u16| {
+            small(*port) == PathQuality::Silent || (*port == ip.ports[0] && small(*port) != PathQuality::Good)
+        };
+        if let Some(port) = ip.ports.iter().copied().find(counts) {
+            seen.outside = Some(OutsideView::Silent { port: Some(port), detail: "no response".to_owned() });
+            seen.observer.silent_for = now.checked_sub(*self.silent_since.entry(me).or_insert(now));
+        } else {
+            self.silent_since.remove(&me);
+        }
+    }
+
+    fn strip_for_older_releases(&self, me: NodeId, seen: &mut FloatingIpView) {
+        let observer = &mut seen.observer;
+        if self.older.contains(&me) {
+            (seen.path, *observer, seen.last_traffic) = Default::default();
+            seen.last_routed_clients.clone_from(&seen.last_clients);
+        } else if self.without_ports.contains(&me) {
+            (observer.ports, observer.candidate_ports, observer.silent_for, seen.last_traffic) =
+                Default::default();
         }
     }
 }

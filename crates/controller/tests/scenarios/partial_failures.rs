@@ -76,6 +76,8 @@ fn a_flapping_carrier_moves_nothing() {
 fn cables_pulled_in_turn_are_followed_despite_the_breaker() {
     let mut cluster = cluster(|spec| spec.floating_ips[0].sites.truncate(1));
     for owner in [GRA_1, GRA_2, GRA_1, GRA_2] {
+        cluster.network.faults.clear();
+        cluster.run(SECOND / 10);
         cluster.network.faults = [(owner, PathFault::NoCarrier)].into();
         assert!(time_to_move(&mut cluster) < 2 * SECOND);
     }
@@ -86,6 +88,7 @@ fn a_fault_of_all_hosts_raises_an_alarm_and_moves_nothing() {
     for fault in [PathFault::NoCarrier, PathFault::LostRoute, PathFault::GatewaySilent] {
         let mut cluster = cluster(|_| {});
         cluster.network.faults = CANDIDATES.map(|node| (node, fault)).into();
+        cluster.network.dropped.extend(CANDIDATES);
         assert_stays(&mut cluster);
         let obstacle = Obstacle::OwnerBroken { node: GRA_1, why: fault.as_str().to_owned() };
         assert!(
@@ -95,7 +98,7 @@ fn a_fault_of_all_hosts_raises_an_alarm_and_moves_nothing() {
 }
 
 #[test]
-fn a_closed_network_or_a_dead_probe_target_breaks_no_leg() {
+fn a_closed_network_or_a_dead_probe_target_lowers_no_grade() {
     for fault in [PathFault::NoRoute, PathFault::TargetSilent] {
         let mut cluster = cluster(|_| {});
         cluster.network.faults = CANDIDATES.map(|node| (node, fault)).into();
@@ -126,16 +129,6 @@ fn a_silent_probe_target_moves_the_address_unless_the_owner_is_busy() {
 }
 
 #[test]
-fn only_an_owner_without_any_client_yields_to_an_unknown_leg() {
-    let mut cluster = cluster(|_| {});
-    cluster.network.older.extend([GRA_2, SBG_1, SBG_2]);
-    cluster.network.faults.insert(GRA_1, PathFault::LostRoute);
-    assert_stays(&mut cluster);
-    cluster.network.faults.insert(GRA_1, PathFault::NoCarrier);
-    assert!(time_to_move(&mut cluster) < 2 * SECOND);
-}
-
-#[test]
 fn a_stale_report_of_the_candidate_moves_nothing() {
     let mut cluster = cluster(|spec| {
         spec.profile = twinsite_model::Profile::Wan;
@@ -143,6 +136,7 @@ fn a_stale_report_of_the_candidate_moves_nothing() {
     });
     cluster.silent.insert(GRA_2);
     cluster.network.faults = CANDIDATES.map(|node| (node, PathFault::LostRoute)).into();
+    cluster.network.dropped.extend(CANDIDATES);
     cluster.run(2 * SECOND);
     cluster.silent.clear();
     assert_stays(&mut cluster);
@@ -174,7 +168,7 @@ fn an_observer_beyond_the_router_outweighs_those_on_the_segment() {
     let mut cluster = cluster(|_| {});
     cluster.network.dropped.extend([GRA_1, GRA_2]);
     // A client on the segment is still served.
-    cluster.client_port = Some(443);
+    cluster.client_port = Some(80);
     let took = time_to_move(&mut cluster);
     assert!((3 * SECOND..4 * SECOND).contains(&took), "{took:?}");
     assert_eq!(cluster.owner_node(), Some(SBG_1));
@@ -184,6 +178,7 @@ fn an_observer_beyond_the_router_outweighs_those_on_the_segment() {
 fn an_observer_that_reaches_no_candidate_only_raises_an_alarm() {
     let mut cluster = cluster(|_| {});
     cluster.network.dropped.extend(CANDIDATES);
+    cluster.network.traffic_until = Some(cluster.now);
     assert_stays(&mut cluster);
     assert!(has_alarm(&cluster, |alarm| *alarm == Alarm::Drift { ip: ip(), what: Drift::OutsideSilent }));
     assert_eq!(headline(&cluster).severity(), Severity::Critical);
@@ -195,7 +190,7 @@ fn clients_from_beyond_the_router_veto_a_move() {
     cluster.network.dropped.insert(GRA_1);
     cluster.network.has_routed_clients = true;
     assert_stays(&mut cluster);
-    assert_eq!(headline(&cluster), Headline::Ready);
+    assert_eq!(headline(&cluster), Headline::Problems(1));
 }
 
 #[test]
@@ -249,7 +244,10 @@ fn a_full_node_keeps_its_address() {
 #[test]
 fn a_routed_address_moves_after_three_leases_on_a_difference() {
     let breaks: [fn(&mut Cluster); 2] = [
-        |cluster| cluster.network.faults.extend([(GRA_1, PathFault::NoCarrier)]),
+        |cluster| {
+            cluster.network.faults.insert(GRA_1, PathFault::NoCarrier);
+            cluster.network.cut_off.insert(GRA_1);
+        },
         |cluster| cluster.network.dropped.extend([GRA_1]),
     ];
     for fault in breaks {

@@ -26,7 +26,14 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
         PathView::Good => (GOOD, ""),
         PathView::Broken { fault, why } => (fault.as_str(), why.as_str()),
     };
-    let ObserverView { beyond_router, has_reached, quality, candidates } = &view.observer;
+    let ObserverView { beyond_router, has_reached, quality, candidates, candidate_ports, ports, silent_for } =
+        &view.observer;
+    let probed = |candidate, port: u16, quality: PathQuality| pb::ProbedPort {
+        candidate,
+        port: port.into(),
+        quality: quality.as_str().to_owned(),
+    };
+    let of_candidates = candidate_ports.iter().map(|((node, port), it)| probed(Some(node.0), *port, *it));
     pb::ReportedPaths {
         own: own.to_owned(),
         why: why.to_owned(),
@@ -35,6 +42,9 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
         quality: quality.as_str().to_owned(),
         candidates: candidates.iter().map(|(node, quality)| (node.0, quality.as_str().to_owned())).collect(),
         last_routed_clients: clients_to_pb(&view.last_routed_clients),
+        last_traffic: clients_to_pb(&view.last_traffic),
+        ports: ports.iter().map(|(port, it)| probed(None, *port, *it)).chain(of_candidates).collect(),
+        silent_for_ms: silent_for.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
     }
 }
 
@@ -46,7 +56,7 @@ pub(super) fn with_paths(
     let Some(m) = m else {
         return Ok(FloatingIpView { last_routed_clients: view.last_clients.clone(), ..view });
     };
-    if m.candidates.len() > LIST_MAX {
+    if m.candidates.len().max(m.ports.len()) > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
     let path = match PathFault::ALL.into_iter().find(|fault| fault.as_str() == m.own) {
@@ -57,13 +67,23 @@ pub(super) fn with_paths(
     let quality = |name: &str| {
         PathQuality::ALL.into_iter().find(|quality| quality.as_str() == name).unwrap_or_default()
     };
-    let observer = ObserverView {
+    let mut observer = ObserverView {
         beyond_router: m.beyond_router,
         has_reached: m.has_reached,
         quality: quality(&m.quality),
         candidates: m.candidates.iter().map(|(node, name)| (NodeId(*node), quality(name))).collect(),
+        silent_for: m.silent_for_ms.map(Duration::from_millis),
+        ..ObserverView::default()
     };
-    Ok(FloatingIpView { path, observer, last_routed_clients: clients(&m.last_routed_clients)?, ..view })
+    for probed in &m.ports {
+        let (port, result) = (port_number(probed.port)?, quality(&probed.quality));
+        match probed.candidate {
+            Some(node) => observer.candidate_ports.insert((NodeId(node), port), result),
+            None => observer.ports.insert(port, result),
+        };
+    }
+    let (last_routed_clients, last_traffic) = (clients(&m.last_routed_clients)?, clients(&m.last_traffic)?);
+    Ok(FloatingIpView { last_routed_clients, last_traffic, path, observer, ..view })
 }
 
 pub(super) fn clients_to_pb(ages: &BTreeMap<u16, Duration>) -> Vec<pb::LastClient> {
@@ -88,11 +108,20 @@ mod tests {
 
     #[test]
     fn paths_survive_the_encoding() {
-        for (fault, quality) in PathFault::ALL.into_iter().zip(PathQuality::ALL.into_iter().cycle()) {
+        for (fault, quality) in PathFault::ALL.into_iter().cycle().zip(PathQuality::ALL) {
             let candidates = [(NodeId(3), quality)].into();
             let view = FloatingIpView {
                 path: PathView::Broken { fault, why: "eth0 has no carrier".to_owned() },
-                observer: ObserverView { beyond_router: Some(true), has_reached: true, quality, candidates },
+                observer: ObserverView {
+                    beyond_router: Some(true),
+                    has_reached: true,
+                    quality,
+                    candidates,
+                    candidate_ports: [((NodeId(3), 443), quality)].into(),
+                    ports: [(80, quality)].into(),
+                    silent_for: Some(Duration::from_millis(5)),
+                },
+                last_traffic: [(80, Duration::from_millis(9))].into(),
                 last_routed_clients: [(443, Duration::from_millis(7))].into(),
                 ..FloatingIpView::default()
             };

@@ -14,8 +14,8 @@ use twinsite_controller::report::{
     RedisAccess, RedisAccessFailure, RedisCondition, RedisMemory, RedisProgress,
 };
 use twinsite_controller::{
-    AnnouncedView, CertificateView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport,
-    OutsideView, ProviderDigest, ProviderView, RedisRole, RedisServerView, RedisView, StoreView,
+    Alarm, AnnouncedView, CertificateView, EndpointView, FloatingIpView, HealthDigest, LoadView, MediaView,
+    NodeReport, OutsideView, ProviderDigest, ProviderView, RedisRole, RedisServerView, RedisView, StoreView,
     UpstreamView, VoteChanges,
 };
 use twinsite_model::{
@@ -247,11 +247,13 @@ pub(super) fn report_ack_to_pb(heard: ReportAck) -> pb::ReportResponse {
     m.routes.extend(routes.into_iter().map(|(ip, node)| (ip.to_string(), node.0)));
     m.routings.extend(views.into_iter().map(|(ip, view)| (ip.to_string(), routing_to_pb(view))));
     m.provider_requests = Some(requests_to_pb(requests));
+    m.unreached = heard.health.unreached.iter().map(ToString::to_string).collect();
+    m.alarms.extend(heard.health.alarms.into_iter().map(|(name, count)| (name.to_owned(), count)));
     m
 }
 
 pub(super) fn report_ack(m: pb::ReportResponse) -> Result<ReportAck, MalformedMessage> {
-    if m.routes.len().max(m.routings.len()) > LIST_MAX {
+    if m.routes.len().max(m.routings.len()).max(m.unreached.len()) > LIST_MAX {
         return Err(MalformedMessage("a list is too long"));
     }
     let mut providers =
@@ -262,7 +264,12 @@ pub(super) fn report_ack(m: pb::ReportResponse) -> Result<ReportAck, MalformedMe
     for (ip, view) in m.routings {
         providers.views.insert(ip_name(ip)?, routing(view, NodeId(0)));
     }
+    let health = HealthDigest {
+        unreached: m.unreached.into_iter().map(ip_name).collect::<Result<_, _>>()?,
+        alarms: Alarm::NAMES.into_iter().filter_map(|name| Some((name, *m.alarms.get(name)?))).collect(),
+    };
     Ok(ReportAck {
+        health,
         leads: m.leads,
         quorum_age: m.has_quorum.then_some(Duration::from_millis(m.quorum_age_ms)),
         providers,

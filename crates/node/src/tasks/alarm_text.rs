@@ -1,6 +1,6 @@
 //! The wording of alarms, for notifications and the API.
 
-use twinsite_controller::{Alarm, Drift, Obstacle};
+use twinsite_controller::{Alarm, Drift, FaultKind, Obstacle};
 use twinsite_model::{FloatingIpName, NodeId};
 
 /// Returns the name of a node.
@@ -14,13 +14,18 @@ pub(super) const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::NotServed { .. } => "Users cannot reach the service at this address.",
         Alarm::BreakerOpen { .. } => "An address stays at an unhealthy site. A dead owner is still replaced.",
         Alarm::NotVerified { .. } => "Users may not reach the service.",
-        Alarm::Drift { what: Drift::OutsideSilent, .. } => "Users outside probably get no response.",
+        Alarm::Drift { what: Drift::OutsideSilent | Drift::PortSilent { .. }, .. } => {
+            "Users outside probably get no response."
+        }
         Alarm::Drift { what: Drift::OutsideLossy, .. } => "Pages may load slowly, or not at all.",
         Alarm::Drift { .. } => "Users may reach the wrong node, or get no media.",
         Alarm::AddressConflict { .. } => "Some users reach that host instead of the service.",
         Alarm::FailoverPending { .. } => "Users still reach the former owner, or no node if it is down.",
         Alarm::ProviderUnable { .. } => "A failover needs one node whose calls to the provider work.",
         Alarm::NodeUnable { .. } => "That node is no standby for the address.",
+        Alarm::NodeDegraded { kind: FaultKind::Probes, .. } => {
+            "Some users may be blocked too, and the cluster may miss a fault."
+        }
         Alarm::NodeDegraded { .. } => {
             "That node may fail some clients, and is the last choice in a failover."
         }
@@ -159,6 +164,7 @@ fn drift(ip: &FloatingIpName, what: &Drift, name: NodeNameLookup<'_>) -> String 
             format!("External probes show that {} responds at {ip}", name(*node))
         }
         Drift::OutsideSilent => format!("{ip} does not respond to external probes"),
+        Drift::PortSilent { port } => format!("Port {port} of {ip} does not respond to external probes"),
         Drift::OutsideLossy => format!("Many large probes of {ip} fail: look for packet loss or a wrong MTU"),
         Drift::AnnouncedDiffers { instances } => {
             format!("{instances} meeting instances announce a wrong address for media")

@@ -42,6 +42,9 @@ pub(super) fn explanation(state: &State, explained: &Explanation) -> v1::Explana
                 node_name: node_name(state, candidate.node),
                 rank: candidate.rank,
                 unfit: candidate.unfit.clone().unwrap_or_default(),
+                grade: candidate.grade.as_str().to_owned(),
+                grade_cause: candidate.grade_cause.clone().unwrap_or_default(),
+                grade_age_ms: u64::try_from(candidate.grade_age.as_millis()).unwrap_or(u64::MAX),
             })
             .collect(),
         tolerated_failures: explained.tolerated_failures,
@@ -89,7 +92,7 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
             } else {
                 "no other node is known to be better"
             };
-            ("owner-broken", format!("the owner cannot serve, and {next}: {why}"), &[])
+            ("owner-broken", format!("the owner has a fault, and {next}: {why}"), &[])
         }
         NoMoveReason::RedisOutage => (
             "redis-outage",
@@ -128,9 +131,12 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
         NoMoveReason::RulesForbid { reason, rules } => {
             ("rules-forbid", format!("a move is needed ({}), but a rule forbids it", reason.as_str()), rules)
         }
-        NoMoveReason::NoCandidate { reason } => (
+        NoMoveReason::NoCandidate { reason, unfit } => (
             "no-candidate",
-            format!("a move is needed ({}), but no target is available", reason.as_str()),
+            unfit.iter().fold(
+                format!("a move is needed ({}), but no target is available", reason.as_str()),
+                |text, why| text + "; " + why,
+            ),
             &[],
         ),
         NoMoveReason::ObserveOnly => {

@@ -75,7 +75,7 @@ pub(super) async fn run_until_stopped(
     let peers_heard = Arc::clone(&shared.peers_heard);
     let (preflight, obstacles) = Preflight::new(Arc::clone(&shared), loaded.node.clone());
 
-    let (path_monitor, paths) = PathMonitor::new(Arc::clone(&shared), loaded.node.clone(), outside.answers());
+    let (path_monitor, paths) = PathMonitor::new(Arc::clone(&shared), loaded.node.clone());
 
     let mut tasks = JoinSet::new();
     let supervisor = shared.supervisor.clone();
@@ -144,6 +144,7 @@ pub(super) async fn run_until_stopped(
             incarnation: shared.incarnation,
             upstreams: VoteSource::new(shared.me, shared.probes.opinions()),
             outside: outside.answers(),
+            prober: Arc::clone(&outside),
             announced: announced.view(),
             media: media.answers(),
             announced_token,

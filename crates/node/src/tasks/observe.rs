@@ -18,9 +18,10 @@ use twinsite_agents::{
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::report::REPORT_ROOMS_MAX;
 use twinsite_controller::{
-    AnnouncedView, FloatingIpView, LoadView, NodeReport, OutsideView, ProviderView, StoreView, UpstreamView,
+    AnnouncedView, FloatingIpView, LoadView, NodeReport, OutsideView, PathQuality, ProviderView, StoreView,
+    UpstreamView,
 };
-use twinsite_health::{ExternalProbeResult, MediaAnswers};
+use twinsite_health::{ExternalProbeResult, ExternalProber, MediaAnswers, PortState};
 use twinsite_host::live_credentials::LiveCredentials;
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{FloatingIpName, Format, Incarnation, NodeId, Revision, State, Token, UpstreamName};
@@ -37,6 +38,8 @@ pub(super) struct ObservationSources {
     pub upstreams: VoteSource,
     /// Results of the external probes of floating IPs.
     pub outside: watch::Receiver<Arc<BTreeMap<FloatingIpName, ExternalProbeResult>>>,
+    /// Their results for each port.
+    pub prober: Arc<ExternalProber>,
     /// The addresses that instances announce.
     pub announced: AnnouncementView,
     /// Results of the media probes.
@@ -142,10 +145,18 @@ pub(super) fn outside_view(answer: ExternalProbeResult) -> OutsideView {
     }
 }
 
+const fn port_quality(state: PortState) -> PathQuality {
+    match state {
+        PortState::Open => PathQuality::Good,
+        PortState::Silent => PathQuality::Silent,
+        PortState::Unreached => PathQuality::Unreached,
+    }
+}
+
 impl ObservationSources {
     fn not_ready(&self, state: &State) -> Option<String> {
         let proxy = self.proxy.as_ref()?;
-        if self.upstreams.is_empty() {
+        if self.upstreams.is_empty() && state.spec.as_ref().is_none_or(|spec| !spec.upstreams.is_empty()) {
             return Some("no upstream has been probed yet".to_owned());
         }
         let ready =
@@ -218,6 +229,13 @@ impl ObservationSources {
         }
         for (ip, observer) in &paths.observed {
             views.entry(ip.clone()).or_default().observer = observer.clone();
+        }
+        for (ip, view) in &mut views {
+            let (results, observer) = (self.prober.ports(ip), &mut view.observer);
+            observer.has_reached = results.states.values().any(|state| *state != PortState::Unreached);
+            observer.ports =
+                results.states.into_iter().map(|(port, state)| (port, port_quality(state))).collect();
+            observer.silent_for = results.silent_since.map(|since| since.elapsed());
         }
         let media = self.media.borrow();
         for (ip, view) in views.iter_mut().filter(|(_, view)| view.held.is_none()) {

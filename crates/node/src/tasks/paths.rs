@@ -15,9 +15,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::PATH_CHECK_INTERVAL;
-use twinsite_controller::{FaultKind, ObserverView, PathQuality, PathView};
+use twinsite_controller::{FaultKind, ObserverView, PathFault, PathQuality, PathView};
 use twinsite_floating_ip::{NetworkReading, host_networks, is_beyond_router, public_addresses};
-use twinsite_health::{ExternalProbeResult, ExternalProbeResults};
 use twinsite_host::config::NodeConfig;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{ClusterSpec, FloatingIpName, InterfaceName, NodeId, State};
@@ -51,7 +50,6 @@ impl PathFindings {
 pub(super) struct PathMonitor {
     shared: Arc<NodeShared>,
     config: NodeConfig,
-    outside: watch::Receiver<ExternalProbeResults>,
     found: watch::Sender<Arc<PathFindings>>,
     probes: PathProbes,
     load: HostLoad,
@@ -64,22 +62,22 @@ pub(super) struct PathMonitor {
 #[derive(Default)]
 struct Observer {
     beyond_router: Option<bool>,
-    has_reached: bool,
     address: Option<ProbeTarget>,
     candidates: Vec<(NodeId, ProbeTarget)>,
+    candidate_ports: Vec<((NodeId, u16), ProbeTarget)>,
+    probe_target: Option<ProbeTarget>,
 }
 
 impl PathMonitor {
-    /// Creates the monitor, and a receiver for its findings. `outside` has the results of the small probes.
+    /// Creates the monitor, and a receiver for its findings.
     pub(super) fn new(
         shared: Arc<NodeShared>,
         config: NodeConfig,
-        outside: watch::Receiver<ExternalProbeResults>,
     ) -> (Self, watch::Receiver<Arc<PathFindings>>) {
         let (found, receiver) = watch::channel(Arc::default());
         let probes = PathProbes::new(config.dial.clone());
         let (load, own, observers) = Default::default();
-        (Self { shared, config, outside, found, probes, load, own, observers, surveyed_at: None }, receiver)
+        (Self { shared, config, found, probes, load, own, observers, surveyed_at: None }, receiver)
     }
 
     /// Measures until cancelled.
@@ -171,8 +169,9 @@ impl PathMonitor {
             targets.extend(
                 observer.address.into_iter().chain(observer.candidates.iter().map(|(_, target)| *target)),
             );
-            targets
-                .extend(ip.probe_target.filter(|_| self.is_candidate(spec, ip)).map(ProbeTarget::Handshake));
+            targets.extend(
+                observer.candidate_ports.iter().map(|(_, target)| *target).chain(observer.probe_target),
+            );
             self.observers.insert(ip.name.clone(), observer);
         }
         self.probes.configure(targets);
@@ -195,34 +194,50 @@ impl PathMonitor {
         observer.address = port
             .zip(owner)
             .map(|(port, owner)| ProbeTarget::Floating((ip.address, port).into(), owner.token));
-        let running = self.shared.reachable_nodes();
-        let candidates = spec.candidates(ip).filter(|node| node.id != me && running.contains(&node.id));
-        let target = |node: &NodeSpec| {
-            let mut addresses = self.shared.peers.public_addresses().of(node.id).into_iter();
-            let address =
-                addresses.find(|address| is_comparable(*address, ip.address) && !local.contains(address))?;
-            // Without a listener, the host's refusal answers the probe.
-            let listener = node.http.iter().find(|at| at.ip() == address).copied();
-            Some((node.id, ProbeTarget::Host(listener.unwrap_or((address, port?).into()))))
-        };
+        observer.probe_target = ip.probe_target.and_then(|at| match ip.gateway {
+            Some(_) => is_here.then_some(ProbeTarget::HandshakeFrom(ip.address, at)),
+            None => self.is_candidate(spec, ip).then_some(ProbeTarget::Handshake(at)),
+        });
+        (observer.candidates, observer.candidate_ports) = Default::default();
         // With a gateway of its own, the address does not take the way of the hosts' addresses.
-        observer.candidates =
-            candidates.filter(|_| port.is_some() && ip.gateway.is_none()).filter_map(target).collect();
+        let Some(port) = port.filter(|_| ip.gateway.is_none()) else { return };
+        let running = self.shared.reachable_nodes();
+        for node in spec.candidates(ip).filter(|node| node.id != me && running.contains(&node.id)) {
+            let mut addresses = self.shared.peers.public_addresses().of(node.id).into_iter();
+            let Some(address) = addresses.find(|it| is_comparable(*it, ip.address) && !local.contains(it))
+            else {
+                continue;
+            };
+            // Without a listener, the host's refusal answers the probe.
+            let first = node.http.iter().find(|at| at.ip() == address).map_or(port, SocketAddr::port);
+            observer.candidates.push((node.id, ProbeTarget::Host((address, first).into())));
+            let others = ip.ports.iter().filter(|port| **port != first);
+            observer.candidate_ports.extend(
+                others.map(|port| ((node.id, *port), ProbeTarget::HostPort((address, *port).into()))),
+            );
+        }
     }
 
     fn own_paths(&mut self, spec: &ClusterSpec, now: Instant) -> BTreeMap<FloatingIpName, PathView> {
         let (mut reading, mut before) = (NetworkReading::default(), std::mem::take(&mut self.own));
         let (mut views, mut silent_target) = (BTreeMap::new(), None);
         for ip in &spec.floating_ips {
-            if !self.observers.contains_key(&ip.name) || !self.is_candidate(spec, ip) {
+            let Some(observer) = self.observers.get(&ip.name).filter(|_| self.is_candidate(spec, ip)) else {
                 continue;
-            }
+            };
             // A routed address is on an interface that carries no packets.
             let interface = self.config.interface(ip).filter(|_| !ip.provider.is_routed());
             let local = reading.client_path(ip.address, interface.as_ref().map(InterfaceName::as_str));
-            let target = ip.probe_target.map(|at| (at, self.probes.quality(ProbeTarget::Handshake(at))));
+            let target = ip.probe_target.zip(observer.probe_target.map(|it| self.probes.quality(it)));
             let mut path = before.remove(&ip.name).unwrap_or_default();
-            views.insert(ip.name.clone(), path.judge(local, target, now));
+            let view = match path.judge(local, target, now) {
+                // No standby can make the same probe, so a dead target looks alike. It only raises the alarm.
+                PathView::Broken { fault: PathFault::TargetSilent, .. } if ip.gateway.is_some() => {
+                    PathView::Unknown
+                }
+                view => view,
+            };
+            views.insert(ip.name.clone(), view);
             silent_target = silent_target.or_else(|| path.silent_target(target, now));
             self.own.insert(ip.name.clone(), path);
         }
@@ -230,19 +245,23 @@ impl PathMonitor {
         views
     }
 
-    fn observed(&mut self) -> BTreeMap<FloatingIpName, ObserverView> {
-        let (answers, probes) = (self.outside.borrow().clone(), &self.probes);
-        let views = self.observers.iter_mut().map(|(ip, observer)| {
-            observer.has_reached |= matches!(answers.get(ip), Some(ExternalProbeResult::Answered { .. }));
+    fn observed(&self) -> BTreeMap<FloatingIpName, ObserverView> {
+        let probes = &self.probes;
+        let views = self.observers.iter().map(|(ip, observer)| {
             let view = ObserverView {
                 beyond_router: observer.beyond_router,
-                has_reached: observer.has_reached,
                 quality: observer.address.map_or(PathQuality::Unknown, |target| probes.quality(target)),
                 candidates: observer
                     .candidates
                     .iter()
                     .map(|(node, target)| (*node, probes.quality(*target)))
                     .collect(),
+                candidate_ports: observer
+                    .candidate_ports
+                    .iter()
+                    .map(|(key, target)| (*key, probes.quality(*target)))
+                    .collect(),
+                ..ObserverView::default()
             };
             (ip.clone(), view)
         });

@@ -169,8 +169,8 @@ impl NodeHooks for NodeComponents {
                 Event::VerdictChanged { upstream, to: Verdict::Unhealthy, .. } => {
                     self.shared.sessions.upstream_lost(upstream);
                 }
-                Event::OwnerChanged { ip, .. } => {
-                    self.outside.probe_soon(ip);
+                Event::OwnerChanged { ip, owner } => {
+                    self.outside.owner_changed(ip, owner.node == self.shared.me);
                     self.media.moved();
                 }
                 Event::StepFinished { ip, step: Step::Observe, result: StepResult::Done, .. } => {

@@ -93,7 +93,9 @@ pub(super) fn subject(alarm: &Alarm) -> String {
         Alarm::NotServed { ip, .. }
         | Alarm::MediaLost { ip, .. }
         | Alarm::Drift { ip, what: Drift::AnnouncedDiffers { .. } } => ip.to_string(),
-        Alarm::Drift { ip, what: Drift::OutsideSilent | Drift::OutsideLossy } => format!("{ip} outside"),
+        Alarm::Drift { ip, what: Drift::OutsideSilent | Drift::PortSilent { .. } | Drift::OutsideLossy } => {
+            format!("{ip} outside")
+        }
         Alarm::NodeDegraded { node, kind, .. } => format!("{node} {kind:?}"),
         Alarm::RequestsFail { node, .. } | Alarm::RedisImpaired { node, .. } => node.to_string(),
         Alarm::NodeUnable { ip, node, .. } => format!("{ip} {node}"),

@@ -4,8 +4,12 @@ use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Bytes a second, in one direction of one interface, from which a link may be congested: half of 100 Mbit/s.
-const BYTES_PER_SECOND_MIN: f64 = 6_250_000.0;
+/// Share of a link's speed, in one direction, from which it may be congested.
+const LINK_SHARE_MIN: f64 = 0.5;
+/// Speed of a link that reports none, in Mbit/s.
+const SPEED_DEFAULT: u32 = 1_000;
+/// Bytes a second in one Mbit/s. The speed of a link with less traffic is not read.
+const MEGABIT: f64 = 125_000.0;
 /// Share of one core from which the node may respond late.
 const CORE_SHARE_MIN: f64 = 0.8;
 
@@ -28,16 +32,20 @@ impl HostLoad {
     pub(super) fn measure(&mut self, now: Instant) {
         let processor = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
         let bytes = interface_bytes(&std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default());
-        self.record(Counters { at: now, processor, bytes });
+        self.record(Counters { at: now, processor, bytes }, link_speed);
     }
 
-    fn record(&mut self, now: Counters) {
+    fn record(&mut self, now: Counters, speed: impl Fn(&str) -> Option<u32>) {
         self.is_busy = self.last.as_ref().is_some_and(|last| {
             let seconds = (now.at - last.at).as_secs_f64();
-            let pairs =
-                now.bytes.iter().filter_map(|(name, bytes)| Some(bytes.iter().zip(last.bytes.get(name)?)));
-            let most = pairs.flatten().map(|(now, last)| now.saturating_sub(*last)).max().unwrap_or_default();
-            most as f64 >= BYTES_PER_SECOND_MIN * seconds
+            let is_congested = |(name, bytes): (&String, &[u64; 2])| {
+                let pairs = bytes.iter().zip(last.bytes.get(name).unwrap_or(bytes));
+                let most = pairs.map(|(now, last)| now.saturating_sub(*last)).max().unwrap_or_default();
+                let megabits = most as f64 / MEGABIT / seconds;
+                megabits >= 1.0
+                    && megabits >= LINK_SHARE_MIN * f64::from(speed(name).unwrap_or(SPEED_DEFAULT))
+            };
+            now.bytes.iter().any(is_congested)
                 || now.processor.saturating_sub(last.processor).as_secs_f64() >= CORE_SHARE_MIN * seconds
         });
         self.last = Some(now);
@@ -46,6 +54,12 @@ impl HostLoad {
     pub(super) const fn is_busy(&self) -> bool {
         self.is_busy
     }
+}
+
+/// Returns the speed of an interface in Mbit/s. A virtual one may report -1.
+fn link_speed(name: &str) -> Option<u32> {
+    let text = std::fs::read_to_string(format!("/sys/class/net/{name}/speed")).ok()?;
+    text.trim().parse().ok().filter(|speed| *speed > 0)
 }
 
 /// Parses `/proc/net/dev`, without the loopback interface.
@@ -74,13 +88,16 @@ mod tests {
         let (mut load, began) = (HostLoad::default(), Instant::now());
         let mut is_busy = |second, processor_ms, local, sent| {
             let (at, processor) = (began + Duration::from_secs(second), Duration::from_millis(processor_ms));
-            load.record(Counters { at, processor, bytes: interface_bytes(&table(local, sent)) });
+            load.record(Counters { at, processor, bytes: interface_bytes(&table(local, sent)) }, |_| {
+                (second < 4).then_some(100)
+            });
             load.is_busy()
         };
         assert!(!is_busy(0, 5_000, 0, 90_000_000), "the first reading has no rate");
         assert!(!is_busy(1, 5_100, 80_000_000, 91_000_000));
         assert!(is_busy(2, 5_200, 80_000_000, 99_000_000));
         assert!(is_busy(3, 6_100, 80_000_000, 99_000_000));
+        assert!(!is_busy(4, 6_200, 80_000_000, 124_000_000), "200 Mbit/s are normal on a faster link");
     }
 
     proptest::proptest! {

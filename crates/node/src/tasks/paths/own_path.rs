@@ -24,7 +24,8 @@ impl OwnPath {
         now: Instant,
     ) -> PathView {
         self.had_route |= local == ClientPath::Good;
-        let fails = target.is_some_and(|(_, quality)| quality != PathQuality::Good);
+        let fails =
+            target.is_some_and(|(_, quality)| !matches!(quality, PathQuality::Good | PathQuality::Unsteady));
         self.target_fails_since = fails.then(|| self.target_fails_since.unwrap_or(now));
         let broken = |fault, why| PathView::Broken { fault, why };
         match (local, self.silent_target(target, now)) {

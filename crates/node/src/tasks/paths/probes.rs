@@ -1,7 +1,7 @@
 //! Runs one series of probes for each target, and keeps their qualities.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -10,7 +10,7 @@ use twinsite_agents::{PATH_PROBE_INTERVAL, PATH_PROBE_TIMEOUT, ProbeOutcome, Pro
 use twinsite_connector::Connector;
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::PathQuality;
-use twinsite_health::{PathProbeError, probe_handshake, probe_padded};
+use twinsite_health::{PathProbeError, probe_handshake, probe_handshake_from, probe_padded};
 use twinsite_model::Token;
 use twinsite_model::dial::DialMap;
 
@@ -26,6 +26,10 @@ pub(super) enum ProbeTarget {
     Host(SocketAddr),
     /// An operator's probe target, which gets no data.
     Handshake(SocketAddr),
+    /// The same from a floating IP, so that the probe passes that address's gateway.
+    HandshakeFrom(IpAddr, SocketAddr),
+    /// A port of a floating IP, at a candidate's own public address.
+    HostPort(SocketAddr),
 }
 
 /// The running series.
@@ -46,7 +50,8 @@ impl PathProbes {
 
     /// Replaces the targets.
     pub(super) fn configure(&mut self, targets: BTreeSet<ProbeTarget>) {
-        let rounds = u32::try_from(targets.len().div_ceil(TARGETS_PER_INTERVAL)).unwrap_or(u32::MAX);
+        let large = targets.iter().filter(|target| !matches!(target, ProbeTarget::HostPort(_)));
+        let rounds = u32::try_from(large.count().div_ceil(TARGETS_PER_INTERVAL)).unwrap_or(u32::MAX);
         self.interval.send_replace(PATH_PROBE_INTERVAL.saturating_mul(rounds.max(1)));
         self.running.retain(|target, _| targets.contains(target));
         for target in targets {
@@ -86,12 +91,19 @@ impl PathProbes {
 
 async fn send(connector: &Connector, target: ProbeTarget, size: ProbeSize) -> ProbeOutcome {
     let result = match (target, size) {
+        (ProbeTarget::HandshakeFrom(source, at), _) => {
+            probe_handshake_from(source, at, PATH_PROBE_TIMEOUT).await
+        }
         (ProbeTarget::Floating(at, _) | ProbeTarget::Host(at), ProbeSize::Large) => {
             probe_padded(connector, at, PATH_PROBE_TIMEOUT).await
         }
-        (ProbeTarget::Floating(at, _) | ProbeTarget::Host(at) | ProbeTarget::Handshake(at), _) => {
-            probe_handshake(connector, at, PATH_PROBE_TIMEOUT).await
-        }
+        (
+            ProbeTarget::Floating(at, _)
+            | ProbeTarget::Host(at)
+            | ProbeTarget::Handshake(at)
+            | ProbeTarget::HostPort(at),
+            _,
+        ) => probe_handshake(connector, at, PATH_PROBE_TIMEOUT).await,
     };
     match result {
         Ok(()) => ProbeOutcome::Complete,

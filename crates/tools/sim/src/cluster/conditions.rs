@@ -6,7 +6,7 @@ use super::pending::FaultRepair;
 use super::run_seed::SimulationRun;
 use crate::clock::nanos;
 use crate::runtime::Executor;
-use twinsite_model::Format;
+use twinsite_model::{FloatingIpName, Format, NodeId, Reason};
 
 /// Returns the set of node indexes whose value is true. It omits the edge nodes, which follow the voters.
 fn node_set(holds: impl IntoIterator<Item = bool>) -> NodeSet {
@@ -29,8 +29,28 @@ impl SimulationRun {
             let routing = self.provider.routing(ip);
             let reached = answering.filter(|node| routing.is_none_or(|routing| routing.to == Some(*node)));
             let holders = node_set(self.nodes.iter().map(|node| Some(node.id) == reached));
+            if reached.is_some_and(|holder| self.may_wait(ip, holder)) {
+                self.liveness.excuse(now);
+            }
             self.liveness.check(ip, holders, applied, now, &mut self.oracle);
         }
+    }
+
+    /// Whether an address may stay for a minute at a holder that does not serve. Either the back-off holds, or random faults
+    /// keep the observers from locating the fault.
+    fn may_wait(&self, ip: &FloatingIpName, holder: NodeId) -> bool {
+        let Some(node) = self.nodes.iter().find(|node| node.id == holder) else { return false };
+        let Some(obstacle) = node.kernel.obstacle().filter(|it| it.silences() && *it != Obstacle::NoCarrier)
+        else {
+            return false;
+        };
+        let has_moved = |raft: &crate::runtime::Raft| {
+            raft.state().history.iter().any(|made| {
+                made.ip == *ip && matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy)
+            })
+        };
+        self.plan.lasting.is_none()
+            && (obstacle == Obstacle::GatewayDrops || node.peek(has_moved) == Some(true))
     }
 
     fn condition(&self) -> Condition {
@@ -51,7 +71,10 @@ impl SimulationRun {
             voters: if self.is_complete() { node_set(ids.iter().map(|_| true)) } else { 0 },
             running,
             well: running & node_set((0..ids.len()).map(|place| self.is_within_timings(place))),
-            able: running & node_set(obstacles().map(|obstacle| obstacle.is_none() && is_served)),
+            able: running
+                & node_set(
+                    obstacles().map(|obstacle| obstacle.is_none_or(Obstacle::is_harmless) && is_served),
+                ),
             serving: node_set(obstacles().map(|obstacle| !obstacle.is_some_and(Obstacle::silences))),
             hears: links(&|there, back| !there && !back),
             apart: links(&|there, back| there && back),

@@ -17,6 +17,7 @@ mod fingerprints;
 mod founding;
 mod gossip;
 mod guardian;
+mod headlines;
 mod instances;
 mod kernel;
 mod liveness;

@@ -28,6 +28,18 @@ pub(super) enum Obstacle {
     NoUpstreams,
     /// One client holds all connections that the node allows.
     Full,
+    /// The host's firewall rejects the nodes beyond the router, and no client.
+    BansWitness,
+    /// The host's firewall admits only the floating IPs.
+    HidesOwnAddress,
+    /// The host cannot measure its path, as with a router that ignores a standby.
+    Unmeasured,
+    /// The host's own probes lose many packets.
+    LossyProbes,
+    /// The probe target does not respond.
+    TargetDead,
+    /// The node reports a lesser fault, for which a leader steps down.
+    WrongClock,
 }
 
 /// The place from which a connection comes.
@@ -55,12 +67,32 @@ impl Obstacle {
             Self::BlackHole => "black holes for large packets",
             Self::NoUpstreams => "hosts that reached no upstream",
             Self::Full => "nodes that a client filled",
+            Self::BansWitness => "bans of the witness",
+            Self::HidesOwnAddress => "tightened firewalls",
+            Self::Unmeasured => "paths that were not measured",
+            Self::LossyProbes => "lossy observers",
+            Self::TargetDead => "dead probe targets",
+            Self::WrongClock => "reports of a wrong clock",
         }
     }
 
     /// Whether no external client gets a response from a host that holds the address. A full node serves the client that filled it.
     pub(super) const fn silences(self) -> bool {
-        !matches!(self, Self::PortInUse | Self::NoInterface | Self::BlackHole | Self::Full)
+        !self.is_harmless()
+            && !matches!(self, Self::PortInUse | Self::NoInterface | Self::BlackHole | Self::Full)
+    }
+
+    /// Whether only the measurements are affected.
+    pub(super) const fn is_harmless(self) -> bool {
+        matches!(
+            self,
+            Self::BansWitness
+                | Self::HidesOwnAddress
+                | Self::Unmeasured
+                | Self::LossyProbes
+                | Self::TargetDead
+                | Self::WrongClock
+        )
     }
 
     /// Whether packets between the host and this place are lost.

@@ -7,19 +7,18 @@ use super::pending::FaultRepair;
 use super::plan::{ClusterFault, Plan};
 use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime, nanos};
-use crate::runtime::{Executor, Raft, SimRuntime, spawn};
+use crate::runtime::{Executor, Raft};
 use crate::violation::Rule;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
-use twinsite_agents::{NodeRuntime, PATH_CHECK_INTERVAL};
+use twinsite_agents::PATH_CHECK_INTERVAL;
+use twinsite_controller::Alarm;
 use twinsite_controller::report::report_interval;
-use twinsite_controller::{Alarm, Controller, Severity, Summary};
-use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::spec::{FloatingIpSpec, NodeKind};
 use twinsite_model::{DisabledRule, FloatingIpName, NodeId, Reason};
 
-/// Time for which clients may fail under a good headline. The product promises 30 s.
-const GREEN_MAX: TrueTime = 8_000 * MS;
+/// Longest time for which a partial failure lasts among random faults. It exceeds the delays of moves and of the headline.
+const RANDOM_MAX: TrueTime = 12_000 * MS;
 /// Time within which clients are served again, if the difference can be probed.
 const MOVE_MAX: Duration = Duration::from_secs(15);
 /// Time for which a lasting fault is watched, after the provider's time.
@@ -34,11 +33,17 @@ pub(super) enum PartialFailure {
     One(Obstacle),
     /// All possible owners have the same obstacle.
     All(Obstacle),
+    /// One host has the first obstacle. Another has the second, or all others if it is harmless.
+    Two(Obstacle, Obstacle),
+    /// Whichever host holds the address has an obstacle.
+    Following(Obstacle),
+    /// Only the observer beyond the router has an obstacle.
+    Witness(Obstacle),
     /// A host loses its carrier for half a second.
     Flap,
 }
 
-const ALL: [PartialFailure; 11] = [
+const ALL: [PartialFailure; 27] = [
     PartialFailure::One(Obstacle::NoCarrier),
     PartialFailure::One(Obstacle::NoRoute),
     PartialFailure::One(Obstacle::GatewayDrops),
@@ -50,6 +55,22 @@ const ALL: [PartialFailure; 11] = [
     PartialFailure::All(Obstacle::GatewayDrops),
     PartialFailure::All(Obstacle::NoUpstreams),
     PartialFailure::Flap,
+    PartialFailure::One(Obstacle::BansWitness),
+    PartialFailure::One(Obstacle::WrongClock),
+    PartialFailure::All(Obstacle::HidesOwnAddress),
+    PartialFailure::All(Obstacle::TargetDead),
+    PartialFailure::Two(Obstacle::NoUpstreams, Obstacle::HidesOwnAddress),
+    PartialFailure::Two(Obstacle::NoCarrier, Obstacle::HidesOwnAddress),
+    PartialFailure::Two(Obstacle::NoRoute, Obstacle::Unmeasured),
+    PartialFailure::Two(Obstacle::NoRoute, Obstacle::TargetDead),
+    PartialFailure::Two(Obstacle::NoUpstreams, Obstacle::NoCarrier),
+    PartialFailure::Two(Obstacle::GatewayDrops, Obstacle::NoUpstreams),
+    PartialFailure::Two(Obstacle::BlackHole, Obstacle::NoRoute),
+    PartialFailure::Following(Obstacle::NoUpstreams),
+    PartialFailure::Following(Obstacle::GatewayDrops),
+    PartialFailure::Witness(Obstacle::GatewayDrops),
+    PartialFailure::Witness(Obstacle::LossyProbes),
+    PartialFailure::Witness(Obstacle::NoCarrier),
 ];
 
 impl PartialFailure {
@@ -57,17 +78,23 @@ impl PartialFailure {
         match self {
             Self::One(obstacle) => obstacle.name(),
             Self::All(_) => "obstacles at all hosts",
+            Self::Two(..) => "two obstacles at once",
+            Self::Following(_) => "obstacles that followed the owner",
+            Self::Witness(_) => "obstacles at the witness",
             Self::Flap => "carriers that flapped",
         }
     }
 
     /// Adds partial failures to a plan. `random` is their own generator, so that the other draws of a seed stay.
     pub(super) fn add_to(plan: &mut Plan, random: &mut fastrand::Rng) {
-        plan.host_probes = [HostProbes::None, HostProbes::Refused, HostProbes::Answered][random.usize(..3)];
+        plan.host_probes =
+            [HostProbes::None, HostProbes::Refused, HostProbes::Answered, HostProbes::OnlyTarget]
+                [random.usize(..4)];
         if random.u32(..3) == 0 {
-            plan.misfortunes.extend(ALL.into_iter().filter(|_| random.bool()).map(ClusterFault::Partial));
+            plan.misfortunes
+                .extend(ALL.into_iter().filter(|_| random.u32(..4) == 0).map(ClusterFault::Partial));
         }
-        if plan.lasting.is_none() && random.u32(..7) == 0 {
+        if plan.lasting.is_none() && random.u32(..5) == 0 {
             plan.lasting = Some(ClusterFault::Partial(ALL[random.usize(..ALL.len())]));
         }
     }
@@ -84,35 +111,32 @@ impl PartialFailure {
             DisabledRule::MovesWithoutDifference => Self::All(Obstacle::NoRoute),
             DisabledRule::GreenWithoutOutsideView => Self::All(Obstacle::GatewayDrops),
             DisabledRule::DifferenceActsAtOnce => Self::Flap,
+            DisabledRule::BackOffIgnored => Self::Following(Obstacle::NoUpstreams),
+            DisabledRule::ObserverAlwaysTrusted => Self::Witness(Obstacle::GatewayDrops),
             _ => return None,
         })
     }
 }
 
-/// A leader's summary and alarms.
-type LeaderView = (Summary, Vec<Alarm>);
-
-/// State of the rule that the headline is never good while clients fail.
-#[derive(Default)]
-pub(super) struct HeadlineChecker {
-    /// The last time at which a client got a whole response at each address.
-    served: BTreeMap<FloatingIpName, TrueTime>,
-    asked_at: TrueTime,
-    /// Leaders' responses, each with the time of its question.
-    responses: Arc<Mutex<Vec<(TrueTime, LeaderView)>>>,
-    newest: Option<LeaderView>,
-    /// Number of elections so far, and the time of the last.
-    elected: (u64, TrueTime),
-}
-
 impl SimulationRun {
-    /// Injects a partial failure at a host, or at all.
+    /// Injects a partial failure, of which the main part is at this host.
     pub(super) fn inject_partial_failure(&mut self, node: usize, which: PartialFailure) {
-        let (hosts, obstacle) = match which {
-            PartialFailure::One(obstacle) => (vec![node], obstacle),
-            PartialFailure::All(obstacle) => {
-                let nodes = self.plan.spec.nodes.iter().enumerate();
-                (nodes.filter(|(_, node)| node.kind.may_own()).map(|(index, _)| index).collect(), obstacle)
+        let spec = Arc::clone(&self.plan.spec);
+        let owners = (0..spec.nodes.len()).filter(|node| spec.nodes[*node].kind.may_own());
+        let obstacles: Vec<_> = match which {
+            PartialFailure::One(obstacle) | PartialFailure::Following(obstacle) => vec![(node, obstacle)],
+            PartialFailure::All(obstacle) => owners.map(|node| (node, obstacle)).collect(),
+            PartialFailure::Two(first, second) => {
+                let others = owners.filter(|other| *other != node).take(if second.is_harmless() {
+                    usize::MAX
+                } else {
+                    1
+                });
+                others.map(|other| (other, second)).chain([(node, first)]).collect()
+            }
+            PartialFailure::Witness(obstacle) => {
+                let witness = spec.nodes.iter().position(|node| node.kind == NodeKind::Witness);
+                witness.map(|node| (node, obstacle)).into_iter().collect()
             }
             PartialFailure::Flap => {
                 self.nodes[node].kernel.obstruct(Some(Obstacle::NoCarrier));
@@ -121,80 +145,9 @@ impl SimulationRun {
                 return;
             }
         };
-        for node in hosts {
+        for (node, obstacle) in obstacles {
             self.nodes[node].kernel.obstruct(Some(obstacle));
-            self.undo_later(node, FaultRepair::Serve, 4_000 * MS);
-        }
-    }
-
-    /// Returns the index of the node that clients reach at an address.
-    fn reached_node(&self, ip: &FloatingIpName) -> Option<usize> {
-        let (holder, _) = self.addresses.answers(ip)?;
-        let is_routed_there = self.provider.routing(ip).is_none_or(|routing| routing.to == Some(holder));
-        self.nodes.iter().position(|node| node.id == holder).filter(|_| is_routed_there)
-    }
-
-    fn is_served(&self, ip: &FloatingIpName) -> bool {
-        let fails = |obstacle: Obstacle| obstacle.silences() || obstacle == Obstacle::BlackHole;
-        self.reached_node(ip).is_some_and(|node| !self.nodes[node].kernel.obstacle().is_some_and(fails))
-            && self.plan.spec.upstreams.iter().any(|upstream| self.sight.is_healthy(&upstream.name))
-    }
-
-    /// Checks that no leader gives a good headline after clients have failed for a while.
-    pub(super) fn check_headline(&mut self) {
-        let (now, spec) = (Executor::now(), Arc::clone(&self.plan.spec));
-        for ip in &spec.floating_ips {
-            // The checker of ownership does not see a machine that was paused with its clock.
-            let is_hidden = self
-                .nodes
-                .iter()
-                .any(|node| node.kernel.is_excused() && node.kernel.answers(&ip.name).is_some());
-            if is_hidden || self.is_served(&ip.name) || !self.headlines.served.contains_key(&ip.name) {
-                self.headlines.served.insert(ip.name.clone(), now);
-            }
-        }
-        if self.headlines.elected.0 != self.oracle.elections {
-            self.headlines.elected = (self.oracle.elections, now);
-        }
-        let oldest = self.headlines.served.values().min().copied().unwrap_or(now);
-        let responses =
-            std::mem::take(&mut *self.headlines.responses.lock().unwrap_or_else(PoisonError::into_inner));
-        for (asked_at, view) in responses {
-            if asked_at >= oldest + GREEN_MAX && view.0.headline.severity() == Severity::Good {
-                let detail = format!(
-                    "the headline is good, and clients have failed for {:.3} s",
-                    (now - oldest) as f64 / 1e9
-                );
-                self.oracle.report(Rule::HeadlineIsTrue, now, detail);
-            }
-            self.headlines.newest = Some(view);
-        }
-        if now >= oldest + GREEN_MAX && now >= self.headlines.asked_at + 500 * MS {
-            self.count("headlines that were judged", 1);
-            self.ask_leaders();
-        }
-    }
-
-    /// Asks every running node for its summary. Only leaders have one.
-    fn ask_leaders(&mut self) {
-        let now = Executor::now();
-        self.headlines.asked_at = now;
-        for node in
-            (0..self.nodes.len()).filter(|node| self.is_within_timings(*node)).map(|node| &self.nodes[node])
-        {
-            let (Some(process), Some(running)) = (node.process, node.running()) else { continue };
-            let responses = Arc::clone(&self.headlines.responses);
-            drop(spawn(process, async move {
-                let state = running.raft.state();
-                let look = move |controller: &Controller| {
-                    Some((
-                        controller.summary(SimRuntime::boot_now(), SimRuntime::wall_now(), &state)?,
-                        controller.alarms(),
-                    ))
-                };
-                let view = running.controller_task.inspect(look).await.ok().flatten();
-                responses.lock().unwrap_or_else(PoisonError::into_inner).extend(view.map(|view| (now, view)));
-            }));
+            self.undo_later(node, FaultRepair::Serve, RANDOM_MAX);
         }
     }
 
@@ -207,13 +160,17 @@ impl SimulationRun {
         self.note(|| format!("#{number} {which:?} lasts, at index {node}"));
         self.count(which.name(), 1);
         self.inject_partial_failure(node, which);
-        let hit = || {
-            spec.floating_ips.iter().zip(&owners).filter(|(_, owner)| **owner == Some(node)).map(|(ip, _)| ip)
-        };
-        let mut due: Vec<_> = hit().filter_map(|ip| Some((ip, self.move_limit(ip, which)?))).collect();
+        let ips = spec.floating_ips.iter().zip(owners);
+        let hit: Vec<_> = ips
+            .map(|(ip, owner)| (ip, owner.and_then(|owner| self.nodes[owner].kernel.obstacle())))
+            .collect();
+        let is_local = matches!(which, PartialFailure::One(_) | PartialFailure::Two(..));
+        let limits =
+            hit.iter().filter(|_| is_local).filter_map(|(ip, it)| Some((*ip, self.move_limit(ip, (*it)?)?)));
+        let mut due: Vec<_> = limits.collect();
         let end = began + WATCHED + self.liveness.provider_time();
         // The checks below are stricter than the liveness rule, and know which differences can be probed.
-        self.liveness.excuse(end);
+        self.liveness.excuse(end + WATCHED);
         due.sort_by_key(|(_, limit)| *limit);
         for (ip, limit) in due {
             self.run_with_requests(began + limit);
@@ -222,24 +179,53 @@ impl SimulationRun {
                 self.oracle.report(Rule::Served, Executor::now(), detail);
             }
         }
+        if let PartialFailure::Following(obstacle) = which {
+            self.follow_owner(&spec.floating_ips[0].name, obstacle, end);
+        }
         self.run_with_requests(end);
-        let may_move = |ip: &FloatingIpName| {
-            let is_fault = matches!(which, PartialFailure::One(obstacle) if obstacle != Obstacle::Full);
-            is_fault && hit().any(|hit| hit.name == *ip)
-        };
+        for (ip, obstacle) in hit {
+            let allowed = match which {
+                // The run ends before the first back-off does.
+                PartialFailure::Following(_) => spec.candidates(ip).count() - 1,
+                _ => usize::from(
+                    is_local && obstacle.is_some_and(|it| !it.is_harmless() && it != Obstacle::Full),
+                ),
+            };
+            self.check_moves(&ip.name, allowed, which);
+        }
+        if !matches!(which, PartialFailure::Following(_)) {
+            self.check_admitted(self.nodes[node].id, which);
+        }
+    }
+
+    /// Keeps an obstacle at the holder of an address, and at no other host.
+    fn follow_owner(&mut self, ip: &FloatingIpName, obstacle: Obstacle, until: TrueTime) {
+        while Executor::now() < until && self.oracle.has_no_violation() {
+            let holder = self.reached_node(ip);
+            for (index, node) in self.nodes.iter().enumerate() {
+                node.kernel.obstruct((Some(index) == holder).then_some(obstacle));
+            }
+            self.run_with_requests(Executor::now() + 1_000 * MS);
+        }
+    }
+
+    fn check_moves(&mut self, ip: &FloatingIpName, allowed: usize, which: PartialFailure) {
         let state = self.nodes.iter().find_map(|node| node.peek(Raft::state));
-        let moves =
-            state.iter().flat_map(|state| &state.history).filter(|made| made.reason == Reason::Unreachable);
-        if let Some(made) = moves.into_iter().find(|made| !may_move(&made.ip)) {
-            let detail = format!("{} moved for {which:?} at index {node}: {:?}", made.ip, made.evidence);
+        let history = state.iter().flat_map(|state| &state.history);
+        if let Some(made) =
+            history.filter(|made| made.ip == *ip && made.reason == Reason::Unreachable).nth(allowed)
+        {
+            let detail = format!("{ip} moved more than {allowed} times for {which:?}: {:?}", made.evidence);
             self.oracle.report(Rule::NoNeedlessMove, Executor::now(), detail);
         }
-        self.check_admitted(self.nodes[node].id, which);
     }
 
     /// Returns the time within which clients must be served again; `None` if the address need not move.
-    fn move_limit(&self, ip: &FloatingIpSpec, which: PartialFailure) -> Option<TrueTime> {
-        let (PartialFailure::One(obstacle), timing) = (which, self.plan.spec.timing()) else { return None };
+    fn move_limit(&self, ip: &FloatingIpSpec, obstacle: Obstacle) -> Option<TrueTime> {
+        let timing = self.plan.spec.timing();
+        let mut candidates =
+            self.nodes.iter().filter(|node| self.plan.spec.candidates(ip).any(|it| it.id == node.id));
+        candidates.find(|node| node.kernel.obstacle().is_none_or(Obstacle::is_harmless))?;
         let (is_routed, probes) = (ip.provider.is_routed(), self.plan.host_probes);
         let detection = match obstacle {
             Obstacle::Full => return None,
@@ -258,12 +244,15 @@ impl SimulationRun {
 
     /// Checks that an unserved address has an alarm, and that a host with a detectable fault is listed as unable.
     fn check_admitted(&mut self, node: NodeId, which: PartialFailure) {
-        self.headlines.newest = None;
-        self.ask_leaders();
-        self.run_with_requests(Executor::now() + 100 * MS);
-        let Some((summary, alarms)) = self.headlines.newest.take() else { return };
+        let Some((summary, alarms)) = self.settled_leader_view() else {
+            return self.oracle.report(
+                Rule::HeadlineIsTrue,
+                Executor::now(),
+                format!("no leader responds after {which:?}"),
+            );
+        };
         let is_unserved = self.plan.spec.floating_ips.iter().any(|ip| !self.is_served(&ip.name));
-        if is_unserved && !alarms.iter().any(Alarm::is_critical) && !self.has_young_leader() {
+        if is_unserved && !alarms.iter().any(Alarm::is_critical) {
             self.oracle.report(
                 Rule::HeadlineIsTrue,
                 Executor::now(),
@@ -275,18 +264,33 @@ impl SimulationRun {
             PartialFailure::One(Obstacle::GatewayDrops) => self.plan.host_probes != HostProbes::None,
             _ => false,
         };
-        if is_detectable
-            && !summary.unable.iter().any(|(_, unable, _)| *unable == node)
-            && !self.has_young_leader()
-        {
+        if is_detectable && !summary.unable.iter().any(|(_, unable, _)| *unable == node) {
             let detail = format!("{node} is not listed as unable after {which:?}: {summary:?}");
             self.oracle.report(Rule::HeadlineIsTrue, Executor::now(), detail);
         }
     }
+}
 
-    /// Whether the leader was elected too recently to have raised its alarms.
-    fn has_young_leader(&self) -> bool {
-        let age = (4 * self.plan.spec.timing().lease).max(Duration::from_secs(4));
-        Executor::now() < self.headlines.elected.1 + nanos(age)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Run;
+
+    /// Random seeds draw each failure too seldom for a change of the grades.
+    #[test]
+    #[ignore = "takes a minute"]
+    fn every_lasting_partial_failure_is_handled() {
+        let rounds = if twinsite_test_support::is_strict() { 6 } else { 1 };
+        let violations = (1..).zip(ALL.repeat(rounds)).filter_map(|(seed, failure)| {
+            let run = Run::of(seed);
+            let make_lasting = |plan: &mut Plan| {
+                let drawn = Plan::draw(&mut fastrand::Rng::with_seed(seed), false);
+                *plan =
+                    Plan { lasting: Some(ClusterFault::Partial(failure)), ..drawn }.without_random_failures();
+            };
+            let violation = run.inside(|| SimulationRun::begin_with(&run, make_lasting).run().violation)?;
+            Some(format!("seed {seed}, {failure:?}: {violation:?}"))
+        });
+        assert_eq!(violations.collect::<Vec<_>>(), [""; 0]);
     }
 }

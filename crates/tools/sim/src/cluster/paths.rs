@@ -32,6 +32,8 @@ pub(super) struct SimPaths {
 pub(super) enum HostProbes {
     /// Not at all, as behind a NAT.
     None,
+    /// Not at all, but the candidates have a probe target.
+    OnlyTarget,
     /// With a refusal, which is a small packet.
     Refused,
     /// With the padded page.
@@ -74,6 +76,11 @@ impl PathMonitor {
                     Some(Obstacle::NoCarrier) => broken(PathFault::NoCarrier),
                     Some(Obstacle::NoRoute) if had_route => broken(PathFault::LostRoute),
                     Some(Obstacle::NoRoute) => broken(PathFault::NoRoute),
+                    Some(Obstacle::GatewayDrops) if self.host_probes == HostProbes::OnlyTarget => {
+                        broken(PathFault::TargetSilent)
+                    }
+                    Some(Obstacle::TargetDead) => broken(PathFault::TargetSilent),
+                    Some(Obstacle::Unmeasured) => PathView::Unknown,
                     _ => PathView::Good,
                 };
                 had_route |= own == PathView::Good;
@@ -127,9 +134,9 @@ impl PathMonitor {
             return Vec::new();
         }
         let heard = self.peers_heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let hosts = spec
-            .candidates(ip)
-            .filter(|node| heard.contains(&node.id) && self.host_probes != HostProbes::None);
+        let hosts = spec.candidates(ip).filter(|node| {
+            heard.contains(&node.id) && matches!(self.host_probes, HostProbes::Refused | HostProbes::Answered)
+        });
         let floating = owner.map(|owner| Target::Floating(ip.name.clone(), owner.token));
         hosts.map(|node| Target::Host(node.id)).chain(floating).collect()
     }

@@ -13,22 +13,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use twinsite_agents::{
-    FloatingIpHandles, LocalRedisStatus, ObservationChange, PermitIssuer, ProbeSource, ProviderCallStatus,
-    ProviderStatusMap,
+    FloatingIpHandles, LocalRedisStatus, NodeRuntime, ObservationChange, PermitIssuer, ProbeSource,
+    ProviderCallStatus, ProviderStatusMap,
 };
 use twinsite_consensus::AsyncRuntime;
 use twinsite_controller::{
-    AnnouncedView, EndpointView, FloatingIpView, LoadView, NodeReport, OutsideView, PathView, RedisView,
-    StoreView, UpstreamView,
+    AnnouncedView, EndpointView, FaultKind, FloatingIpView, LoadView, NodeReport, ObserverView, OutsideView,
+    PathView, RedisView, StoreView, UpstreamView,
 };
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{
-    ClusterSpec, FloatingIpName, Format, Incarnation, NodeId, SiteName, State, Token, UpstreamName,
+    BootTime, ClusterSpec, FloatingIpName, Format, Incarnation, NodeId, SiteName, State, Token, UpstreamName,
 };
 use twinsite_sessions::{StoreRole, StoreStatus};
 
 /// Maximum time for probes to detect a change.
 const NOTICED_TIMEOUT: Duration = Duration::from_millis(150);
+
+/// Share of the handshakes that fail on a link that loses a fifth of its packets.
+const LOST_PERCENT: u32 = 36;
 
 pub(super) type Health = BTreeMap<UpstreamName, bool>;
 
@@ -72,8 +75,14 @@ impl Machines {
         // `Unreached` concerns only incoming connections.
         let is_blind =
             self.obstacle(observer).is_some_and(|it| it != Obstacle::Unreached && it.cuts_off(distance));
+        let is_banned = distance == Distance::Routed && self.obstacle(host) == Some(Obstacle::BansWitness);
+        let is_lost = self.obstacle(observer) == Some(Obstacle::LossyProbes)
+            && Executor::random().u32(..100) < LOST_PERCENT;
         observer == host
-            || !(is_blind || self.obstacle(host).is_some_and(|it| it.refuses_connections(distance)))
+            || !(is_blind
+                || is_banned
+                || is_lost
+                || self.obstacle(host).is_some_and(|it| it.refuses_connections(distance)))
     }
 }
 
@@ -126,9 +135,18 @@ impl ProbeModel {
         self.machines().is_far(node)
     }
 
-    /// Whether an observer can open a connection to a host.
+    /// Whether an observer can open a connection to a host's own address.
     pub(super) fn connects(&self, observer: NodeId, host: NodeId) -> bool {
-        self.machines().connects(observer, host)
+        let machines = self.machines();
+        machines.connects(observer, host) && machines.obstacle(host) != Some(Obstacle::HidesOwnAddress)
+    }
+
+    /// Whether clients open connections. They only use open ones while an observer is at fault, which is the harder case.
+    fn has_new_clients(&self) -> bool {
+        let machines = self.machines();
+        !machines.now.keys().any(|node| {
+            machines.obstacle(*node).is_some_and(|it| it == Obstacle::BansWitness || machines.is_far(*node))
+        })
     }
 
     /// Whether large packets pass between two hosts.
@@ -176,10 +194,19 @@ impl ProbeModel {
     }
 }
 
+/// The times that a node's reports of an address refer to.
+#[derive(Default)]
+pub(super) struct AddressTimes {
+    last_traffic: Option<BootTime>,
+    silent_since: Option<BootTime>,
+}
+
 /// The observations of one node incarnation.
 pub(super) struct SimProbes {
     pub(super) incarnation: Incarnation,
     pub(super) kernel: Kernel,
+    pub(super) sight: ProbeModel,
+    pub(super) times: Mutex<BTreeMap<FloatingIpName, AddressTimes>>,
     pub(super) opinions: watch::Receiver<Health>,
     /// The opinions that the reporter has taken.
     pub(super) votes: Health,
@@ -219,15 +246,26 @@ impl ProbeSource for SimProbes {
         let (ip_driver, outside) = (self.ip_driver.lock(), self.outside.borrow());
         let provider_statuses = self.provider_statuses.each::<SimRuntime>();
         let (obstacle, paths) = (self.kernel.obstacle(), self.paths.borrow());
+        let (now, mut times) =
+            (SimRuntime::boot_now(), self.times.lock().unwrap_or_else(PoisonError::into_inner));
         let views = state.floating_ips.keys().map(|ip| {
             let own = ip_driver.get(ip);
             let call_status = provider_statuses.get(ip).cloned().unwrap_or_default();
             let held = own.and_then(|ip_driver| ip_driver.observe().attached);
-            // Clients arrive all the time, also from the segment.
-            let clients = |from| {
-                let lets_in = !obstacle.is_some_and(|obstacle| obstacle.refuses_connections(from));
-                held.filter(|_| lets_in).map(|_| (443, Duration::ZERO)).into_iter().collect()
+            let ports = state.spec.iter().filter_map(|spec| spec.floating_ip(ip)).flat_map(|ip| &ip.ports);
+            let at_all_ports =
+                |age: Option<Duration>| ports.clone().filter_map(|port| Some((*port, age?))).collect();
+            let is_routed_here =
+                self.sight.provider.routing(ip).is_none_or(|it| it.to == Some(self.rooms.me));
+            let admits = |from| {
+                held.is_some() && is_routed_here && !obstacle.is_some_and(|it| it.refuses_connections(from))
             };
+            let clients =
+                |from| at_all_ports((admits(from) && self.sight.has_new_clients()).then_some(Duration::ZERO));
+            let times = times.entry(ip.clone()).or_default();
+            times.last_traffic = admits(Distance::Routed).then_some(now).or(times.last_traffic);
+            let is_silent = outside.get(ip).is_some_and(|it| it.token().is_none());
+            times.silent_since = is_silent.then(|| times.silent_since.unwrap_or(now));
             let view = FloatingIpView {
                 held,
                 drained: own.and_then(|ip_driver| ip_driver.drained()),
@@ -240,8 +278,12 @@ impl ProbeSource for SimProbes {
                 unable: obstacle.filter(|_| serves).and_then(|obstacle| obstacle.found(held.is_some())),
                 last_clients: clients(Distance::Segment),
                 last_routed_clients: clients(Distance::Routed),
+                last_traffic: at_all_ports(times.last_traffic.map(|at| now.since(at))),
                 path: if serves { paths.own.clone() } else { PathView::Unknown },
-                observer: paths.observed.get(ip).cloned().unwrap_or_default(),
+                observer: ObserverView {
+                    silent_for: times.silent_since.map(|since| now.since(since)),
+                    ..paths.observed.get(ip).cloned().unwrap_or_default()
+                },
             };
             (ip.clone(), view)
         });
@@ -269,7 +311,10 @@ impl ProbeSource for SimProbes {
             // Unhealthy upstreams are gone here, never late.
             site_reachable: false,
             load: LoadView { is_full: obstacle == Some(Obstacle::Full), ..LoadView::default() },
-            faults: BTreeMap::new(),
+            faults: (obstacle == Some(Obstacle::WrongClock))
+                .then(|| (FaultKind::Clock, "its clock is wrong".to_owned()))
+                .into_iter()
+                .collect(),
             redis: RedisView {
                 endpoint: self.redis.0.as_ref().map_or(EndpointView::None, PermitIssuer::view),
                 ..self.redis.1.view::<SimRuntime>()

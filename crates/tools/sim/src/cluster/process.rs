@@ -128,6 +128,8 @@ pub(super) async fn begin(
     let observations = SimProbes {
         incarnation: process_start.incarnation,
         kernel: process_start.kernel.clone(),
+        sight: sight.clone(),
+        times: Mutex::default(),
         opinions: sight.observed_health(),
         votes: super::probe_model::Health::new(),
         outside: outside.clone(),

@@ -10,7 +10,7 @@ use tokio::task::unconstrained;
 use twinsite_model::DisabledRules;
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 110] = [
+pub(super) const COUNTED: [&str; 115] = [
     "hosts that strangers did not reach",
     "service ports that a firewall dropped",
     "certificates that ended",
@@ -24,6 +24,11 @@ pub(super) const COUNTED: [&str; 110] = [
     "nodes that a client filled",
     "obstacles at all hosts",
     "carriers that flapped",
+    "bans of the witness",
+    "reports of a wrong clock",
+    "two obstacles at once",
+    "obstacles that followed the owner",
+    "obstacles at the witness",
     "headlines that were judged",
     "misfortunes that nothing healed",
     "dark addresses that were judged",

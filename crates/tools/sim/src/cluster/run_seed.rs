@@ -2,13 +2,13 @@
 
 use super::addresses::OwnershipChecker;
 use super::disk::SimDisk;
+use super::headlines::HeadlineChecker;
 use super::instances::{Files, WriteRecord};
 use super::liveness::LivenessChecker;
 use super::managed::{ManagedRedisFault, SimManagedRedis};
 use super::net::Net;
 use super::node::Node;
 use super::oracle::{Fence, Oracle};
-use super::partial_failures::HeadlineChecker;
 use super::pending::{Disaster, FaultRepair, Replacement, RequestOutcome};
 use super::plan::{ClusterFault, Plan};
 use super::probe_model::ProbeModel;
