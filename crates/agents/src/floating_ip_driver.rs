@@ -198,6 +198,11 @@ impl FloatingIpHandle {
         self.orders.serve(ports);
     }
 
+    /// See [`AddressProvider::announce_again`].
+    pub fn announce_again(&self) {
+        self.provider.announce_again();
+    }
+
     /// Reads the actual state back from the provider.
     pub fn observe(&self) -> Observation {
         self.provider.observe()

@@ -105,6 +105,10 @@ pub trait AddressProvider: Send + Sync {
     /// Returns the time until which this node may answer under this token; `None` if it may not.
     fn until(&self, token: Token) -> Option<BootTime>;
 
+    /// Tells the network again where a held address is, if this provider announces addresses. It does not block, and
+    /// any number of calls cause one announcement a second.
+    fn announce_again(&self) {}
+
     /// Stops accepting connections. Accepted ones continue.
     fn close(&self) -> ProviderFuture<'_, ()>;
 

@@ -31,6 +31,8 @@ const BURST: [Duration; 5] = [
 const FIRST_PROBE: Duration = BURST[2];
 /// Interval between later announcements.
 const AGAIN: Duration = Duration::from_secs(30);
+/// Shortest time from an announcement to a requested one. Two hosts that answer each other thus cause no storm.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two rounds of work, while tickle ACKs or probes are pending.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
 /// The longest such interval at other times.
@@ -63,6 +65,8 @@ struct LinkState {
     /// `None` while the address is absent.
     interface: Option<Interface>,
     has_changed: bool,
+    /// Whether neighbours may have lost the address although the interface is unchanged.
+    is_requested: bool,
 }
 
 impl LinkWatch {
@@ -70,6 +74,14 @@ impl LinkWatch {
         let mut state = locked(&self.0);
         state.has_changed |= state.interface != interface;
         state.interface = interface;
+    }
+
+    pub(super) fn request_announcement(&self) {
+        locked(&self.0).is_requested = true;
+    }
+
+    fn take_request(&self) -> bool {
+        std::mem::take(&mut locked(&self.0).is_requested)
     }
 
     /// Returns the interface once after each change, as soon as it has a carrier.
@@ -108,7 +120,7 @@ impl AddressAnnouncer {
         stranger: impl Fn(Option<HardwareAddress>),
     ) {
         let taken_over = Instant::now();
-        let mut began = taken_over;
+        let (mut began, mut announced) = (taken_over, taken_over);
         let may = || is_unblocked() == Some(true);
         let mut tickling = TickleSender::new(self.address, orphans);
         let mut listening = self.hardware.and_then(|hardware| self.listen(hardware));
@@ -124,7 +136,12 @@ impl AddressAnnouncer {
                 }
             }
             let is_due = unblocked && due.next_if(|due| began.elapsed() >= *due).is_some();
-            if let Some(hardware) = self.hardware.filter(|_| is_due)
+            let may_repeat = is_due || unblocked && announced.elapsed() >= REQUEST_INTERVAL;
+            let announces = may_repeat && self.link.take_request() || is_due;
+            if announces {
+                announced = Instant::now();
+            }
+            if let Some(hardware) = self.hardware.filter(|_| announces)
                 && let Err(error) = self.announce(hardware, &may)
             {
                 tracing::warn!(ip = %self.address, %error, "floating IP announcement failed");
@@ -135,7 +152,8 @@ impl AddressAnnouncer {
             }
             // The first announcements leave the network to the clients, so they carry no probe.
             if let Some(listening) = listening.as_mut().filter(|_| unblocked)
-                && let Err(error) = check_for_conflicts(listening, is_due && began.elapsed() >= FIRST_PROBE)
+                && let Err(error) =
+                    check_for_conflicts(listening, &self.link, is_due && began.elapsed() >= FIRST_PROBE)
             {
                 tracing::debug!(ip = %self.address, %error, "conflict probe for a floating IP failed");
             }
@@ -168,8 +186,11 @@ impl AddressAnnouncer {
     }
 }
 
-fn check_for_conflicts(listening: &mut ConflictDetector, is_due: bool) -> io::Result<()> {
-    listening.receive()?;
+fn check_for_conflicts(listening: &mut ConflictDetector, link: &LinkWatch, is_due: bool) -> io::Result<()> {
+    // One frame is enough to lead the router to the other host.
+    if listening.receive()? {
+        link.request_announcement();
+    }
     if is_due || listening.is_probe_due() { listening.send_probe() } else { Ok(()) }
 }
 

@@ -7,7 +7,7 @@
 //! blocked, so any reply comes from a foreign host.
 //!
 //! A takeover never waits for the result, because that would delay it, and a foreign host could prevent it. A
-//! conflict only raises an alarm.
+//! conflict raises an alarm, and the holder announces the address again.
 
 use super::arp_socket::ArpSubscription;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -94,8 +94,9 @@ impl ConflictDetector {
         self.conflict_candidate.suspect.is_some() && self.conflicting_host().is_none()
     }
 
-    /// Processes the received messages.
-    pub(super) fn receive(&mut self) -> io::Result<()> {
+    /// Processes the received messages. Returns whether another host has claimed the address.
+    pub(super) fn receive(&mut self) -> io::Result<bool> {
+        let mut is_claimed = false;
         let senders = match &self.line {
             ReplySource::Arp(address, messages) => {
                 messages.take()?.iter().filter_map(|message| arp_sender(*address, message)).collect()
@@ -112,9 +113,10 @@ impl ConflictDetector {
             };
             if !is_ours(said_by) {
                 self.conflict_candidate.reply_received(said_by);
+                is_claimed = true;
             }
         }
-        Ok(())
+        Ok(is_claimed)
     }
 
     /// The other host that answers for the address, if confirmed.

@@ -8,7 +8,7 @@
 //! Between two commands, the thread leaves the refreshes to the group of all addresses (`refresh_group.rs`).
 
 use super::address::AddressHandle;
-use super::announce::AddressAnnouncer;
+use super::announce::{AddressAnnouncer, LinkWatch};
 use super::firewall::{Firewall, UnblockError};
 use super::interface_address::InterfaceAddress;
 use super::layers::Layers;
@@ -61,6 +61,7 @@ enum WorkerCommand {
 /// Handle of the thread. Dropping it releases the address; the rules remain in the blocked state.
 pub(super) struct FirewallRefresher {
     orders: Arc<Sender<WorkerCommand>>,
+    link: LinkWatch,
     shared: Arc<RefresherState>,
 }
 
@@ -122,6 +123,7 @@ impl FirewallRefresher {
         let (orders, given) = channel();
         let shared = Arc::new(RefresherState::default());
         let presence = InterfaceAddress::new(address, layers, Arc::clone(&shared.guarded))?;
+        let link = presence.link_watch();
         let presence = Arc::new(Mutex::new(presence));
         let orders = Arc::new(orders);
         let worker = Worker {
@@ -138,7 +140,7 @@ impl FirewallRefresher {
             is_removed: true,
         };
         thread::Builder::new().name("floating-ip".to_owned()).spawn(move || worker.run(&given))?;
-        Ok(Self { orders, shared })
+        Ok(Self { orders, link, shared })
     }
 
     pub(super) async fn prepare(&self, lease: Lease) -> io::Result<()> {
@@ -161,6 +163,10 @@ impl FirewallRefresher {
 
     pub(super) async fn remove(&self) -> io::Result<()> {
         self.order(WorkerCommand::Remove).await
+    }
+
+    pub(super) fn announce_again(&self) {
+        self.link.request_announcement();
     }
 
     /// Whether the last attempt to unblock succeeded.

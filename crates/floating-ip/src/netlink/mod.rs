@@ -31,6 +31,7 @@ mod layers;
 mod leftover_tables;
 mod listeners;
 mod nftables;
+mod open_connections;
 mod placement;
 mod preflight;
 mod refresh_group;
@@ -52,6 +53,7 @@ pub use firewall_refresher::LIT_AT_MOST;
 pub use forwarding::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
 pub use layers::Layer;
 pub use listeners::{HostListener, HostListeners, Program};
+pub use open_connections::{OpenConnection, open_connections};
 pub use placement::TableSharing;
 pub use preflight::{HostFinding, obstacle, preflight_check};
 pub use reply_routes::{ReplyRoute, route_replies};
@@ -268,6 +270,12 @@ impl AddressProvider for Netlink {
         let state = self.state();
         let lease = state.lease.as_ref().filter(|lease| lease.token() == token && lease.holds());
         lease.map(Lease::until)
+    }
+
+    fn announce_again(&self) {
+        if let Some(keeper) = self.started() {
+            keeper.announce_again();
+        }
     }
 
     fn close(&self) -> ProviderFuture<'_, ()> {

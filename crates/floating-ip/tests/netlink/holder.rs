@@ -92,6 +92,10 @@ impl HolderProcess {
         self.order(&format!("orphan {client}"));
     }
 
+    pub(crate) fn announce_again(&mut self) {
+        self.order("announce");
+    }
+
     /// Resets the idle connections.
     pub(crate) fn reset(&mut self) {
         self.order("reset");
@@ -238,6 +242,7 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
                 println!("{WORD}{}", clients.join(" "));
                 continue;
             }
+            ["announce"] => netlink.announce_again(),
             ["close"] => runtime.block_on(netlink.close()),
             ["release"] => runtime.block_on(netlink.release()).unwrap(),
             _ => panic!("{order}"),

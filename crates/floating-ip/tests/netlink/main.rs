@@ -18,6 +18,7 @@ mod measured;
 mod media;
 mod outside;
 mod removal;
+mod repair;
 mod takeover;
 
 use holder::HolderProcess;
