@@ -1,6 +1,7 @@
 //! Adds and removes an address on an interface.
 
 use super::route_message::{Link, RouteMessage};
+use super::routing_message::Selector;
 use super::routing_message::{family, host_prefix};
 use super::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
@@ -229,11 +230,19 @@ pub(super) fn read_link(socket: &mut NetlinkSocket, query: Link) -> io::Result<L
     }
 }
 
-/// Lists this host's addresses, each with the index of its interface.
+/// An address of this host.
+pub(super) struct HostAddress {
+    pub(super) address: IpAddr,
+    /// The addresses that it reaches without a router.
+    pub(super) network: Selector,
+    pub(super) interface: u32,
+}
+
+/// Lists the addresses of a family.
 pub(super) fn list_addresses(
     socket: &mut NetlinkSocket,
     family: AddressFamily,
-) -> io::Result<Vec<(IpAddr, u32)>> {
+) -> io::Result<Vec<HostAddress>> {
     let mut request = AddressMessage::default();
     request.header.family = family;
     let own = |response| {
@@ -244,7 +253,8 @@ pub(super) fn list_addresses(
             AddressAttribute::Address(address) => Some((false, *address)),
             _ => None,
         });
-        addresses.max().map(|(_, address)| (address, message.header.index))
+        let network = Selector::network(addresses.clone().min()?.1, message.header.prefix_len);
+        Some(HostAddress { address: addresses.max()?.1, network, interface: message.header.index })
     };
     Ok(socket.list(RouteMessage::GetAddress(request))?.into_iter().filter_map(own).collect())
 }

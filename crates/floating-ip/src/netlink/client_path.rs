@@ -3,14 +3,13 @@
 //! It works on a standby too, which does not have the address. The only packets are the kernel's ARP requests or
 //! neighbour solicitations for the gateway.
 
-use super::address::{list_addresses, read_link};
+use super::address::read_link;
 use super::gateway_check::{GatewayState, check_gateway};
 use super::preflight::{down_message, lookup_failure_message};
 use super::route_lookup::{PolicyRoutes, kernel_route};
 use super::route_message::Link;
 use super::routing_message::{NextHop, RouteEntry};
 use super::socket::{NetlinkSocket, is_errno};
-use netlink_packet_route::AddressFamily;
 use netlink_packet_route::link::LinkFlags;
 use netlink_packet_route::route::RouteType;
 use rustix::io::Errno;
@@ -161,12 +160,6 @@ impl NetworkReading {
             GatewayState::Answering => return Ok(ClientPath::Good),
             GatewayState::Unknown => return Ok(ClientPath::Unknown),
             GatewayState::Silent => {}
-        }
-        // Without an address on the interface, the requests have a foreign sender, which a router may ignore.
-        if gateway.is_ipv4()
-            && list_addresses(socket, AddressFamily::Inet)?.iter().all(|(_, on)| *on != index)
-        {
-            return Ok(ClientPath::Unknown);
         }
         let name = link.name.as_deref().unwrap_or_default();
         Ok(ClientPath::GatewaySilent(format!(

@@ -3,13 +3,14 @@
 //! Left alone, the kernel needs up to a minute to notice a silent gateway, and an idle host never notices it. So
 //! this check makes the kernel verify the entry, unless traffic has just confirmed it.
 
+use super::address::list_addresses;
 use super::locked;
 use super::routing_message::{NDA_DST, NeighbourEntry, RTM_GETNEIGH, RTM_NEWNEIGH, RawMessage, family};
 use super::socket::{NetlinkSocket, invalid, is_errno, network_namespace};
 use netlink_packet_core::NLM_F_CREATE;
 use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourHeader, NeighbourState};
 use rustix::io::Errno;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Mutex;
@@ -21,6 +22,8 @@ const VERIFY_AFTER: Duration = Duration::from_secs(3);
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Longest pause between two checks of one outage. The gateway may have answered in a longer one.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Longest time from a request to its answer.
+const ANSWER_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// A network namespace, an interface index and a gateway.
 type GatewayKey = (u64, u32, IpAddr);
@@ -31,6 +34,44 @@ static OUTAGES: Mutex<BTreeMap<GatewayKey, GatewayOutage>> = Mutex::new(BTreeMap
 struct GatewayOutage {
     first_check: Instant,
     last_check: Instant,
+}
+
+/// A router may ignore an ARP request whose sender is outside its network. These are the gateways that get such requests.
+static FOREIGN_SENDERS: Mutex<BTreeMap<GatewayKey, Senders>> = Mutex::new(BTreeMap::new());
+
+/// The addresses of an interface, of which the kernel chooses the sender. An owner has more of them than a standby.
+struct Senders {
+    current: BTreeSet<IpAddr>,
+    since: Instant,
+    /// The addresses that the interface had when the gateway answered.
+    answered: Option<BTreeSet<IpAddr>>,
+}
+
+/// Whether the gateway would answer this host if it worked. `confirmed` is the age of its last answer.
+fn must_answer(socket: &mut NetlinkSocket, key: GatewayKey, confirmed: Option<Duration>) -> io::Result<bool> {
+    let (_, interface, gateway) = key;
+    if gateway.is_ipv6() {
+        return Ok(true);
+    }
+    let mut own = list_addresses(socket, family(gateway))?;
+    own.retain(|own| own.interface == interface);
+    if own.iter().any(|own| own.network.contains(gateway)) {
+        return Ok(true);
+    }
+    let (current, since) = (own.iter().map(|own| own.address).collect(), Instant::now());
+    let mut all = locked(&FOREIGN_SENDERS);
+    let senders = all.entry(key).or_insert(Senders { current: BTreeSet::new(), since, answered: None });
+    if senders.current != current {
+        (senders.current, senders.since) = (current, since);
+    }
+    if senders.answered.as_ref().is_some_and(|answered| answered.is_subset(&senders.current)) {
+        return Ok(true);
+    }
+    let has_answered = confirmed.is_some_and(|age| age + ANSWER_DELAY_MAX < senders.since.elapsed());
+    if has_answered {
+        senders.answered = Some(senders.current.clone());
+    }
+    Ok(has_answered)
 }
 
 /// The result of a check.
@@ -80,14 +121,15 @@ pub(super) fn check_gateway(
         _ => socket.change(request(RTM_NEWNEIGH, NeighbourState::None, NeighbourFlags::Use), NLM_F_CREATE),
     };
 
-    let (key, now, mut outages) =
-        ((network_namespace(), interface, gateway), Instant::now(), locked(&OUTAGES));
+    let key = (network_namespace(), interface, gateway);
+    let must_answer = must_answer(socket, key, (is_recent && !is_fixed).then_some(confirmation_age))?;
+    let (now, mut outages) = (Instant::now(), locked(&OUTAGES));
     outages.retain(|_, outage| now - outage.last_check < PAUSE_MAX);
     // Without `CAP_NET_ADMIN` the entry is not verified, so an unresolved one may be outdated.
     let is_unverifiable = verification.is_err_and(|error| is_errno(&error, Errno::PERM));
     // A request from the gateway also resolves the entry, but does not show that the gateway receives packets.
     let is_confirmed = is_fixed || is_recent || state == NeighbourState::Reachable;
-    if is_unverifiable || is_confirmed || is_resolved && !outages.contains_key(&key) {
+    if is_unverifiable || !must_answer || is_confirmed || is_resolved && !outages.contains_key(&key) {
         outages.remove(&key);
         return Ok(if is_resolved { GatewayState::Answering } else { GatewayState::Unknown });
     }

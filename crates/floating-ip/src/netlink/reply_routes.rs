@@ -3,8 +3,9 @@
 //! A rule selects a routing table by the source address. The host's other traffic is not affected. Strict reverse path
 //! filtering looks up the same table, so it accepts the clients' packets.
 
-use super::address::read_link;
-use super::route_lookup::{list_routes, list_rules};
+use super::address::{list_addresses, read_link};
+use super::client_path::DISTANT_CLIENTS;
+use super::route_lookup::{kernel_route, list_routes, list_rules};
 use super::route_message::Link;
 use super::routing_message::{
     FRA_PRIORITY, FRA_SRC, FRA_TABLE, NextHop, RTA_DST, RTA_GATEWAY, RTA_OIF, RTA_TABLE, RTM_DELROUTE,
@@ -21,7 +22,7 @@ use std::net::IpAddr;
 use twinsite_model::InterfaceName;
 use twinsite_model::spec::Cidr;
 
-/// Priority of the rules: ahead of the main table, and of rules that were added without a priority.
+/// Priority of the rules: ahead of the main table. A rule that is added later without a priority comes first.
 const RULE_PRIORITY: u32 = 30_000;
 /// The numbers of the tables, far above those that people choose.
 const FIRST_TABLE: u32 = 1 << 30;
@@ -112,7 +113,43 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
             gateway.into_iter().fold(request, |request, gateway| request.with_address(RTA_GATEWAY, gateway));
         socket.change(request, NLM_F_CREATE | NLM_F_REPLACE)?;
     }
+    // A route of the type `throw` leaves its destinations to the main table.
+    let (protocol, kind) = (RouteProtocol::Static, RouteType::Throw);
+    let header = RouteHeader { address_family, protocol, kind, ..RouteHeader::default() };
+    let thrown: Vec<_> =
+        found.iter().filter(|route| route.kind == kind).map(|route| route.destination).collect();
+    let inner = inner_networks(socket, wanted, interface)?;
+    for network in inner.iter().filter(|network| !thrown.contains(network)) {
+        socket.change(route(RTM_NEWROUTE, header.clone(), table, *network), NLM_F_CREATE | NLM_F_REPLACE)?;
+    }
+    for network in thrown.iter().filter(|network| !inner.contains(network)) {
+        socket.change(route(RTM_DELROUTE, header.clone(), table, *network), 0)?;
+    }
     Ok(())
+}
+
+/// Returns the private networks behind this host, such as those of containers and VPNs. The network of the host's
+/// default route is none of them, because its other hosts reach the floating IP through the gateway.
+fn inner_networks(
+    socket: &mut NetlinkSocket,
+    wanted: &ReplyRoute,
+    interface: u32,
+) -> io::Result<Vec<Selector>> {
+    let default = kernel_route(socket, None, DISTANT_CLIENTS[usize::from(wanted.address.is_ipv6())])?;
+    let outer: Vec<_> =
+        default.iter().flat_map(|it| &it.hops).map(|hop| hop.interface).chain([interface]).collect();
+    let mut own = list_addresses(socket, family(wanted.address))?;
+    own.retain(|own| {
+        let is_private = match own.address {
+            IpAddr::V4(address) => address.is_private(),
+            IpAddr::V6(address) => address.is_unique_local(),
+        };
+        let is_alone = own.network == Selector::network(own.address, host_prefix(own.address));
+        let overlaps =
+            own.network.contains(wanted.gateway) || wanted.prefix.is_some_and(|it| it.contains(own.address));
+        is_private && !is_alone && !overlaps && !outer.contains(&own.interface)
+    });
+    Ok(own.into_iter().map(|own| own.network).collect())
 }
 
 fn empty_table(socket: &mut NetlinkSocket, address_family: AddressFamily, table: u32) -> io::Result<()> {

@@ -113,6 +113,15 @@ pub(super) struct Selector {
 }
 
 impl Selector {
+    /// Returns the network of this length that contains the address.
+    pub(super) fn network(address: IpAddr, length: u8) -> Self {
+        let base = match address {
+            IpAddr::V4(it) => IpAddr::V4((it.to_bits() & !u32::MAX.unbounded_shr(length.into())).into()),
+            IpAddr::V6(it) => IpAddr::V6((it.to_bits() & !u128::MAX.unbounded_shr(length.into())).into()),
+        };
+        Self { base: Some(base), length }
+    }
+
     pub(super) fn contains(self, address: IpAddr) -> bool {
         let common_bits = match (self.base, address) {
             (None, _) => return true,

@@ -161,6 +161,34 @@ fn an_idle_host_notices_a_silent_gateway() {
     });
 }
 
+/// The host's address is outside the gateway's network. Only a lenient router answers such a sender.
+#[test]
+fn a_gateway_is_silent_only_to_a_sender_that_it_has_answered() {
+    let test = "a_gateway_is_silent_only_to_a_sender_that_it_has_answered";
+    run_concurrently(test, &["standby", "former owner", "lenient"], |hosts, case| {
+        let state = || path(hosts, [203, 0, 113, 10].into(), Some("eth0"));
+        let shows_silence = |seconds| {
+            (0..seconds * 5).any(|_| {
+                sleep(Duration::from_millis(200));
+                matches!(state(), ClientPath::GatewaySilent(_))
+            })
+        };
+        hosts.at("client", "ip address add 203.0.113.14/29 dev br0");
+        hosts.at("a", "ip route add default via 203.0.113.14 dev eth0 onlink");
+        if case == "former owner" {
+            hosts.at("a", "ip address add 203.0.113.10/32 dev eth0");
+        }
+        assert!(case == "standby" || !shows_silence(5));
+        hosts.at("client", "sysctl -qw net.ipv4.conf.all.arp_ignore=2");
+        if case == "former owner" {
+            hosts.at("a", "ip address delete 203.0.113.10/32 dev eth0");
+            state(); // the entry is still confirmed
+        }
+        hosts.at("a", "ip neighbour flush dev eth0");
+        assert_eq!(shows_silence(5), case == "lenient", "{case}");
+    });
+}
+
 #[test]
 fn a_host_knows_its_addresses_and_its_segment() {
     let hosts = hosts_or_return!("a_host_knows_its_addresses_and_its_segment");

@@ -124,6 +124,28 @@ fn an_address_is_served_through_its_own_gateway() {
             assert_eq!(routing(), whole);
         }
 
+        // A container's network is reached directly, but the network of the host's default route is not.
+        let [own, container, length] = if address.is_ipv4() {
+            ["172.17.0.1", "172.17.0.2", "16"]
+        } else {
+            ["fd17::1", "fd17::2", "64 nodad"]
+        };
+        ip("a", format!("link add docker0 type veth peer name docker0 netns {}", hosts.namespace("b")));
+        for (host, own) in [("a", own), ("b", container)] {
+            ip(host, "link set docker0 up".to_owned());
+            ip(host, format!("address add {own}/{length} dev docker0"));
+        }
+        ip("b", format!("route add default via {own}"));
+        apply(&wanted, &[address]);
+        assert!(ip("a", format!("route get {container} from {address}")).contains("dev docker0"));
+        drop(hosts.connect_silently_from("b", address));
+        assert!(
+            ip("a", format!("route get {other_gateway} from {address}")).contains(&format!("via {gateway}"))
+        );
+        ip("a", "link delete docker0".to_owned());
+        apply(&wanted, &[address]);
+        assert_eq!(routing(), whole);
+
         holder.release();
         apply(&wanted, &[address]);
         assert_eq!(settled(hosts, address, Some("eth0")), ClientPath::Good, "as a standby");
