@@ -22,6 +22,8 @@ const QUERIES_MAX: usize = 2;
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(5)];
 /// Maximum number of name servers that are asked for one zone.
 const SERVERS_MAX: usize = 13;
+/// Maximum number of aliases that are followed in a row.
+const ALIASES_MAX: usize = 4;
 /// Maximum size of a response without extensions, in bytes (RFC 1035 section 4.2.1).
 const RESPONSE_BYTES_MAX: usize = 512;
 
@@ -30,8 +32,10 @@ const RESPONSE_BYTES_MAX: usize = 512;
 struct DnsResponse {
     /// The name's TXT values, or the host names of its name servers.
     values: Vec<String>,
-    /// Whether the server is responsible for the name, and has listed all its values. An alias has no values of its own.
+    /// Whether the server is responsible for the name, and has listed all its values.
     is_complete: bool,
+    /// The target of the name's CNAME record.
+    alias: Option<String>,
 }
 
 /// Finds and asks the name servers of zones. It serves one order, so it keeps its results without a time limit.
@@ -79,11 +83,40 @@ impl NameServers {
 
     /// Returns a name server that responds without the record.
     async fn lacking_server(&mut self, record: &TxtRecord) -> Option<SocketAddr> {
-        let servers = self.servers_of(&record.name).await;
-        let responses = self.query_all(&servers, &record.name, TYPE::TXT).await;
-        let is_lacking =
-            |response: &DnsResponse| response.is_complete && !response.values.contains(&record.value);
-        responses.into_iter().find(|(_, response)| is_lacking(response)).map(|(server, _)| server)
+        let mut delivered = BTreeSet::new();
+        for (server, response) in self.txt_responses(&record.name).await {
+            // A wildcard's alias answers for the name until the record arrives (RFC 4592, section 3.3.3).
+            match response.alias {
+                None if response.values.contains(&record.value) => {}
+                Some(alias)
+                    if delivered.contains(&alias) || self.has_value(alias.clone(), &record.value).await =>
+                {
+                    delivered.insert(alias);
+                }
+                _ => return Some(server),
+            }
+        }
+        None
+    }
+
+    /// Whether the name servers at the end of a chain of aliases show the value.
+    async fn has_value(&mut self, mut name: String, value: &String) -> bool {
+        for _ in 0..ALIASES_MAX {
+            let responses = self.txt_responses(&name).await;
+            let Some(alias) = responses.iter().find_map(|(_, it)| it.alias.clone()) else {
+                return !responses.is_empty() && responses.iter().all(|(_, it)| it.values.contains(value));
+            };
+            name = alias;
+        }
+        false
+    }
+
+    /// Returns the complete responses of a name's servers.
+    async fn txt_responses(&mut self, name: &str) -> Vec<(SocketAddr, DnsResponse)> {
+        let servers = self.servers_of(name).await;
+        let mut responses = self.query_all(&servers, name, TYPE::TXT).await;
+        responses.retain(|(_, response)| response.is_complete);
+        responses
     }
 
     /// Returns the name servers of the innermost zone that contains a name.
@@ -156,19 +189,19 @@ async fn query(server: SocketAddr, name: &str, kind: TYPE) -> Option<DnsResponse
 
 fn parse(bytes: &[u8], id: u16, name: &str) -> Option<DnsResponse> {
     let packet = Packet::parse(bytes).ok().filter(|packet| packet.id() == id)?;
-    let mut is_complete = packet.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
+    let is_complete = packet.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
         && !packet.has_flags(PacketFlag::TRUNCATION)
         && matches!(packet.rcode(), RCODE::NoError | RCODE::NameError);
-    let mut values = Vec::new();
+    let (mut values, mut alias) = (Vec::new(), None);
     for answer in packet.answers.into_iter().filter(|it| it.name.to_string().eq_ignore_ascii_case(name)) {
         match answer.rdata {
             RData::TXT(text) => values.extend(String::try_from(text).ok()),
             RData::NS(server) => values.push(server.0.to_string()),
-            RData::CNAME(_) => is_complete = false,
+            RData::CNAME(target) => alias = Some(target.0.to_string()),
             _ => {}
         }
     }
-    Some(DnsResponse { values, is_complete })
+    Some(DnsResponse { values, is_complete, alias })
 }
 
 #[cfg(test)]

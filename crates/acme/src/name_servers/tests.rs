@@ -16,6 +16,10 @@ fn ns(host: &'static str) -> RData<'static> {
     RData::NS(NS(Name::new_unchecked(host)))
 }
 
+fn alias(name: &'static str) -> RData<'static> {
+    RData::CNAME(CNAME(Name::new_unchecked(name)))
+}
+
 fn response(id: u16, flags: PacketFlag, name: &str, answers: Vec<RData<'static>>) -> Vec<u8> {
     let mut packet = Packet::new_reply(id);
     packet.set_flags(flags);
@@ -40,6 +44,7 @@ fn serve(socket: UdpSocket, values: fn(usize) -> Vec<RData<'static>>) -> Arc<Ato
                     ["127.0.0.1", "127.0.0.2", "127.0.0.3"].map(ns).into()
                 }
                 NAME if kind == TYPE::TXT.into() => values(counter.fetch_add(1, Ordering::Relaxed)),
+                "acme.example.org" if kind == TYPE::TXT.into() => vec![txt("new")],
                 _ => Vec::new(),
             };
             let bytes = response(request.id(), PacketFlag::AUTHORITATIVE_ANSWER, &name, answers);
@@ -74,9 +79,19 @@ async fn the_wait_ends_when_the_slowest_name_server_has_the_record() {
 
 #[tokio::test]
 async fn an_alias_or_a_record_that_never_arrives_blocks_no_order() {
-    let alias = |_| vec![RData::CNAME(CNAME(Name::new_unchecked("acme.example.net")))];
-    assert_eq!(queries_until_done(alias, LONG).await, 1);
+    assert_eq!(queries_until_done(|_| vec![alias("acme.example.org")], LONG).await, 1);
+    queries_until_done(|_| vec![alias(NAME)], Duration::from_millis(300)).await;
     queries_until_done(|_| Vec::new(), Duration::from_millis(300)).await;
+}
+
+#[tokio::test]
+async fn the_alias_of_a_wildcard_does_not_end_the_wait() {
+    let late = |earlier| match earlier {
+        0 => vec![alias("www.example.org")],
+        1 => vec![alias("unknown.example.net")],
+        _ => vec![txt("new")],
+    };
+    assert_eq!(queries_until_done(late, LONG).await, 3);
 }
 
 #[test]
