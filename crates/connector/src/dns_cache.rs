@@ -23,6 +23,8 @@ const IDLE_AFTER: Duration = Duration::from_secs(15);
 const IDLE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long the last addresses are used while the resolver reports that the name does not exist.
 const KEPT: Duration = Duration::from_hours(1);
+/// The shortest time for which the system's resolver can wait for a name server.
+const RESOLVER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of addresses that are tried for one name.
 const ADDRESSES_MAX: usize = 8;
 /// Maximum number of threads for each queue of lookups.
@@ -120,7 +122,11 @@ impl HostEntry {
                 Ok(Arc::clone(self.addresses.insert(interleave_families(found).into())))
             }
             Err(error) => {
-                self.missing_since = self.missing_since.or(Some(now)).filter(|_| !is_temporary(&error));
+                // If `nsswitch.conf` has a source after `dns`, that source's "not known" hides a silent server.
+                let is_late =
+                    self.lookup.as_ref().is_some_and(|(began, _)| now >= *began + RESOLVER_TIMEOUT_MIN);
+                self.missing_since =
+                    self.missing_since.or(Some(now)).filter(|_| !is_late && !is_temporary(&error));
                 Err(error.to_string())
             }
         };

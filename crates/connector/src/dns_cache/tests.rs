@@ -139,6 +139,18 @@ async fn a_deleted_name_expires_except_for_external_services() {
 }
 
 #[tokio::test]
+async fn a_name_that_is_missing_only_after_a_timeout_never_expires() {
+    let fixture = Fixture::with_known_name().await;
+    for _ in 0..2 {
+        fixture.advance(KEPT);
+        fixture.cache.refresh(NAME);
+        fixture.advance(Duration::from_secs(5));
+        fixture.reply(Err(MISSING)).await;
+        assert_eq!(fixture.at_once(NAME), Some(Ok(at(1))));
+    }
+}
+
+#[tokio::test]
 async fn a_lookup_returns_all_addresses_and_never_old_ones() {
     let fixture = Fixture::with_known_name().await;
     let many: Vec<_> = (1..=20).flat_map(at).collect();
