@@ -86,7 +86,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     alarms
 }
 
-/// Returns the alarms for what the clients of an owner notice.
+/// Returns the alarms for an owner's faults that affect clients.
 fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm> {
     let found = grade::findings(view, ip, node);
     let drift = found.iter().filter(|it| it.evidence.is_from_observers()).find_map(|it| match it.impact {

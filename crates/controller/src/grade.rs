@@ -82,7 +82,7 @@ impl Evidence {
     }
 }
 
-/// What the clients of an owner notice. The worst comes first.
+/// The effect on the clients of an owner. The worst comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Impact {
     NotServed,
@@ -138,7 +138,7 @@ pub(crate) fn drawback(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Op
     })
 }
 
-/// Returns what the clients of an address notice.
+/// Returns the worst effect on the clients of an address.
 pub(crate) fn impact(view: &View<'_>, ip: &FloatingIpSpec) -> Impact {
     let Some(owner) = view.owner(&ip.name) else { return Impact::NotServed };
     findings(view, ip, owner.node).iter().map(|finding| finding.impact).min().unwrap_or(Impact::Served)
@@ -222,7 +222,7 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
     Some(Finding::new(grade, Evidence::Path(fault), Impact::NotServed, why))
 }
 
-/// Whether clients may have used up something that the node's own probes need.
+/// Whether clients may have used up a resource that the node's own probes need.
 fn is_exhausted(report: &NodeReport) -> bool {
     let lacks = |kind| report.faults.contains_key(&kind);
     report.load.is_full || report.load.is_busy || lacks(FaultKind::Ports) || lacks(FaultKind::Descriptors)

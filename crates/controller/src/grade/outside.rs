@@ -286,7 +286,7 @@ impl<'a> Outside<'a> {
             || (is_verified() && moves.any(|made| matches!(made.ended, Some((_, Outcome::Verified)))))
     }
 
-    /// A client on the segment proves nothing about the way through the router.
+    /// A client on the segment does not prove the way through the router.
     fn has_new_client(&self, probe: Probe, through_router: bool) -> bool {
         let (Probe::Port(port), Some((_, seen))) = (probe, self.holder) else { return false };
         let clients = if through_router { &seen.last_routed_clients } else { &seen.last_clients };

@@ -78,7 +78,7 @@ impl PartialFailure {
         match self {
             Self::One(obstacle) => obstacle.name(),
             Self::All(_) => "obstacles at all hosts",
-            Self::Two(..) => "two obstacles at once",
+            Self::Two(..) => "pairs of obstacles",
             Self::Following(_) => "obstacles that followed the owner",
             Self::Witness(_) => "obstacles at the witness",
             Self::Flap => "carriers that flapped",
@@ -276,7 +276,7 @@ mod tests {
     use super::*;
     use crate::cluster::Run;
 
-    /// Random seeds draw each failure too seldom for a change of the grades.
+    /// Random seeds draw each failure too rarely to check a change of the grades.
     #[test]
     #[ignore = "takes a minute"]
     fn every_lasting_partial_failure_is_handled() {

@@ -26,7 +26,7 @@ pub(super) const COUNTED: [&str; 115] = [
     "carriers that flapped",
     "bans of the witness",
     "reports of a wrong clock",
-    "two obstacles at once",
+    "pairs of obstacles",
     "obstacles that followed the owner",
     "obstacles at the witness",
     "headlines that were judged",
