@@ -86,6 +86,17 @@ impl History {
         }
     }
 
+    /// Whether all links were whole and a fixed majority voted for the whole period.
+    pub fn has_quorum(&self, period: Period, layout: &Layout) -> bool {
+        let all: Vec<_> = self.between(period.from, period.to).collect();
+        let votes = |node: &&NodeLayout| {
+            all.iter()
+                .all(|now| now.links.is_empty() && now.nodes.get(&node.name).is_some_and(|it| it.votes()))
+        };
+        let voters = layout.nodes.iter().filter(|node| node.kind.votes());
+        !all.is_empty() && 2 * voters.clone().filter(votes).count() > voters.count()
+    }
+
     /// Returns the start of an outage, and each time at which the conditions changed during it.
     fn starts_in(&self, outage: Period) -> impl Iterator<Item = Instant> {
         let changes = self.0.iter().map(|(period, _)| period.to);

@@ -108,9 +108,8 @@ impl Audit {
     pub fn take_unreported(&mut self, unreported: Option<&UnreportedFailure>, zero: Instant) {
         self.unreported_ms =
             Some(unreported.map_or(0, |found| ceil_ms(found.after.saturating_sub(REPORT_LIMIT))));
-        self.evidence.extend(
-            unreported.map(|found| dated(&Evidence { at: found.view.at, line: found.describe() }, zero)),
-        );
+        self.evidence
+            .extend(unreported.map(|found| dated(&Evidence { at: found.at, line: found.describe() }, zero)));
     }
 
     /// Returns one check per invariant.

@@ -5,6 +5,7 @@ use super::run::{Circumstances, Run};
 use crate::audit::liveness::{
     Bounds, Conditions, Excuse, LinkCondition, LivenessViolation, unserved, unserved_after_fault,
 };
+use crate::audit::reporting::{UnreportedFailure, unreported};
 use crate::scenario::{Action, PolicyChange};
 use std::time::{Duration, Instant};
 use twinsite_testbed::measure::condition::NodeCondition;
@@ -88,6 +89,12 @@ impl Run<'_> {
         self.record_conditions();
     }
 
+    /// The worst failure of clients that an operator could not have known of.
+    pub(super) fn unreported(&self) -> Option<UnreportedFailure> {
+        let has_quorum = |period| self.circumstances.history.has_quorum(period, &self.layout);
+        unreported(&failing_periods(&self.recorder.downloads()), &self.operator_views.samples, has_quorum)
+    }
+
     /// The worst period in which no client was served although a node could have served.
     pub(super) fn unserved(&self, observed: Period) -> Option<LivenessViolation> {
         let provider = self.backend.provider();
@@ -96,7 +103,7 @@ impl Run<'_> {
         let bounds = Bounds::of(&self.timing);
         let (history, failing) = (&self.circumstances.history, failing_periods(&self.recorder.downloads()));
         let total = unserved(&answers, observed, history, &self.layout, &bounds, delay);
-        let partial = unserved_after_fault(&failing, &answers, history, &self.layout, &bounds);
+        let partial = unserved_after_fault(&failing, &answers, history, &self.layout, &bounds, delay);
         total.into_iter().chain(partial).max_by_key(LivenessViolation::excess)
     }
 }

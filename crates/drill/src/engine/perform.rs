@@ -5,7 +5,6 @@ use super::run::{QUIET_BEFORE, Run, TEND_EVERY};
 use super::{ClusterStatus, DrillEvent, EngineError, hosts, phases, spans};
 use crate::audit;
 use crate::audit::Audit;
-use crate::audit::reporting::unreported;
 use crate::check::Check;
 use crate::scenario::{Condition, ReturnMethod};
 use crate::time::{since, wall_now, whole_ms};
@@ -16,7 +15,6 @@ use twinsite_model::{SiteName, WallTime};
 use twinsite_testbed::lab::Prober;
 use twinsite_testbed::layout::{Layout, NetworkMode};
 use twinsite_testbed::measure::announced::SettledPeriod;
-use twinsite_testbed::measure::downloads::failing_periods;
 use twinsite_testbed::measure::hosts::{Period, find as who_answered};
 use twinsite_testbed::measure::{Kind, Recording, gap};
 use twinsite_testbed::process::ProcessName;
@@ -120,8 +118,7 @@ impl Run<'_> {
         }
         let clients_ended = self.end_clients().await;
         let unserved = self.unserved(Period { from: began, to: clients_ended });
-        let unreported =
-            unreported(&failing_periods(&self.recorder.downloads()), &self.operator_views.samples);
+        let unreported = self.unreported();
         let Self { recorder, sampler, prober, journal, store, layout, actions, broken, before, .. } = self;
         // Stop the sampler here, so that its last period is in the recording.
         drop(sampler);

@@ -91,6 +91,7 @@ exercises![
     "provider-key-expired",
     "provider-witness-only",
     "provider-down",
+    "provider-uplink-dead",
     "upstream-down",
     "upstream-frozen",
     "upstream-slow",

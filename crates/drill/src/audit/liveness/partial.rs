@@ -18,17 +18,17 @@ const MOVE_LIMIT: Duration = Duration::from_secs(6);
 
 /// Returns the worst of the `failing` periods that a fault of the owner caused, and that a standby should have ended sooner.
 ///
-/// A routed address is exempt, because the cluster waits much longer before it calls a provider.
+/// `provider` returns the delay that the provider of a routed address caused in a period.
 pub fn unserved_after_fault(
     failing: &[Period],
     answers: &[ResponseRecord],
     history: &History,
     layout: &Layout,
     bounds: &Bounds,
+    provider: impl Fn(Period) -> Duration,
 ) -> Option<LivenessViolation> {
     let mut found = Vec::new();
-    for outage in failing.iter().filter(|outage| layout.provider.is_none() && outage.lasts() > CARRIER_LIMIT)
-    {
+    for outage in failing.iter().filter(|outage| outage.lasts() > CARRIER_LIMIT) {
         let before = answers.iter().filter(|answer| answer.floating && answer.received <= outage.from);
         let named = before.filter(|answer| answer.identity.is_some());
         let Some(owner) = named.max_by_key(|answer| answer.received).and_then(answering_node) else {
@@ -37,22 +37,39 @@ pub fn unserved_after_fault(
         for from in history.starts_in(*outage) {
             let faults = NetworkFault::ALL.into_iter().filter(|fault| fault.stops_service());
             let rest = Period { from, to: outage.to };
-            found.extend(faults.filter_map(|fault| violation(rest, owner, fault, history, layout, bounds)));
+            found.extend(
+                faults.filter_map(|fault| {
+                    violation(rest, owner, fault, provider(rest), history, layout, bounds)
+                }),
+            );
         }
     }
     found.into_iter().max_by_key(LivenessViolation::excess)
+}
+
+/// Failing probes of a routed address may lie with its provider. So the cluster waits for the host's own evidence, or a minute.
+const fn routed_delay(fault: NetworkFault) -> Duration {
+    match fault {
+        NetworkFault::NoCarrier | NetworkFault::NoDefaultRoute | NetworkFault::NoUpstreams => Duration::ZERO,
+        NetworkFault::DeadUplink => Duration::from_secs(15),
+        _ => Duration::from_mins(1),
+    }
 }
 
 fn violation(
     outage: Period,
     owner: &NodeName,
     fault: NetworkFault,
+    provider_delay: Duration,
     history: &History,
     layout: &Layout,
     bounds: &Bounds,
 ) -> Option<LivenessViolation> {
-    let mut allowed =
-        if fault == NetworkFault::NoCarrier { CARRIER_LIMIT } else { bounds.detection + MOVE_LIMIT };
+    let mut allowed = match (layout.provider, fault) {
+        (None, NetworkFault::NoCarrier) => CARRIER_LIMIT,
+        (None, _) => bounds.detection + MOVE_LIMIT,
+        (Some(_), _) => bounds.detection + MOVE_LIMIT + routed_delay(fault) + provider_delay,
+    };
     let during = |allowed| history.between(outage.from, outage.from + allowed);
     // A node that fails at the same time may have been the leader.
     if during(allowed).any(|now| !now.links.is_empty() || now.nodes.values().any(|node| !node.votes())) {

@@ -78,7 +78,8 @@ impl Drill {
         };
         let failing = [Period { from: self.at(failing.start), to: self.at(failing.end) }];
         let bounds = Bounds::of(&Timing::of(Profile::Wan));
-        let found = unserved_after_fault(&failing, &[last], &self.history, &self.layout, &bounds);
+        let provider = |_| Duration::from_secs(if self.layout.provider.is_some() { 4 } else { 0 });
+        let found = unserved_after_fault(&failing, &[last], &self.history, &self.layout, &bounds, provider);
         found.map(|found| found.excess().as_millis())
     }
 
@@ -249,4 +250,21 @@ fn a_fault_without_a_visible_difference_needs_no_move() {
         "nobody probes beyond the router"
     );
     assert!(excess(NetworkFault::NoDefaultRoute, &["gra-1", "wit-1"]).is_some());
+}
+
+#[test]
+fn a_routed_address_has_the_long_limit_and_the_delay_of_its_provider() {
+    let plan: twinsite_testbed::provider_plan::ProviderPlan = toml::from_str("api = 'ovh'").unwrap();
+    let mut drill = with_fault(NetworkFault::NoCarrier, &["gra-1"]);
+    drill.layout.provider = Some(plan.api);
+    assert_eq!([24_200, 24_600].map(|end| drill.excess_of_downloads(5_200..end)), [None, Some(400)]);
+}
+
+#[test]
+fn a_quorum_must_last_for_the_whole_period() {
+    let mut drill = with_fault(NetworkFault::NoDefaultRoute, &NODES);
+    drill.until(10_000).set(NodeCondition::Gone, &NODES[..3]).until(20_000);
+    let until =
+        |end| drill.history.has_quorum(Period { from: drill.start, to: drill.at(end) }, &drill.layout);
+    assert_eq!([9_000, 11_000].map(until), [true, false]);
 }
