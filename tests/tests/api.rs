@@ -49,7 +49,7 @@ async fn a_watch_delivers_each_change_once_while_nodes_die() {
     let mut last = begin;
     // The witness is never killed, so its history is the reference.
     let mortal: Vec<_> = nodes.iter().filter(|node| node.kind.serves()).cloned().collect();
-    for round in 0..count("TWINSITE_WATCH_ROUNDS", 4) {
+    for round in 0..count("TWINSITE_WATCH_ROUNDS", if twinsite_test_support::is_strict() { 8 } else { 4 }) {
         let victim = TestCluster::node(&mortal[round % mortal.len()].name);
         lab.cluster.kill_all(std::slice::from_ref(&victim)).await.unwrap();
         last = all.set_drain(&upstream, round % 2 == 0, None).await.unwrap().max(last);

@@ -59,10 +59,11 @@ async fn reports_hypothetical_moves_and_a_final_comparison() {
             "[[node]]\nid = {id}\nname = \"{site}-{id}\"\nsite = \"{site}\"\nkind = \"{kind}\"\npeer = \"{peer}\"\napi = \"{api}\"\n"
         )
     });
+    let profile = twinsite_tests::profile();
     let spec = format!(
         r#"version = 1
 cluster = "meet"
-profile = "wan"
+profile = "{profile}"
 site = [{{ name = "gra", announced_ip = "203.0.113.1" }}, {{ name = "sbg", announced_ip = "203.0.113.2" }}, {{ name = "wit", witness = true }}]
 {nodes}
 [[upstream]]
@@ -121,7 +122,7 @@ timeout = "900ms"
     assert_eq!(public["today"]["times"], 1, "{summary}");
     assert!(
         Duration::from_millis(public["with_twinsite"]["longest_ms"].as_u64().unwrap())
-            < time_limit(Duration::from_secs(10)),
+            < time_limit(Duration::from_secs(5)),
         "{summary}"
     );
     let left: Vec<_> =

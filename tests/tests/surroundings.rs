@@ -96,7 +96,8 @@ async fn a_node_without_a_valid_certificate() {
     lab.wait("it is not heard", SOON, |status| !is_reporting(status, place.name.as_str()));
     // Wait for many election timeouts, so that the node has every chance to join.
     let timing = twinsite_model::Timing::of(layout.profile);
-    let until = Instant::now() + 10 * timing.election_max;
+    let until =
+        Instant::now() + timing.election_max * if twinsite_test_support::is_strict() { 20 } else { 10 };
     while Instant::now() < until {
         let status = lab.wait("the others go on", SOON, |_| true);
         assert!(!is_reporting(&status, place.name.as_str()), "a stranger is heard: {status:#}");

@@ -23,11 +23,11 @@ fn error_for(api: &JsonClient<'_>, body: &str, options: &[&str]) -> Value {
     run_command(curl).json()["error"].take()
 }
 
-/// Sends 15 MiB of a body that ends when the child's input is closed. While curl waits for input, it would miss
-/// the pings of HTTP/2.
-fn unfinished_request(api: &JsonClient<'_>) -> Child {
+/// Sends 15 MiB of a body that ends when the child's input is closed. With `-T .`, curl answers the pings of HTTP/2
+/// while it waits for input.
+fn unfinished_request(api: &JsonClient<'_>, version: &str) -> Child {
     let mut curl = api.curl(CHECK);
-    curl.args(["--http1.1", "-X", "POST", "-H", "Content-Type: application/json", "-T", "-"]);
+    curl.args([version, "-X", "POST", "-H", "Content-Type: application/json", "-T", "."]);
     let mut child = curl.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     child.stdin.as_mut().unwrap().write_all(&vec![b' '; 15 << 20]).unwrap();
     child
@@ -42,7 +42,7 @@ async fn a_viewer_cannot_fill_the_memory_of_a_node() {
     let error = error_for(&viewer, &json!({ "spec_json": routes }).to_string(), &[]);
     assert_eq!(error["message"], "spec_json: it has 100001 objects; send at most 100000");
 
-    let open = [unfinished_request(&viewer), unfinished_request(&viewer)];
+    let open = ["--http1.1", "--http2"].map(|version| unfinished_request(&viewer, version));
     let large = " ".repeat(8 << 20) + &json!({ "spec_json": admin.state()["spec_json"] }).to_string();
     for version in ["--http1.1", "--http2"] {
         assert_eq!(error_for(&viewer, &large, &[version])["reason"], "BUSY");
