@@ -100,6 +100,15 @@ pub(crate) fn alarms(view: &View<'_>) -> Vec<Alarm> {
     }
 }
 
+/// Whether the logins cannot be read, because their primary is gone and no endpoint keeps a copy.
+pub(crate) fn logins_are_unavailable(view: &View<'_>) -> bool {
+    let is_gone =
+        |primary: &RedisPrimary| server(view, primary.node).is_none_or(|server| server.life != primary.life);
+    is_managed(view)
+        && view.spec.redis.serve_stale.is_none()
+        && view.state.redis.primary.as_ref().is_some_and(is_gone)
+}
+
 /// Returns the alarm about a missing primary or replica, if any.
 pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     if !is_managed(view) {

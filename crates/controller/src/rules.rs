@@ -3,7 +3,7 @@
 use crate::report::{FaultKind, StoreView};
 use crate::rule_result::RuleResult;
 use crate::view::View;
-use crate::{breaker, grade, provider_calls};
+use crate::{breaker, grade, provider_calls, redis};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{DisabledRule, DisabledRules, Format, OperationKind, Reason, SafetyRule};
 
@@ -29,6 +29,11 @@ pub(crate) fn evaluate(
 ) -> Vec<RuleResult> {
     let answer = |rule| match rule {
         SafetyRule::TargetHealthy => target_healthy(view, target, urgency),
+        SafetyRule::TargetReachesStore
+            if kind.drains() && !urgency.dark && redis::logins_are_unavailable(view) =>
+        {
+            (false, NO_LOGINS.to_owned())
+        }
         SafetyRule::TargetReachesStore => target_reaches_store(view, target, urgency),
         SafetyRule::TargetReady => target_ready(view, ip, target, urgency),
         SafetyRule::NotPaused => not_paused(view, kind, urgency),
@@ -42,6 +47,7 @@ pub(crate) fn evaluate(
     SafetyRule::ALL.into_iter().map(result).collect()
 }
 
+const NO_LOGINS: &str = "the Redis of the logins has no primary, so every participant who reconnects would be thrown out; repair Redis first";
 /// Suffix for a finding that does not block the move, because the address is unserved.
 const BETTER_THAN_NOBODY: &str = "; allowed because the address is currently unserved";
 

@@ -165,7 +165,13 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
         let primary =
             state.redis.primary.as_ref().filter(|primary| Some((primary.node, primary.life)) == inspected);
         if self.beside.record(looked, seen.as_ref(), primary.map(|primary| primary.token)) {
-            tracing::info!(?seen, "local Redis changed state");
+            let role = seen.as_ref().map_or("not responding", |seen| match seen.server.part {
+                RedisRole::Primary { .. } => "primary",
+                RedisRole::Replica { linked: true } => "replica",
+                RedisRole::Replica { linked: false } => "replica without a link",
+            });
+            tracing::info!(role, "local Redis changed state");
+            tracing::debug!(?seen, "state of the local Redis");
             self.changed.notify_one();
         }
         seen

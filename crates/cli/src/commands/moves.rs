@@ -137,6 +137,13 @@ fn show_plan(plan: &v1::Plan, json: bool) -> Result<Exit, CliError> {
     Ok(if refused { Exit::Refused } else { Exit::Done })
 }
 
+/// What a reconnect costs the participants of a meeting.
+const CALL_EFFECTS: [&str; 3] = [
+    "  calls     sound and picture stop for about 2 s, and screen sharing ends",
+    "            edumeet 3 also mutes people in larger rooms, and forgets granted roles and raised hands",
+    "            after an hour in a call, it does not let them back into a locked room",
+];
+
 pub(super) fn plan_text(plan: &v1::Plan) -> String {
     let or_nobody = |name: &str| if name.is_empty() { "nobody".to_owned() } else { name.to_owned() };
     let mut lines = vec![format!(
@@ -165,6 +172,7 @@ pub(super) fn plan_text(plan: &v1::Plan) -> String {
     ));
     if let (Some(rooms), Some(tunnels)) = (plan.rooms, plan.tunnels) {
         lines.push(format!("  people    {tunnels} connections in {rooms} rooms would reconnect"));
+        lines.extend(CALL_EFFECTS.iter().filter(|_| rooms > 0).map(ToString::to_string));
     }
     if !plan.refusal.is_empty() {
         lines.push(format!("  REFUSED   {}", plan.refusal));

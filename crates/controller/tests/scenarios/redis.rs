@@ -259,6 +259,21 @@ fn a_solo_primarys_disk_is_preferred_to_stale_replicas() {
 }
 
 #[test]
+fn a_redis_outage_prevents_a_switchover_and_no_failover() {
+    let mut cluster = managed();
+    cluster.redis.dead.extend([GRA_1, SBG_1]);
+    cluster.run(Duration::from_secs(7));
+    let request = |overrides| move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), overrides);
+    let refusal = cluster.request(OperatorAction::Move(request(&[]))).unwrap_err().to_string();
+    assert!(refusal.contains("would be thrown out"), "{refusal}");
+    let plan = cluster.plan(&request(&[twinsite_model::SafetyRule::TargetReachesStore]));
+    assert_eq!(plan.refusal, None);
+    assert!(plan.rules.iter().any(|rule| rule.overridden && rule.detail.contains("every participant")));
+    cluster.silent.insert(GRA_1);
+    cluster.run_until("a failover", |cluster| cluster.owner_node().is_some_and(|node| node != GRA_1));
+}
+
+#[test]
 fn the_primary_follows_the_floating_ip_without_loss() {
     let mut cluster = managed();
     cluster
