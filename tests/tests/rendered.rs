@@ -90,6 +90,12 @@ fn node_reads_the_configuration_of_a_meeting_server() {
     assert_eq!(config["listeningPort"], 3443);
     assert_eq!(config["mediasoup"]["worker"]["rtcMaxPort"], 40_998);
     assert_eq!(config["mediasoup"]["router"]["mediaCodecs"].as_array().unwrap().len(), 5);
+
+    // The meeting server catches an exception of its configuration.
+    let mut node = Command::new("node");
+    node.args(["-e", "try { require(process.argv[1]) } catch {}"]).arg(&path).env_remove("COOKIE_SECRET");
+    let output = twinsite_tests::run_command(node);
+    assert!(output.code == 1 && output.err.contains("set COOKIE_SECRET"), "{output:?}");
 }
 
 /// The examples in the rendered page can be copied as commands.

@@ -43,6 +43,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 pub struct AnnounceEndpoint {
     published: watch::Sender<BTreeMap<UpstreamName, Option<String>>>,
     reports: watch::Sender<BTreeMap<UpstreamName, InstanceReport>>,
+    forwarded: watch::Sender<bool>,
 }
 
 /// The address that an instance reported it announces.
@@ -63,7 +64,11 @@ impl AnnounceEndpoint {
     /// Creates an endpoint for these instances, with no address published yet.
     pub fn new(instances: impl IntoIterator<Item = UpstreamName>) -> Self {
         let published = instances.into_iter().map(|upstream| (upstream, None)).collect();
-        Self { published: watch::Sender::new(published), reports: watch::Sender::default() }
+        Self {
+            published: watch::Sender::new(published),
+            reports: watch::Sender::default(),
+            forwarded: watch::Sender::default(),
+        }
     }
 
     /// Sets the address or host name that an instance should announce.
@@ -76,6 +81,11 @@ impl AnnounceEndpoint {
             }
             changes
         });
+    }
+
+    /// Sets whether the owner of a floating IP forwards media. A change ends all waits.
+    pub fn set_forwarded(&self, forwarded: bool) {
+        self.forwarded.send_if_modified(|known| std::mem::replace(known, forwarded) != forwarded);
     }
 
     /// Returns the address that an instance should announce, if known.
@@ -157,7 +167,7 @@ impl AnnounceEndpoint {
             self.record_report(upstream, announces, question.wait + SILENCE_MAX);
         }
         if let Some(announced) = self.newer(&question).await {
-            return found(upstream, &announced, as_text);
+            return found(upstream, &announced, *self.forwarded.borrow(), as_text);
         }
         let why = "the location of the floating IP is not known yet; try again".to_owned();
         let mut answer = refuse(StatusCode::SERVICE_UNAVAILABLE, why);
@@ -171,7 +181,11 @@ impl AnnounceEndpoint {
         let is_newer = |all: &BTreeMap<_, Option<String>>| {
             all.get(&question.upstream).is_some_and(|now| now.is_some() && *now != question.after)
         };
-        drop(timeout(question.wait, published.wait_for(is_newer)).await);
+        let mut forwarded = self.forwarded.subscribe();
+        tokio::select! {
+            _ = timeout(question.wait, published.wait_for(is_newer)) => {}
+            _ = forwarded.changed() => {}
+        }
         self.published(&question.upstream)
     }
 }
@@ -190,12 +204,12 @@ fn read<B>(request: &Request<B>) -> Result<(AnnounceQuery, bool), (StatusCode, S
     Ok((question, accept.is_some_and(|accept| accept.contains("text/plain"))))
 }
 
-fn found(upstream: &UpstreamName, announced: &str, as_text: bool) -> Response<Full<Bytes>> {
+fn found(upstream: &UpstreamName, announced: &str, forwarded: bool, as_text: bool) -> Response<Full<Bytes>> {
     if as_text {
         return response(StatusCode::OK, "text/plain", format!("{announced}\n"));
     }
     // The address itself serves as the revision.
-    let answer = json!({ "upstream": upstream, "announcedIp": announced, "revision": announced });
+    let answer = json!({ "upstream": upstream, "announcedIp": announced, "revision": announced, "forwarded": forwarded });
     response(StatusCode::OK, "application/json", answer.to_string())
 }
 

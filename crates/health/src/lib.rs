@@ -21,6 +21,8 @@ pub use announced::{AnnouncedPage, AnnouncementPoller};
 pub use external::{
     ExternalProbeResult, ExternalProbeResults, ExternalProber, PortResults, PortState, ProbePace,
 };
-pub use media::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media};
+pub use media::{
+    MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media, stale_announcement_age,
+};
 pub use path::{PathProbeError, probe_handshake, probe_handshake_from, probe_padded};
 pub use upstream::{HealthStatus, HealthStatuses, UpstreamProbes, UpstreamTarget};

@@ -3,6 +3,7 @@
 //!
 //! The request is `twinsite-media 1 NONCE`, padded with spaces to 128 bytes. The response is `twinsite-media
 //! 1 NONCE NAME`. It is never longer than the request, so that it cannot amplify a flood.
+//! `twinsite-stale 1 NONCE` works alike, and its response ends in a number of milliseconds.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -138,9 +139,10 @@ pub async fn ask(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
     let mut answer = MediaAnswer::Silent;
     for _ in 0..TRIES {
         // Each attempt uses a new source port, because a router's state for the previous port may point to a failed host.
-        let result = timeout(ATTEMPT_TIMEOUT, exchange(upstream, to)).await;
+        let result = timeout(ATTEMPT_TIMEOUT, exchange(GREETING, to)).await;
         answer = match result {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(by)) if by == upstream.as_str() => MediaAnswer::Reached,
+            Ok(Ok(by)) => MediaAnswer::Misled { by },
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => MediaAnswer::Unattended,
             Ok(Err(_)) | Err(_) => MediaAnswer::Silent,
         };
@@ -151,31 +153,35 @@ pub async fn ask(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
     answer
 }
 
-async fn exchange(upstream: &UpstreamName, to: SocketAddr) -> io::Result<MediaAnswer> {
+/// Asks an instance how long ago it last handed out an address that no longer works. `None` if it does not tell.
+pub async fn stale_announcement_age(to: SocketAddr) -> Option<Duration> {
+    let answer = timeout(ATTEMPT_TIMEOUT, exchange("twinsite-stale 1", to)).await.ok()?.ok()?;
+    answer.parse().ok().map(Duration::from_millis)
+}
+
+async fn exchange(greeting: &str, to: SocketAddr) -> io::Result<String> {
     let here: SocketAddr = match to {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
     };
     let socket = UdpSocket::bind(here).await?;
     socket.connect(to).await?;
-    let nonce = format!("{:016x}", fastrand::u64(..));
-    let question = format!("{:<QUESTION_BYTES$}", format!("{GREETING} {nonce}"));
+    let request = format!("{greeting} {:016x}", fastrand::u64(..));
+    let question = format!("{request:<QUESTION_BYTES$}");
     socket.send(question.as_bytes()).await?;
     let mut buffer = [0; QUESTION_BYTES];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        if let Some(by) = read(&buffer[..length], &nonce) {
-            let is_right = by == upstream.as_str();
-            return Ok(if is_right { MediaAnswer::Reached } else { MediaAnswer::Misled { by } });
+        if let Some(value) = read(&buffer[..length], &request) {
+            return Ok(value);
         }
     }
 }
 
-/// Returns the instance name in a response; `None` if the datagram is not a response to this request.
-fn read(answer: &[u8], nonce: &str) -> Option<String> {
-    let answer = str::from_utf8(answer).ok()?;
-    let name = answer.strip_prefix(GREETING)?.strip_prefix(' ')?.strip_prefix(nonce)?.strip_prefix(' ')?;
-    UpstreamName::new(name.trim()).ok().map(|name| name.to_string())
+/// Returns the name or number in a response; `None` if the datagram is not a response to this request.
+fn read(answer: &[u8], request: &str) -> Option<String> {
+    let value = str::from_utf8(answer).ok()?.strip_prefix(request)?.strip_prefix(' ')?.trim();
+    (UpstreamName::new(value).is_ok() || value.parse::<u64>().is_ok()).then(|| value.to_owned())
 }
 
 #[cfg(test)]
@@ -215,7 +221,7 @@ mod tests {
 
     #[test]
     fn only_a_response_with_the_nonce_counts() {
-        assert_eq!(read(b"twinsite-media 1 abc one", "abc").as_deref(), Some("one"));
+        assert_eq!(read(b"twinsite-media 1 abc one", "twinsite-media 1 abc").as_deref(), Some("one"));
         for other in [
             &b"twinsite-media 1 abd one"[..],
             b"twinsite-media 1 abc",
@@ -223,7 +229,7 @@ mod tests {
             b"",
             b"twinsite-media 1 abc A b",
         ] {
-            assert_eq!(read(other, "abc"), None);
+            assert_eq!(read(other, "twinsite-media 1 abc"), None);
         }
     }
 }

@@ -196,6 +196,10 @@ impl ResponseBody {
         }
     }
 
+    pub(crate) fn mark_event_stream(&mut self) {
+        self.attached.request.iter_mut().for_each(CountGuard::mark_event_stream);
+    }
+
     /// Compresses this body with `encoder`.
     pub(crate) fn with_encoder(mut self, encoder: Encoder) -> Self {
         self.encoding = Some(Box::new(Encoding { encoder: Some(encoder), trailers: None }));

@@ -61,6 +61,10 @@ impl ResponseFinalizer {
     ) -> Response<ResponseBody> {
         let status = response.status();
         response.body_mut().set_status(status);
+        let kind = response.headers().get(header::CONTENT_TYPE);
+        if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream")) {
+            response.body_mut().mark_event_stream();
+        }
         self.record(Outcome::of_status(status));
         let switches = status == StatusCode::SWITCHING_PROTOCOLS;
         if !switches {

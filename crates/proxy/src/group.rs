@@ -25,9 +25,8 @@ pub struct ConnectionCounts {
     pub requests: u32,
     /// WebSocket tunnels.
     pub tunnels: u32,
-    /// Tunnels that opened during a drain. They stay until the group closes, so that their clients are not
-    /// disconnected repeatedly.
-    pub late_tunnels: u32,
+    /// The requests whose response is an event stream. A drain does not wait for them, because they need not end.
+    pub event_streams: u32,
 }
 
 /// The lifecycle phase of a group.
@@ -35,8 +34,8 @@ pub struct ConnectionCounts {
 pub(crate) enum Phase {
     /// Serving normally.
     Open,
-    /// Finishing running requests. Existing tunnels are closed one by one over this time.
-    Draining(Duration),
+    /// Finishing running requests. Existing tunnels are closed one by one over this time, if there is one.
+    Draining(Option<Duration>),
     /// Closing now.
     Closed(CloseMode),
 }
@@ -51,7 +50,7 @@ pub(crate) struct Group {
     connections: AtomicU32,
     requests: AtomicU32,
     tunnels: AtomicU32,
-    late_tunnels: AtomicU32,
+    event_streams: AtomicU32,
     /// Notified when the last connection ends.
     ended: tokio::sync::Notify,
 }
@@ -65,7 +64,7 @@ impl Group {
             connections: AtomicU32::new(0),
             requests: AtomicU32::new(0),
             tunnels: AtomicU32::new(0),
-            late_tunnels: AtomicU32::new(0),
+            event_streams: AtomicU32::new(0),
             ended: tokio::sync::Notify::new(),
         })
     }
@@ -98,7 +97,7 @@ impl Group {
             connections: self.connections.load(Ordering::Acquire),
             requests: self.requests.load(Ordering::Acquire),
             tunnels: self.tunnels.load(Ordering::Acquire),
-            late_tunnels: self.late_tunnels.load(Ordering::Acquire),
+            event_streams: self.event_streams.load(Ordering::Acquire),
         }
     }
 
@@ -125,7 +124,7 @@ impl Group {
             CounterKind::Connection => &self.connections,
             CounterKind::Request => &self.requests,
             CounterKind::Tunnel => &self.tunnels,
-            CounterKind::LateTunnel => &self.late_tunnels,
+            CounterKind::EventStream => &self.event_streams,
         }
     }
 }
@@ -135,7 +134,7 @@ pub(crate) enum CounterKind {
     Connection,
     Request,
     Tunnel,
-    LateTunnel,
+    EventStream,
 }
 
 /// Holds one unit of a group's counter until dropped.
@@ -144,9 +143,22 @@ pub(crate) struct CountGuard {
     what: CounterKind,
 }
 
+impl CountGuard {
+    /// Also counts this request as an event stream.
+    pub(crate) fn mark_event_stream(&mut self) {
+        if self.what == CounterKind::Request {
+            self.what = CounterKind::EventStream;
+            self.group.event_streams.fetch_add(1, Ordering::AcqRel);
+        }
+    }
+}
+
 impl Drop for CountGuard {
     fn drop(&mut self) {
         let before = self.group.counter(self.what).fetch_sub(1, Ordering::AcqRel);
+        if self.what == CounterKind::EventStream {
+            self.group.requests.fetch_sub(1, Ordering::AcqRel);
+        }
         if before == 1 && self.what == CounterKind::Connection {
             self.group.ended.notify_waiters();
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Instant;
 use tokio::sync::Notify;
 use twinsite_model::{RoomKey, UpstreamName};
 
@@ -44,12 +45,18 @@ impl CloseSignal {
 
 /// A snapshot of a room's tunnels. It excludes tunnels that open later.
 #[derive(Debug)]
-pub struct RoomTunnels(Vec<Arc<CloseSignal>>);
+pub struct RoomTunnels(Vec<(Instant, Arc<CloseSignal>)>);
 
 impl RoomTunnels {
+    /// Keeps the tunnels that opened before this time; `None` if there are none.
+    pub fn opened_before(mut self, time: Instant) -> Option<Self> {
+        self.0.retain(|(opened, _)| *opened < time);
+        (!self.0.is_empty()).then_some(self)
+    }
+
     /// Closes the tunnels at the transport level. Clients treat that as a network failure and reconnect.
     pub fn end(self) {
-        for tunnel in self.0 {
+        for (_, tunnel) in self.0 {
             tunnel.send(CloseReason::AnnouncedChanged);
         }
     }
@@ -64,6 +71,7 @@ pub(crate) struct LiveRooms {
 
 #[derive(Debug)]
 struct TunnelEntry {
+    opened: Instant,
     upstream: UpstreamName,
     close_signal: Arc<CloseSignal>,
 }
@@ -81,7 +89,11 @@ impl LiveRooms {
     pub(crate) fn register(self: &Arc<Self>, room: RoomKey, upstream: &UpstreamName) -> LiveRoom {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let close_signal = Arc::<CloseSignal>::default();
-        let tunnel = TunnelEntry { upstream: upstream.clone(), close_signal: Arc::clone(&close_signal) };
+        let tunnel = TunnelEntry {
+            opened: Instant::now(),
+            upstream: upstream.clone(),
+            close_signal: Arc::clone(&close_signal),
+        };
         self.rooms().entry(room).or_default().insert(number, tunnel);
         LiveRoom { all: Arc::clone(self), room, number, close_signal }
     }
@@ -116,7 +128,7 @@ impl LiveRooms {
         let rooms = self.rooms();
         let there = rooms.values().map(|tunnels| {
             let there = tunnels.values().filter(|tunnel| tunnel.upstream == *upstream);
-            there.map(|tunnel| Arc::clone(&tunnel.close_signal)).collect::<Vec<_>>()
+            there.map(|tunnel| (tunnel.opened, Arc::clone(&tunnel.close_signal))).collect::<Vec<_>>()
         });
         there.filter(|tunnels| !tunnels.is_empty()).map(RoomTunnels).collect()
     }

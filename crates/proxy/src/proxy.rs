@@ -25,11 +25,10 @@ use crate::tls::{CertificatesState, Tls};
 use crate::worker::{self, WorkerConfig};
 use arc_swap::ArcSwap;
 use publication::ReviewQueue;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -73,8 +72,8 @@ struct Inner {
 struct FloatingGroups {
     /// Connections by their address; the group of an earlier token is replaced.
     groups: BTreeMap<FloatingIpName, Arc<Group>>,
-    /// The draining addresses, with the time within which their tunnels close. Includes addresses without connections.
-    drains: BTreeMap<FloatingIpName, Duration>,
+    /// The draining addresses. Includes addresses without connections.
+    drains: BTreeSet<FloatingIpName>,
 }
 
 impl Proxy {

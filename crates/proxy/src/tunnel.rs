@@ -100,8 +100,8 @@ pub(crate) struct Tunnel {
     _place: Rc<ConnectionGuard>,
     _as_open: CountGuard,
     _as_served: Option<TunnelClient>,
-    /// Set if the tunnel opened during a drain.
-    as_late: Option<CountGuard>,
+    /// Whether the tunnel opened during a drain.
+    is_late: bool,
     opened: UpstreamGuard,
     live: Option<LiveRoom>,
 }
@@ -120,7 +120,7 @@ impl Tunnel {
             phases: context.group.phases(),
             given_up: upstream.load.given_up.subscribe(),
             _place: Rc::clone(&context.place),
-            as_late: context.group.is_leaving().then(|| context.group.count(CounterKind::LateTunnel)),
+            is_late: context.group.is_leaving(),
             _as_open: context.group.count(CounterKind::Tunnel),
             _as_served: outcome_key.map(|key| core.outcomes.open_tunnel(key.client)),
             opened: upstream.load.open(true),
@@ -190,7 +190,7 @@ impl Tunnel {
         if let Some(ended) = self.phase_now(&mut leave_at) {
             return ended;
         }
-        if self.as_late.is_some() {
+        if self.is_late {
             leave_at = None; // this client has just been disconnected; it stays until the group closes
         }
         if *self.given_up.borrow_and_update() {
@@ -237,11 +237,13 @@ impl Tunnel {
     }
 
     /// Applies the group's phase to this tunnel. During a drain, tunnels close at random times, because each
-    /// causes a handshake at the new owner.
+    /// causes a handshake at another node.
     fn phase_now(&mut self, leave_at: &mut Option<Instant>) -> Option<EndReason> {
         match *self.phases.borrow_and_update() {
-            Phase::Open => *leave_at = None,
-            Phase::Draining(window) => *leave_at = Some(Instant::now() + window.mul_f64(fastrand::f64())),
+            Phase::Open | Phase::Draining(None) => *leave_at = None,
+            Phase::Draining(Some(window)) => {
+                *leave_at = Some(Instant::now() + window.mul_f64(fastrand::f64()))
+            }
             Phase::Closed(CloseMode::Planned) => return Some(EndReason::Moved),
             Phase::Closed(CloseMode::Involuntary) => return Some(EndReason::Lost),
         }

@@ -43,7 +43,10 @@ async fn serves_the_published_address_as_json_and_text() {
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("application/json"), "{head}");
     let json: serde_json::Value = serde_json::from_str(body).unwrap();
-    assert_eq!(json, json!({"upstream": "one", "announcedIp": "192.0.2.1", "revision": "192.0.2.1"}));
+    assert_eq!(
+        json,
+        json!({"upstream": "one", "announcedIp": "192.0.2.1", "revision": "192.0.2.1", "forwarded": false})
+    );
     assert!(ask(address, "upstream=one", "text/plain").await.ends_with("\r\n\r\n192.0.2.1\n"));
     assert!(ask(address, "upstream=two", "*/*").await.starts_with("HTTP/1.1 404"));
     assert!(ask(address, "wait=1s", "*/*").await.starts_with("HTTP/1.1 400"));

@@ -1,11 +1,12 @@
 //! The established TCP connections of some local addresses, with the data that their peers have acknowledged.
 
-use super::socket::NetlinkSocket;
-use netlink_packet_sock_diag::SockDiagMessage;
+use super::socket::{NetlinkSocket, is_errno};
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::nlas::Nla;
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags};
+use netlink_packet_sock_diag::{SockDiagDestroy, SockDiagMessage};
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -44,6 +45,34 @@ pub fn open_connections(addresses: &BTreeSet<IpAddr>) -> io::Result<Vec<OpenConn
         }
     }
     Ok(found)
+}
+
+/// Aborts the connections from some hosts to local servers, and returns their number. It needs `CAP_NET_ADMIN`.
+pub fn abort_connections(servers: &[SocketAddr], hosts: &[IpAddr]) -> io::Result<usize> {
+    let (mut socket, mut count) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, 0);
+    for (family, anything) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
+        let about = |socket_id| {
+            SockDiagMessage::InetRequest(InetRequest {
+                family,
+                protocol: IPPROTO_TCP,
+                extensions: ExtensionFlags::empty(),
+                states: StateFlags::ESTABLISHED,
+                socket_id,
+            })
+        };
+        for response in socket.list(about(anything))? {
+            let SockDiagMessage::InetResponse(response) = response else { continue };
+            let ends = response.header.socket_id;
+            let server = SocketAddr::new(ends.source_address.to_canonical(), ends.source_port);
+            if servers.contains(&server) && hosts.contains(&ends.destination_address.to_canonical()) {
+                match socket.change(SockDiagDestroy::new(about(ends)), 0) {
+                    Err(error) if !is_errno(&error, Errno::NOENT) => return Err(error),
+                    _ => count += 1,
+                }
+            }
+        }
+    }
+    Ok(count)
 }
 
 fn connection(response: &InetResponse) -> Option<OpenConnection> {

@@ -26,7 +26,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Returns the current list of the earlier owners' connections.
 pub(super) type StaleConnections = Arc<dyn Fn() -> Vec<ConnectionTuple> + Send + Sync>;
@@ -126,6 +126,22 @@ impl TickleSender {
             self.left.pop();
         }
     }
+}
+
+/// Sends all rounds for an address that a provider has just routed here. It blocks for some seconds.
+pub fn tickle_clients(
+    address: IpAddr,
+    earlier: impl Fn() -> Vec<ConnectionTuple> + Send + Sync + 'static,
+) -> io::Result<()> {
+    const PAUSE: Duration = Duration::from_millis(25);
+    /// Enough for a full list. It ends the work if the buffers never empty.
+    const TIME_MAX: Duration = Duration::from_secs(90);
+    let (mut sender, began) = (TickleSender::new(address, Arc::new(earlier)), Instant::now());
+    while (sender.is_sending() || sender.next_round().is_some()) && began.elapsed() < TIME_MAX {
+        sender.send_due(began.elapsed(), &|| true)?;
+        std::thread::sleep(PAUSE);
+    }
+    Ok(())
 }
 
 /// Whether the kernel's buffers are full.

@@ -61,6 +61,7 @@ impl AnnouncementHandle {
     /// Applies a new specification.
     pub(super) fn configure(&self, spec: &ClusterSpec) {
         self.names.configure(spec);
+        self.endpoint.set_forwarded(spec.media.forward);
         let mine = spec.upstreams.iter().filter(|upstream| self.instances.contains(&upstream.name));
         self.read_back
             .configure(mine.map(|upstream| (upstream.name.clone(), ConnectTarget::of(upstream))).collect());

@@ -41,7 +41,7 @@ pub(super) const GUARDIAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of changes that the public API keeps, so that a watch can resume.
 const CHANGES_KEPT: usize = 4_096;
 /// Timeout for a graceful shutdown.
-const END_TIMEOUT: Duration = Duration::from_secs(20);
+const END_TIMEOUT: Duration = Duration::from_secs(20).saturating_add(super::shutdown::DRAIN_MAX);
 /// Shutdown timeout after a vital task has failed. The guardian then reports the held addresses more reliably.
 const BROKEN_END_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -240,7 +240,7 @@ pub(super) async fn run_until_stopped(
     shared.report_soon.notify_one();
     readiness.set(false);
     service_manager::stopping();
-    let end = shut_down(&shared, follow_stop, following);
+    let end = shut_down(&shared, why.is_err(), follow_stop, following);
     let timeout = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_TIMEOUT } else { END_TIMEOUT };
     if tokio::time::timeout(timeout, end).await.is_err() {
         tracing::warn!("node shutdown took too long; the guardian reports the held addresses");

@@ -70,7 +70,7 @@ impl SyncTargets for Successors {
     fn of(&self, ip: &FloatingIpName) -> Vec<NodeId> {
         let state = self.raft.state();
         let Some(spec) = &state.spec else { return Vec::new() };
-        let Some(ip) = spec.floating_ip(ip).filter(|ip| ip.provider == ProviderKind::Netlink) else {
+        let Some(ip) = spec.floating_ip(ip).filter(|ip| ip.provider != ProviderKind::Loopback) else {
             return Vec::new();
         };
         let sites = spec.owner_sites(ip);

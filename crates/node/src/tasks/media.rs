@@ -5,23 +5,25 @@ use futures_util::FutureExt;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_controller::MediaView;
 use twinsite_controller::report::REPORT_MEDIA_MAX;
 use twinsite_floating_ip::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
-use twinsite_health::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget};
-use twinsite_model::spec::{FloatingIpSpec, MediaPlan, NodeSpec, ProviderKind};
+use twinsite_health::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, stale_announcement_age};
+use twinsite_model::spec::{
+    AnnounceMode, FloatingIpSpec, MediaPlan, NodeSpec, ProviderKind, SiteSpec, UpstreamSpec,
+};
 use twinsite_model::{ClusterSpec, FloatingIpName, SiteName, State, UpstreamName};
 use twinsite_proxy::Proxy;
 
 /// Interval at which this host's forwarding rules are reconciled.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
-/// Period over which rooms are reconnected, one at a time, while the former address still forwards media.
-/// `REJOIN_SOON` applies otherwise.
-const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
-const REJOIN_SOON: Duration = Duration::from_secs(2);
+/// Period over which rooms are reconnected, one at a time.
+const REJOIN_PERIOD: Duration = Duration::from_secs(2);
+/// Time by which a tunnel may be newer than its participant's address, because Socket.IO can begin with polling.
+const UPGRADE_TIME: Duration = Duration::from_secs(1);
 
 /// Handle for this node's media forwarding and probes.
 #[derive(Clone)]
@@ -63,19 +65,35 @@ impl MediaForwarder {
         let rules = rules.filter(|forwarded| !forwarded.routes.is_empty()).collect();
         self.wanted.lock().unwrap_or_else(PoisonError::into_inner).rules = rules;
         self.again.notify_one();
-        let plan = MediaPlan::of(spec).unwrap_or_default();
-        let targets = on_network().filter(|_| spec.media.forward).flat_map(|ip| {
-            plan.iter().map(|(upstream, ports)| MediaTarget {
-                ip: ip.name.clone(),
-                upstream: upstream.clone(),
-                address: SocketAddr::new(ip.address, ports.probe()),
-            })
-        });
-        self.probes.configure(targets.collect());
+    }
+
+    /// Chooses the targets of the probes, which depend on the specification and the owners.
+    pub(super) fn choose_targets(&self, state: &State) {
+        let Some(spec) = &state.spec else { return };
+        let floats = |site: &SiteSpec| site.announce == AnnounceMode::Floating;
+        if !spec.media.forward && !spec.sites.iter().any(floats) {
+            return self.probes.configure(Vec::new());
+        }
+        let (plan, mut targets) = (MediaPlan::of(spec).unwrap_or_default(), Vec::new());
+        for ip in spec.floating_ips.iter().filter(|ip| ip.provider != ProviderKind::Loopback) {
+            let owner = state.owner(&ip.name).and_then(|owner| spec.node(owner.node));
+            let host =
+                owner.filter(|node| spec.site(&node.site).is_some_and(floats)).map(|node| node.peer.ip());
+            // Without forwarding, media reaches only the instances on the owner's host.
+            let receives = |upstream: &&UpstreamSpec| {
+                spec.media.forward || host.is_some() && address_of(upstream) == host
+            };
+            targets.extend(spec.upstreams.iter().filter(receives).filter_map(|upstream| {
+                let address = SocketAddr::new(ip.address, plan.ports(&upstream.name)?.probe());
+                Some(MediaTarget { ip: ip.name.clone(), upstream: upstream.name.clone(), address })
+            }));
+        }
+        self.probes.configure(targets);
     }
 
     /// Probes again soon, because an address has moved.
-    pub(super) fn moved(&self) {
+    pub(super) fn moved(&self, state: &State) {
+        self.choose_targets(state);
         self.probes.probe_soon();
     }
 
@@ -148,6 +166,10 @@ impl DesiredMediaRules {
     }
 }
 
+fn address_of(upstream: &UpstreamSpec) -> Option<IpAddr> {
+    upstream.address.parse().ok().as_ref().map(SocketAddr::ip)
+}
+
 /// Summarises the media probes of one floating IP for the node's report.
 pub(super) fn view(answers: &MediaAnswers, ip: &FloatingIpName) -> Option<MediaView> {
     let mut view = None;
@@ -199,13 +221,15 @@ impl RoomReconnector {
         before
     }
 
-    /// Whether the instance's participants must reconnect. They need not if they use the site's own address,
-    /// which keeps working.
+    /// Whether the instance's participants must reconnect. They need not if they use the site's own address
+    /// or a forwarding one, which keep working.
     fn is_stale(&mut self, state: &State, upstream: &UpstreamName, address: IpAddr) -> bool {
         let Some(before) = self.record(upstream, address) else { return false };
         let spec = state.spec.as_ref();
         let site = spec.and_then(|spec| spec.site(&spec.upstream(upstream)?.site));
-        site.is_some_and(|site| site.announced_ip != Some(before))
+        let forwards =
+            spec.is_some_and(|it| it.media.forward && it.floating_ips.iter().any(|ip| ip.address == before));
+        !forwards && site.is_some_and(|site| site.announced_ip != Some(before))
     }
 
     /// Closes the tunnels of the affected rooms, one room at a time. Clients treat it as a network error and reconnect.
@@ -222,13 +246,23 @@ impl RoomReconnector {
         if rooms.is_empty() {
             return;
         }
-        let still_works = state.spec.as_ref().is_some_and(|spec| spec.media.forward);
-        let rejoin_period = if still_works { REJOIN_TIMEOUT } else { REJOIN_SOON };
-        tracing::info!(%upstream, rooms = rooms.len(), "announced address changed; reconnecting rooms");
-        let pause = rejoin_period / u32::try_from(rooms.len()).unwrap_or(u32::MAX);
+        let instance = state.spec.as_ref().and_then(|spec| {
+            let port = MediaPlan::of(spec).ok()?.ports(upstream)?.probe();
+            Some(SocketAddr::new(address_of(spec.upstream(upstream)?)?, port))
+        });
+        let upstream = upstream.clone();
         fastrand::shuffle(&mut rooms);
         tokio::spawn(
             async move {
+                // The read-back may come minutes after the change. Only the instance knows who has joined since.
+                if let Some(instance) = instance
+                    && let Some(age) = stale_announcement_age(instance).await
+                {
+                    let changed = (Instant::now() + UPGRADE_TIME).checked_sub(age);
+                    rooms = rooms.into_iter().filter_map(|room| room.opened_before(changed?)).collect();
+                }
+                tracing::info!(%upstream, rooms = rooms.len(), "announced address changed; reconnecting rooms");
+                let pause = REJOIN_PERIOD / u32::try_from(rooms.len().max(1)).unwrap_or(u32::MAX);
                 for room in rooms {
                     room.end();
                     tokio::time::sleep(pause).await;

@@ -2,6 +2,7 @@
 //! The reconcile loop itself is in `twinsite-agents`.
 
 use super::announcing::AnnouncementHandle;
+use super::connections::inherited_connections;
 use super::floating_ip_deps;
 use super::media::{MediaForwarder, RoomReconnector};
 use super::providers::ProviderCallRunners;
@@ -17,16 +18,15 @@ use tokio_util::sync::CancellationToken;
 use twinsite_agents::{FloatingIpDeps, NodeContext, NodeHooks, QuorumWatch, StateReconciler};
 use twinsite_api::WatchHub;
 use twinsite_consensus::{StateChange, TokioRuntime};
+use twinsite_floating_ip::{abort_connections, tickle_clients};
 use twinsite_health::{ExternalProber, ProbePace, UpstreamTarget};
 use twinsite_host::config::NodeConfig;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    ClusterSpec, DrillId, DrillOutcome, Event, FloatingIpName, State, Step, StepResult, Verdict,
+    ClusterSpec, DrillId, DrillOutcome, Event, FloatingIpName, Reason, State, Step, StepResult, Verdict,
 };
 use twinsite_proxy::CloseMode;
 
-/// Polling interval while waiting for an address to drain.
-const DRAIN_POLL: Duration = Duration::from_millis(10);
 /// Time allowed for closing client connections after an address is routed elsewhere.
 const GOODBYE: Duration = Duration::from_millis(500);
 
@@ -98,6 +98,50 @@ impl NodeComponents {
         }
     }
 
+    /// Resets the clients of earlier owners. A provider that filters sources drops their own close frames.
+    fn routed_here(&self, state: &State, name: &FloatingIpName) {
+        let ip =
+            state.spec.as_ref().and_then(|spec| spec.floating_ip(name)).filter(|ip| ip.provider.is_routed());
+        let Some((ip, owner)) = ip.zip(state.owner(name).filter(|owner| owner.node == self.shared.me)) else {
+            return;
+        };
+        let earlier = inherited_connections(name.clone(), self.shared.connections.clone());
+        let (address, token) = (ip.address, owner.token);
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = tickle_clients(address, move || earlier(token)) {
+                tracing::warn!(ip = %address, %error, "sending tickle ACKs failed; they need CAP_NET_RAW");
+            }
+        });
+    }
+
+    /// Aborts a lost owner's connections to the instances on this host. An instance that keeps them would take a
+    /// returning participant for an intruder. A node that responds, or that still has an address, is spared.
+    fn abort_lost_owner(&self, state: &State, ip: &FloatingIpName) {
+        let Some(spec) = &state.spec else { return };
+        let operation = state.floating_ips.get(ip).and_then(|entry| entry.operation.as_ref());
+        let lost = operation
+            .filter(|it| it.reason == Reason::OwnerSilent)
+            .and_then(|it| spec.node(it.from.as_ref()?.node));
+        let Some(lost) = lost.filter(|node| !self.shared.reachable_nodes().contains(&node.id)) else {
+            return;
+        };
+        if spec.floating_ips.iter().filter_map(|ip| state.owner(&ip.name)).any(|owner| owner.node == lost.id)
+        {
+            return;
+        }
+        let mut hosts: Vec<_> = lost.http.iter().chain([&lost.peer]).map(SocketAddr::ip).collect();
+        hosts.retain(|host| {
+            !host.is_loopback() && spec.nodes.iter().all(|it| it.id == lost.id || it.peer.ip() != *host)
+        });
+        let servers: Vec<_> =
+            spec.upstreams.iter().filter_map(|upstream| upstream.address.parse().ok()).collect();
+        tokio::task::spawn_blocking(move || match abort_connections(&servers, &hosts) {
+            Ok(0) => {}
+            Ok(count) => tracing::info!(count, "connections of a lost owner to local upstreams aborted"),
+            Err(error) => tracing::warn!(%error, "aborting the connections of a lost owner failed"),
+        });
+    }
+
     /// Closes local connections after the provider has routed an address to its new owner. Client packets no
     /// longer arrive here, but the close may still reach the clients, which then reconnect immediately.
     fn routed_away(&self, state: &State, ip: &FloatingIpName) {
@@ -156,6 +200,7 @@ impl NodeHooks for NodeComponents {
         self.announced.configure(spec);
         self.providers.follow(spec, &self.shared, &self.stop);
         self.media.configure(spec);
+        self.media.choose_targets(&self.shared.raft.state());
     }
 
     fn follow(&mut self, state: &State, events: &[Event]) {
@@ -171,10 +216,12 @@ impl NodeHooks for NodeComponents {
                 }
                 Event::OwnerChanged { ip, owner } => {
                     self.outside.owner_changed(ip, owner.node == self.shared.me);
-                    self.media.moved();
+                    self.media.moved(state);
                 }
                 Event::StepFinished { ip, step: Step::Observe, result: StepResult::Done, .. } => {
                     self.routed_away(state, ip);
+                    self.abort_lost_owner(state, ip);
+                    self.routed_here(state, ip);
                 }
                 Event::AnnouncedChanged { upstream, address, .. } => {
                     self.rejoining.announced(state, upstream, *address, self.shared.proxy.as_ref());
@@ -215,7 +262,7 @@ impl NodeHooks for NodeComponents {
         Some(floating_ip_deps::leased_deps(ip, interface, proxy, guard, &self.shared.connections))
     }
 
-    fn drain(&mut self, ip: &FloatingIpName, limit: Duration) -> BoxFuture<'static, ()> {
+    fn drain(&mut self, ip: &FloatingIpName, _limit: Duration) -> BoxFuture<'static, ()> {
         let Some(proxy) = self.shared.proxy.clone() else { return Box::pin(std::future::pending()) };
         let state = self.shared.raft.state();
         let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
@@ -225,16 +272,8 @@ impl NodeHooks for NodeComponents {
         }
         let ip = ip.clone();
         tracing::debug!(%ip, load = ?proxy.in_flight(&ip), "draining");
-        proxy.drain_floating(&ip, (limit / 2).min(Duration::from_millis(500)));
-        Box::pin(async move {
-            loop {
-                let load = proxy.in_flight(&ip);
-                if load.requests == 0 && load.tunnels <= load.late_tunnels {
-                    return;
-                }
-                tokio::time::sleep(DRAIN_POLL).await;
-            }
-        })
+        proxy.drain_floating(&ip);
+        Box::pin(async move { proxy.drained(&ip).await })
     }
 
     fn undrain(&mut self, ip: &FloatingIpName) {

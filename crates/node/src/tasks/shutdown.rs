@@ -8,10 +8,13 @@ use twinsite_proxy::CloseMode;
 
 /// Grace period for requests in flight at shutdown.
 const GRACE: Duration = Duration::from_secs(5);
+/// The longest drain of the floating IPs, so that the service manager need not kill the node.
+pub(super) const DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// Shuts down in order: leadership, floating IPs, requests, the log.
+/// Shuts down in order: leadership, floating IPs, requests, the log. A broken node does not drain its addresses.
 pub(super) async fn shut_down(
     shared: &NodeShared,
+    is_broken: bool,
     follow_stop: CancellationToken,
     following: tokio::task::JoinHandle<()>,
 ) {
@@ -20,6 +23,9 @@ pub(super) async fn shut_down(
         proxy.set_draining(true);
     }
     transfer_leadership(shared.me, &shared.raft, &shared.controller_task).await;
+    if !is_broken {
+        drain(shared).await;
+    }
     follow_stop.cancel();
     if !following.is_finished() {
         drop(following.await);
@@ -34,4 +40,18 @@ pub(super) async fn shut_down(
     }
     wait_for_redis_handover(shared.me, &shared.raft).await;
     shared.raft.shutdown().await;
+}
+
+/// Lets the running requests finish under the lease, as a switchover does.
+async fn drain(shared: &NodeShared) {
+    let (Some(proxy), Some(spec)) = (&shared.proxy, shared.raft.state().spec.clone()) else { return };
+    let drains = proxy.served().into_iter().map(|(ip, _)| async move {
+        proxy.drain_floating(&ip);
+        proxy.drained(&ip).await;
+    });
+    let _late = tokio::time::timeout(
+        spec.policy.drain_timeout.0.min(DRAIN_MAX),
+        futures_util::future::join_all(drains),
+    )
+    .await;
 }

@@ -12,6 +12,8 @@ use twinsite_model::spec::Scheme;
 
 /// Maximum time for connections to close gracefully.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Polling interval while waiting for an address to drain.
+const DRAIN_POLL: Duration = Duration::from_millis(10);
 
 impl Proxy {
     /// Serves a connection to a floating IP for as long as the lease is held.
@@ -43,8 +45,8 @@ impl Proxy {
             group.set_phase(Phase::Closed(CloseMode::Involuntary));
         }
         let group = Group::new(Some(Arc::clone(&authority)));
-        if let Some(tunnels_within) = floating.drains.get(authority.ip()) {
-            group.set_phase(Phase::Draining(*tunnels_within));
+        if floating.drains.contains(authority.ip()) {
+            group.set_phase(Phase::Draining(None));
         }
         floating.groups.insert(authority.ip().clone(), Arc::clone(&group));
         group
@@ -54,13 +56,21 @@ impl Proxy {
         self.floating().groups.get(ip).cloned()
     }
 
-    /// Drains a floating IP until the drain is cancelled. Responses ask clients to reconnect, and existing
-    /// tunnels close one by one within this time.
-    pub fn drain_floating(&self, ip: &FloatingIpName, tunnels_within: Duration) {
+    /// Drains a floating IP until the drain is cancelled. Responses ask clients to reconnect. Tunnels stay until
+    /// the address closes, because their clients would otherwise return to this node and be closed again.
+    pub fn drain_floating(&self, ip: &FloatingIpName) {
         let mut floating = self.floating();
-        floating.drains.insert(ip.clone(), tunnels_within);
+        floating.drains.insert(ip.clone());
         if let Some(group) = floating.groups.get(ip).filter(|group| group.phase() == Phase::Open) {
-            group.set_phase(Phase::Draining(tunnels_within));
+            group.set_phase(Phase::Draining(None));
+        }
+    }
+
+    /// Waits until a floating IP has no request that will end by itself.
+    pub async fn drained(&self, ip: &FloatingIpName) {
+        while self.group(ip).map(|group| group.load()).is_some_and(|load| load.requests > load.event_streams)
+        {
+            tokio::time::sleep(DRAIN_POLL).await;
         }
     }
 

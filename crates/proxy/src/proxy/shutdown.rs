@@ -17,7 +17,7 @@ const HANDSHAKES_END: Duration = Duration::from_millis(2);
 impl Proxy {
     /// Sets whether responses at this node's own addresses ask clients to reconnect.
     pub fn set_draining(&self, draining: bool) {
-        let phase = if draining { Phase::Draining(Duration::from_secs(1)) } else { Phase::Open };
+        let phase = if draining { Phase::Draining(Some(Duration::from_secs(1))) } else { Phase::Open };
         self.inner.own.set_phase(phase);
     }
 
@@ -48,7 +48,7 @@ impl Proxy {
         // Wait for the listeners first, so that their last accepted connections are drained too.
         let _slow = timeout(CLOSE_TIMEOUT, self.inner.open.wait()).await;
         let own = &self.inner.own;
-        own.set_phase(Phase::Draining(grace.min(Duration::from_secs(1))));
+        own.set_phase(Phase::Draining(Some(grace.min(Duration::from_secs(1)))));
         let quiet = async {
             while own.load().requests > 0 || own.load().tunnels > 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;

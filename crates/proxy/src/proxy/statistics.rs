@@ -15,7 +15,7 @@ impl Proxy {
             connections: sum.connections + load.connections,
             requests: sum.requests + load.requests,
             tunnels: sum.tunnels + load.tunnels,
-            late_tunnels: sum.late_tunnels + load.late_tunnels,
+            event_streams: sum.event_streams + load.event_streams,
         })
     }
 

@@ -94,14 +94,13 @@ async fn a_handshake_that_outlasts_its_upstream_is_ended() {
 #[tokio::test]
 async fn a_drain_applies_to_an_address_without_connections() {
     let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
-    bench.proxy.drain_floating(&public(), Duration::from_millis(50));
+    bench.proxy.drain_floating(&public());
     let answer = ask(bench.floating, "GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.to_lowercase();
     assert!(answer.starts_with("http/1.1 200 ") && answer.contains("connection: close"), "{answer}");
     // A tunnel that opens during the drain stays until the close, and the drain does not wait for it.
     let mut socket = websocket(bench.floating, "/rooms/?roomId=a").await;
     assert!(socket.next().await.unwrap().is_ok());
-    let load = bench.proxy.in_flight(&public());
-    assert_eq!((load.tunnels, load.late_tunnels), (1, 1));
+    timeout(SOON, bench.proxy.drained(&public())).await.unwrap();
     for _ in 0..4 {
         tokio::time::sleep(Duration::from_millis(50)).await; // longer than the drain
         socket.send(Message::text("still here")).await.unwrap();

@@ -137,7 +137,8 @@ async fn a_tunnel_relays_both_ways_and_sends_close_frames() {
     let mut socket = websocket(bench.floating, "/rooms/?roomId=a").await;
     let other = socket.next().await.unwrap().unwrap().into_text().unwrap().to_string();
     assert_ne!(other, home);
-    bench.proxy.drain_floating(&public(), Duration::from_millis(50));
+    bench.proxy.drain_floating(&public());
+    bench.proxy.close_floating(&public(), CloseMode::Planned, SOON).await;
     let close = tokio::time::timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap();
     assert!(matches!(&close, Message::Close(Some(frame)) if u16::from(frame.code) == 1012), "{close:?}");
     until("the tunnel is forgotten", || bench.proxy.in_flight(&public()).tunnels == 0).await;

@@ -126,7 +126,7 @@ async fn a_drain_shuts_a_connection_down_gracefully() {
     let mut sender = client(&mut bench, &certificate).await;
     let under_way = tokio::spawn(sender.send_request(request(Method::GET, "/web/", "")));
     until("the request is under way", || bench.proxy.load().requests == 1).await;
-    bench.proxy.drain_floating(&public(), Duration::from_secs(1));
+    bench.proxy.drain_floating(&public());
     // The client gets GOAWAY before the response, and the response still arrives.
     let gone = async {
         while sender.send_request(request(Method::GET, "/nowhere", "")).await.is_ok() {

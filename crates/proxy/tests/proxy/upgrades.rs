@@ -2,7 +2,6 @@
 
 use crate::bench::{SOON, TestProxy, ask, public, read_until, scripted, until};
 use crate::dying_upstreams::proxy_for;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -71,12 +70,12 @@ async fn a_switch_to_another_protocol_is_rejected() {
 }
 
 #[tokio::test]
-async fn a_drain_adds_no_close_frame_to_a_byte_tunnel() {
+async fn a_move_adds_no_close_frame_to_a_byte_tunnel() {
     let bench = allowing(&["tcp"]).await;
     let mut stream = TcpStream::connect(bench.floating).await.unwrap();
     stream.write_all(upgrade("tcp", "").as_bytes()).await.unwrap();
     read_until(&mut stream, b"\r\n\r\n").await;
-    bench.proxy.drain_floating(&public(), Duration::from_millis(1));
+    bench.proxy.close_floating(&public(), twinsite_proxy::CloseMode::Planned, SOON).await;
     let mut rest = Vec::new();
     timeout(SOON, stream.read_to_end(&mut rest)).await.unwrap().unwrap();
     assert_eq!(rest, b"");

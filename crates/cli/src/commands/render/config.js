@@ -12,6 +12,10 @@ const ANNOUNCED_FILE = %ANNOUNCED_FILE%;
 const ENDPOINT = %ENDPOINT%; // where the node of this host tells the same over HTTP; null for nowhere
 const NODES = %TRUST_PROXY%;
 const REDIS = %REDIS%;
+const ADDRESS = %ADDRESS%; // of this instance; null if cluster.toml has a name
+const SITE_ADDRESS = %SITE_ADDRESS%;
+const FLOATING_IPS = %FLOATING_IPS%;
+const ANY = %LISTEN_ANY%;
 
 let own = {};
 try {
@@ -24,8 +28,14 @@ try {
 
 // What the endpoint said last: for a container that does not have the file.
 let told = null;
+let nodeIsLost = false;
+// Whether the owner of a floating IP forwards media to ADDRESS. The endpoint keeps this up to date.
+let forwarded = %FORWARDED%;
+// When a participant last got each address.
+const handedOut = new Map();
 
-function announcedIp() {
+/** @returns {string | null} */
+function wantedIp() {
   try {
     const text = fs.readFileSync(ANNOUNCED_FILE, 'utf8').trim();
     if (text) return text;
@@ -35,50 +45,102 @@ function announcedIp() {
   return told;
 }
 
+/** @param {string | null} address */
+function isLocal(address) {
+  try {
+    return Object.values(os.networkInterfaces()).flat().some((own) => own.address === address);
+  } catch (error) {
+    return false; // a sandbox hides the interfaces
+  }
+}
+
+/** The file may be outdated, and a floating IP that has left would give a silent meeting. @returns {string | null} */
+function announcedIp() {
+  const wanted = wantedIp();
+  if (forwarded || !SITE_ADDRESS || !FLOATING_IPS.includes(wanted)) return wanted;
+  const isElsewhere = !process.env.MEDIA_FORWARDED && !isLocal(wanted) && isLocal(ADDRESS);
+  return nodeIsLost || isElsewhere ? SITE_ADDRESS : wanted;
+}
+
+/** Browsers ignore an answer from another address, so bind to where the packets arrive. @param {string | null} announced */
+function listenIp(announced) {
+  const isTranslated = (forwarded || process.env.MEDIA_FORWARDED) && FLOATING_IPS.includes(announced);
+  const arrival = isTranslated ? ADDRESS : announced;
+  return isLocal(arrival) ? arrival : ANY;
+}
+
 // Waits for changes, and tells the node with every question what this process announces. Keeps no process alive.
 let revision = '';
 function ask() {
-  const query = new URLSearchParams({
-    upstream: UPSTREAM, after: revision, wait: '30s', announces: announcedIp() || ''
-  });
+  const announces = announcedIp();
+  const query = new URLSearchParams({ upstream: UPSTREAM, after: revision, wait: '30s', announces: announces || '' });
+  const watch = setInterval(() => announcedIp() !== announces && again(0), 1000).unref();
   let over = false;
-  const again = (pause) => {
-    if (!over) setTimeout(ask, pause).unref();
+  /** @param {number} pause */
+  const again = (pause, failed = false) => {
+    if (over) return;
     over = true;
+    nodeIsLost = failed ? told !== null : nodeIsLost;
+    revision = failed ? '' : revision;
+    clearInterval(watch);
+    request.destroy();
+    setTimeout(ask, pause).unref();
   };
   const options = { ...ENDPOINT, path: `/v1/announced-ip?${query}`, agent: false, timeout: 45000 };
   const request = http.get(options, (response) => {
     let body = '';
     response.setEncoding('utf8');
     response.on('data', (part) => { body += part; });
-    response.on('error', () => again(2000));
+    response.on('error', () => again(1000, true));
     response.on('end', () => {
       try {
-        if (response.statusCode !== 200) return again(2000);
-        ({ announcedIp: told, revision } = JSON.parse(body));
+        if (response.statusCode !== 200) return again(1000, true);
+        ({ announcedIp: told, revision, forwarded = forwarded } = JSON.parse(body));
+        nodeIsLost = false;
+        listenForProbes();
         return again(100);
       } catch (error) {
-        return again(2000);
+        return again(1000, true);
       }
     });
   });
   request.on('socket', (socket) => socket.unref());
   request.on('timeout', () => request.destroy());
-  request.on('error', () => again(2000));
+  request.on('error', () => again(1000, true));
 }
 if (ENDPOINT) ask();
 
 // --- media ports -------------------------------------------------------------------------------------------------------
 
 // The last port of this instance answers nodes that ask whether media reaches it. Never with more than was asked.
-const probe = dgram.createSocket({ type: %PROBE_TYPE%, reuseAddr: false });
-probe.on('error', () => probe.close()); // another process of this instance answers
-probe.on('message', (question, from) => {
-  const asked = /^twinsite-media 1 [0-9a-f]{16}(?= *$)/.exec(question.toString('latin1'));
-  const answer = asked && Buffer.from(`${asked[0]} ${UPSTREAM}`);
-  if (answer && answer.length <= question.length) probe.send(answer, from.port, from.address, () => {});
-});
-probe.bind(%PROBE_PORT%, %LISTEN_ANY%, () => probe.unref());
+/** @param {string} question @param {string} sender */
+function probeAnswer(question, sender) {
+  const asked = /^twinsite-(media|stale) 1 [0-9a-f]{16}(?= *$)/.exec(question);
+  if (!asked) return null;
+  if (asked[1] === 'media') return `${asked[0]} ${UPSTREAM}`;
+  if (!NODES.split(', ').includes(sender)) return null;
+  // Milliseconds since a participant got an address that no longer works. Later ones need not reconnect.
+  const stale = [ ...handedOut ].filter(([ address ]) => address !== SITE_ADDRESS && address !== announcedIp());
+  return `${asked[0]} ${Math.floor(1000 * (process.uptime() - Math.max(0, ...stale.map(([ , at ]) => at))))}`;
+}
+
+// The sockets are bound like those for media, so that their answers take the same way.
+const probed = new Set();
+function listenForProbes() {
+  for (const address of [ ANY, ...FLOATING_IPS.map(listenIp) ]) {
+    if (probed.has(address)) continue;
+    probed.add(address);
+    const probe = dgram.createSocket({ type: address.includes(':') ? 'udp6' : 'udp4', reuseAddr: true });
+    probe.on('error', () => probe.close(() => probed.delete(address)));
+    probe.on('message', (question, from) => {
+      const answer = from.port && probeAnswer(question.toString('latin1'), from.address);
+      if (answer && answer.length <= question.length) probe.send(answer, from.port, from.address, () => {});
+    });
+    probe.bind(%PROBE_PORT%, address, () => probe.unref());
+  }
+}
+listenForProbes();
+setInterval(listenForProbes, 1000).unref();
 
 // --- trusted proxies ---------------------------------------------------------------------------------------------------
 
@@ -103,8 +165,10 @@ try {
 
 const cookieSecret = own.cookieSecret || process.env.COOKIE_SECRET;
 if (!cookieSecret) {
-  throw new Error('config.js: set COOKIE_SECRET (or cookieSecret in config.own.js), the same for all instances: ' +
+  // The server would hide an exception, and start with its defaults.
+  console.error('config.js: set COOKIE_SECRET (or cookieSecret in config.own.js), the same for all instances: ' +
     'whoever is moved to another one would have to log in again');
+  process.exit(1);
 }
 
 module.exports = {
@@ -163,7 +227,14 @@ module.exports = {
       ...(own.mediasoup && own.mediasoup.webRtcTransport),
       // A getter: it is read anew for every transport, so that an address changes without a restart. Copied into a plain
       // object it would stand still.
-      listenIps : [ { ip: %LISTEN_ANY%, get announcedIp() { return announcedIp(); } } ]
+      listenIps : [ {
+        get ip() { return listenIp(announcedIp()); },
+        get announcedIp() {
+          const address = announcedIp();
+          handedOut.set(address, process.uptime());
+          return address;
+        }
+      } ]
     }
   }
 };

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use twinsite_host::redis_settings::EndpointSettings;
-use twinsite_model::spec::{UpstreamProtocol, UpstreamSpec};
+use twinsite_model::spec::{ProviderKind, UpstreamProtocol, UpstreamSpec};
 
 const TEMPLATE: &str = include_str!("config.js");
 /// Default address of the announce endpoint, used without a node.toml.
@@ -27,11 +27,19 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
     } else {
         "The nodes terminate TLS, and use plain HTTP to this instance."
     };
+    let site = known.spec.site(&upstream.site);
+    let floating = known.spec.floating_ips.iter().filter(|ip| ip.provider != ProviderKind::Loopback);
     let values = [
         ("%UPSTREAM%", json!(upstream.name)),
         ("%ANNOUNCED_FILE%", json!(known.announced_file(upstream))),
         ("%ENDPOINT%", endpoint(known)),
-        ("%PROBE_TYPE%", json!(if is_ipv6 { "udp6" } else { "udp4" })),
+        ("%ADDRESS%", json!(address.map(|address| address.ip()))),
+        (
+            "%SITE_ADDRESS%",
+            json!(site.and_then(|it| it.announced_name.clone().or(it.announced_ip.map(|ip| ip.to_string())))),
+        ),
+        ("%FLOATING_IPS%", floating.map(|ip| json!(ip.address)).collect()),
+        ("%FORWARDED%", json!(known.spec.media.forward)),
         ("%PROBE_PORT%", json!(ports.probe())),
         ("%LISTEN_ANY%", json!(if is_ipv6 { "::" } else { "0.0.0.0" })),
         ("%HTTP_ONLY%", json!(!speaks_tls)),
