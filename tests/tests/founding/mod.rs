@@ -2,9 +2,14 @@
 
 mod acme;
 mod addresses;
+mod calls;
+mod closing;
 mod dynamic;
 mod hosts;
 mod operate;
+mod situations;
+mod traffic;
+mod two_sites;
 
 use hosts::{DESK, HOSTS, Hosts};
 use serde_json::Value;

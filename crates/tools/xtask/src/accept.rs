@@ -259,7 +259,7 @@ fn measured_by_tests(file: &Path) -> Option<serde_json::Value> {
 fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
     Ok(match part {
         "strict" => {
-            vec![strict_tests("every test alone, with strict times", &format!("all() - {PACKAGES}"), 80)]
+            vec![strict_tests("every test alone, with strict times", &format!("all() - {PACKAGES}"), 95)]
         }
         "packages" => vec![strict_tests("package, image and playbooks", PACKAGES, 15)],
         "models" => {

@@ -1,9 +1,10 @@
-//! `cargo xtask lint`: rustfmt, clippy and cargo-deny.
+//! `cargo xtask lint`: rustfmt, clippy, TypeScript and cargo-deny.
 
-use crate::run::{TaskError, cargo, cargo_home, run, target};
+use crate::run::{TaskError, cargo, cargo_home, root, run, target};
 use crate::tools::{self, CARGO_DENY};
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 /// The product's workspace and the packages that have their own, each with the compiler flags that it needs.
 const MANIFESTS: [(&str, Option<&str>); 3] = [
@@ -20,6 +21,7 @@ pub fn run_all() -> Result<(), TaskError> {
         clippy.envs(flags.map(|flags| ("RUSTFLAGS", flags)));
         run(clippy.arg("--target-dir").arg(target()).args(["--", "--deny", "warnings"]))?;
     }
+    check_scripts()?;
     tools::ensure_cargo_tool(CARGO_DENY)?;
     run(&mut cargo(&["deny", "--log-level", "error", "check", "licenses", "bans", "sources"]))?;
     if holds_advisories(&cargo_home().join("advisory-dbs")) {
@@ -28,6 +30,16 @@ pub fn run_all() -> Result<(), TaskError> {
         anstream::println!("known vulnerabilities were not checked; `cargo deny fetch db` brings their list");
     }
     Ok(())
+}
+
+/// Checks the types in the scripts of `tests/media`, beside their packages.
+fn check_scripts() -> Result<(), TaskError> {
+    let folder = target().join("media");
+    crate::prerequisites::npm_packages("media")
+        .map_err(|why| TaskError::File { path: folder.clone(), source: std::io::Error::other(why) })?;
+    let check = "cp \"$0\"/*.mjs . && node_modules/.bin/tsc --noEmit --allowJs --checkJs --strict --noUnusedLocals \
+                 --skipLibCheck --target es2022 --module nodenext *.mjs";
+    run(Command::new("sh").args(["-c", check]).arg(root().join("tests/media")).current_dir(folder)).map(drop)
 }
 
 /// Whether cargo-deny's folder holds a database. Its lock file proves no database, because even a failed lookup creates it.

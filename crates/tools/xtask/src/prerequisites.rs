@@ -45,7 +45,8 @@ pub fn for_tests() -> Result<(), TaskError> {
         ("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core"),
     ]);
     let npm = ["socketio", "redis-clients", "browser", "api-clients"].map(npm_packages);
-    for why in npm.into_iter().chain([python_redis(), python_grpc()]).filter_map(Result::err) {
+    for why in npm.into_iter().chain([python_redis(), python_grpc(), media_worker()]).filter_map(Result::err)
+    {
         anstream::println!("tests with real clients will be skipped: {why}");
     }
     Ok(())
@@ -57,6 +58,25 @@ pub fn for_packages() {
     if let Err(why) = debian_root() {
         anstream::println!("the tests of the Debian package will be skipped: {why}");
     }
+}
+
+/// Installs mediasoup with its worker. The first run on a machine compiles it.
+fn media_worker() -> Result<(), String> {
+    npm_packages("media")?;
+    ensure_all(&[
+        ("g++", "g++"),
+        ("make", "make"),
+        ("pkg-config", "pkg-config"),
+        ("/usr/include/openssl/ssl.h", "libssl-dev"),
+        ("/usr/include/uv.h", "libuv1-dev"),
+        ("/usr/include/srtp2/srtp.h", "libsrtp2-dev"),
+        ("/usr/include/usrsctp.h", "libusrsctp-dev"),
+        ("/usr/include/absl/base/config.h", "libabsl-dev"),
+        ("/usr/include/nlohmann/json.hpp", "nlohmann-json3-dev"),
+    ]);
+    let mut build = Command::new("node");
+    build.arg(root().join("tests/media/build-worker.mjs")).current_dir(target().join("media"));
+    run(&mut build).map(drop).map_err(|error| error.to_string())
 }
 
 fn python_grpc() -> Result<(), String> {
@@ -98,7 +118,7 @@ fn pip_install(folder: &Path, packages: &[&str]) -> Result<(), TaskError> {
 }
 
 /// Installs the locked npm packages of a folder in `tests` into the target folder. Returns the reason on failure.
-fn npm_packages(name: &str) -> Result<(), String> {
+pub fn npm_packages(name: &str) -> Result<(), String> {
     if !(ensure("node", "nodejs") && ensure("npm", "npm")) {
         return Err("node or npm is not installed".to_owned());
     }

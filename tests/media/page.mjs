@@ -1,0 +1,59 @@
+// A participant. Like edumeet 3, it closes all media with its WebSocket, and joins again after Socket.IO's default delay.
+
+import { Device } from "mediasoup-client";
+import { io } from "socket.io-client";
+
+const [track] = (await navigator.mediaDevices.getUserMedia({ audio: { echoCancellation: false, noiseSuppression: false } })).getAudioTracks();
+const socket = io({ transports: ["websocket"], query: { roomId: "call", name: `${Math.random()}` } });
+const device = new Device();
+/** @type {Record<string, import("mediasoup-client").types.Transport>} */
+let transports = {};
+let joins = 0, silence = 0, path = "", heardAt = Date.now(), steadySince = Infinity;
+
+socket.on("connect", async () => {
+  joins += 1;
+  if (!device.loaded) await device.load({ routerRtpCapabilities: await socket.emitWithAck("capabilities", null) });
+  for (const side of ["send", "receive"]) {
+    const options = await socket.emitWithAck("transport", side);
+    transports[side] = side === "send" ? device.createSendTransport(options) : device.createRecvTransport(options);
+    transports[side].on("connect", ({ dtlsParameters }, done) => socket.emit("secure", { side, dtlsParameters }, done));
+  }
+  transports.send.on("produce", (parameters, done) => socket.emit("produce", parameters, done));
+  // With DTX, a quiet microphone would look like a gap.
+  await transports.send.produce({ track, stopTracks: false, codecOptions: { opusDtx: false } });
+});
+socket.on("speaker", async (producerId) => {
+  await transports.receive.consume(await socket.emitWithAck("consume", { producerId, rtpCapabilities: device.rtpCapabilities }));
+});
+socket.on("disconnect", () => {
+  for (const transport of Object.values(transports)) transport.close();
+  [transports, steadySince] = [{}, Infinity];
+});
+
+/** The packets of each stream so far. @type {Map<string, number>} */
+const packets = new Map();
+setInterval(async () => {
+  const report = await transports.receive?.getStats();
+  report?.forEach((entry) => {
+    if (entry.type !== "inbound-rtp" || entry.packetsReceived <= (packets.get(entry.id) ?? 0)) return;
+    packets.set(entry.id, entry.packetsReceived);
+    const server = report.get(report.get(report.get(entry.transportId).selectedCandidatePairId).remoteCandidateId);
+    const now = Date.now();
+    [path, silence, heardAt, steadySince] = [`${server.protocol} ${server.address}`, Math.max(silence, now - heardAt), now, Math.min(steadySince, now)];
+  });
+}, 100);
+
+/**
+ * Waits for 3 s of sound, and reports on the time since the last report.
+ * @param {string} order `join` first waits for a new connection, and `close` also causes one.
+ */
+async function report(order) {
+  if (order === "close") socket.io.engine.close();
+  const began = Date.now();
+  const hears = () => (joins > 0 || order === "stay") && heardAt - Math.max(steadySince, began) > 3000;
+  while (!hears() && Date.now() - began < 40000) await new Promise((resolve) => setTimeout(resolve, 100));
+  const result = { hears: hears(), joins, silence, path };
+  joins = silence = 0;
+  return result;
+}
+Object.assign(window, { report });

@@ -1,0 +1,139 @@
+//! A call with real sound, between Chromium and mediasoup, through moves and losses.
+
+use super::SOON;
+use super::hosts::{DESK, are_possible};
+use super::two_sites::{GRA, ROUTER, SBG, TwoSites, has_alarm};
+use serde_json::Value;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+use twinsite_model::spec::AnnounceMode;
+use twinsite_tests::{installed_scripts, is_strict, require, require_file, wait_until};
+
+const AT_GRA: &str = "udp 203.0.113.1";
+const AT_SBG: &str = "udp 203.0.113.2";
+const AT_FLOATING: &str = "udp 203.0.113.10";
+
+/// Two participants in a room at `gra`.
+struct Call {
+    sites: TwoSites,
+    browser: Child,
+}
+
+impl Call {
+    fn start(mode: AnnounceMode, forward: bool) -> Option<Self> {
+        let (chromium, scripts) = (require("chromium")?, installed_scripts("media")?);
+        require_file(scripts.join("mediasoup-worker").to_str()?).filter(|_| are_possible())?;
+        let sites = TwoSites::new(|spec| {
+            spec.sites.iter_mut().filter(|site| !site.witness).for_each(|site| site.announce = mode);
+            spec.media.forward = forward;
+        });
+        for (host, name) in [(GRA, "gra-meet-1"), (SBG, "sbg-meet-1")] {
+            sites.sh(host, &format!("sysctl -qw net.ipv4.ip_forward={}", u8::from(forward)));
+            let start = format!(
+                "twinsite render config-js {name} --config /etc/twinsite/node.toml > {name}.js
+                 COOKIE_SECRET=test setsid node {}/server.mjs $PWD/{name}.js > {name}.log 2>&1 &",
+                scripts.display()
+            );
+            sites.0.run(host, &start);
+            wait_until("the instance listens", SOON, || sites.sh(host, "ss -ltn").contains(":3443 "));
+        }
+        sites.start();
+        let mut browser = sites.command(DESK);
+        browser.arg("node").arg(scripts.join("call.mjs")).arg(chromium).arg("http://203.0.113.10");
+        browser.env("TMPDIR", sites.0.folder.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        Some(Self { browser: browser.spawn().unwrap(), sites })
+    }
+
+    /// Asserts that both hear each other by one of these paths, and have joined at most once. Returns the longest silence.
+    #[track_caller]
+    fn hears(&mut self, order: &str, paths: &[&str]) -> Duration {
+        writeln!(self.browser.stdin.as_mut().unwrap(), "{order}").unwrap();
+        let line = BufReader::new(self.browser.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+        let reports: [Value; 2] = serde_json::from_str(&line).unwrap();
+        for report in &reports {
+            let has_path = paths.iter().any(|path| report["path"] == *path);
+            assert!(
+                report["hears"] == true && has_path && report["joins"] == u8::from(order != "stay"),
+                "{line}"
+            );
+        }
+        Duration::from_millis(reports.iter().filter_map(|report| report["silence"].as_u64()).max().unwrap())
+    }
+
+    /// Returns the silence that an event causes, and the time for which the address serves no request.
+    #[track_caller]
+    fn survives(&mut self, event: fn(&TwoSites), paths: &[&str]) -> [Duration; 2] {
+        let (began, client) = (Instant::now(), self.sites.visitor());
+        event(&self.sites);
+        [self.hears("join", paths), client.longest_gap(began)]
+    }
+
+    /// The returning node corrects the announcement, which must disturb no participant.
+    fn outlasts_the_return_of_the_node(&mut self, paths: &[&str]) {
+        self.sites.0.run(GRA, "systemctl enable --now twinsite-node");
+        self.sites.wait("the read-back", |status| status["upstreams"][0]["announced"] == "203.0.113.1");
+        self.hears("stay", paths);
+    }
+}
+
+fn kill_the_node(sites: &TwoSites) {
+    sites.0.run(GRA, "kill -9 $(cat /run/twinsite/twinsite-node.pid)");
+}
+
+fn lose_the_site(sites: &TwoSites) {
+    sites.sh(ROUTER, "ip link set gra down; ip link set port0 down");
+    sites.0.lose(GRA);
+}
+
+#[test]
+fn a_call_at_the_floating_ip_outlasts_its_node() {
+    let Some(mut call) = Call::start(AnnounceMode::Floating, false) else { return };
+    call.hears("join", &[AT_FLOATING]);
+    call.survives(kill_the_node, &[AT_GRA]);
+    call.outlasts_the_return_of_the_node(&[AT_GRA]);
+}
+
+#[allow(clippy::print_stdout, reason = "the manual has these times")]
+fn every_event(mode: AnnounceMode, forward: bool) {
+    let Some(mut call) = Call::start(mode, forward) else { return };
+    let floats = mode == AnnounceMode::Floating;
+    let away = if forward { &[AT_GRA, AT_FLOATING][..] } else { &[AT_GRA] };
+    call.hears("join", &[if floats { AT_FLOATING } else { AT_GRA }]);
+    let control = call.hears("close", &[AT_GRA, AT_FLOATING]);
+    let switchover = call.survives(|sites| sites.switch_to("sbg"), away);
+    call.survives(|sites| sites.switch_to("gra"), &[AT_GRA, AT_FLOATING]);
+    let node = call.survives(kill_the_node, away);
+    call.outlasts_the_return_of_the_node(away);
+    call.survives(|sites| sites.switch_to("gra"), &[AT_GRA, AT_FLOATING]);
+    if floats {
+        call.sites.filter(GRA, "input", "udp dport 40999 drop");
+        let blocked = Instant::now();
+        call.sites.wait("the alarm", |status| has_alarm(status, "media-lost"));
+        assert!(blocked.elapsed() < Duration::from_secs(30));
+        call.sites.filter(GRA, "input", "");
+        call.sites.wait("the end of the alarm", |status| !has_alarm(status, "media-lost"));
+    }
+    let site = call.survives(lose_the_site, &[AT_SBG, AT_FLOATING]);
+    println!(
+        "control {control:.1?}; silence and gap: switchover {switchover:.1?}, node {node:.1?}, site {site:.1?}"
+    );
+    for [silence, gap] in [switchover, node, site] {
+        assert!(!is_strict() || silence <= gap + control + Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn every_event_with_the_address_of_the_site() {
+    every_event(AnnounceMode::Site, false);
+}
+
+#[test]
+fn every_event_with_the_floating_ip() {
+    every_event(AnnounceMode::Floating, false);
+}
+
+#[test]
+fn every_event_with_forwarding() {
+    every_event(AnnounceMode::Floating, true);
+}

@@ -1,0 +1,128 @@
+//! A cluster as `init` writes it: one host at each site with its instance, and a witness and clients beyond a router.
+//!
+//! The peers use `eth0`. The public side is `eth1`, and the switch's namespace is its router.
+
+use super::SOON;
+use super::hosts::{DESK, Hosts};
+use serde_json::Value;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::process::Command;
+use twinsite_model::ClusterSpec;
+use twinsite_model::spec::{from_toml, to_toml};
+use twinsite_tests::{CommandOutput, owner, program, retry, run_command};
+
+pub(super) const GRA: &str = "10.1.0.1";
+pub(super) const SBG: &str = "10.2.0.1";
+const WITNESS: &str = "10.3.0.1";
+pub(super) const ROUTER: &str = "switch";
+pub(super) const FLOATING: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 10)), 80);
+/// Each host with its port at the switch, its bridge, its public network and its number there.
+const PUBLIC: [(&str, &str, &str, &str, u8); 4] = [
+    (GRA, "gra", "near", "203.0.113", 1),
+    (SBG, "sbg", "near", "203.0.113", 2),
+    (WITNESS, "wit", "far", "198.51.100", 3),
+    (DESK, "desk", "far", "198.51.100", 9),
+];
+
+pub(super) struct TwoSites(pub(super) Hosts);
+
+impl TwoSites {
+    /// Creates the network and the hosts' files.
+    pub(super) fn new(edit: impl FnOnce(&mut ClusterSpec)) -> Self {
+        let this = Self(Hosts::new());
+        let router = this.0.namespace(ROUTER);
+        this.sh(ROUTER, "sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.arp_ignore=1");
+        for (_, _, bridge, network, number) in PUBLIC.into_iter().step_by(2) {
+            let add = format!("ip link add {bridge} address 02:00:00:00:00:0{number} up type bridge");
+            this.sh(ROUTER, &format!("{add}; ip address add {network}.254/24 dev {bridge}"));
+        }
+        for (host, port, bridge, network, number) in PUBLIC {
+            let connect = format!(
+                "ip route delete 203.0.113.0/24; ip link add eth1 up type veth peer name {port} netns {router}
+                 ip -n {router} link set {port} master {bridge} up
+                 ip address add {network}.{number}/24 dev eth1; ip route add default via {network}.254"
+            );
+            this.sh(host, &connect);
+        }
+        let init = format!(
+            "twinsite init --site gra={GRA} --site sbg={SBG} --witness wit={WITNESS} \
+             --instance gra={GRA}:3443 --announce gra=203.0.113.1 --instance sbg={SBG}:3443 --announce sbg=203.0.113.2 \
+             --floating-ip 203.0.113.10 --interface eth1"
+        );
+        this.0.run(DESK, &init);
+        let file = this.0.folder.path().join("meet/cluster.toml");
+        let mut spec = from_toml(&fs::read_to_string(&file).unwrap()).unwrap();
+        edit(&mut spec);
+        fs::write(file, to_toml(&spec).unwrap()).unwrap();
+        this.0.run(DESK, "twinsite init --spec meet/cluster.toml");
+        for (host, site, ..) in &PUBLIC[..3] {
+            this.0.run(
+                host,
+                &format!("cp -r meet/hosts/{site}-1/. /etc/twinsite; mkdir /run/twinsite/announced"),
+            );
+        }
+        this
+    }
+
+    /// Starts the nodes, and waits until `gra` serves and a failover is possible.
+    pub(super) fn start(&self) {
+        for host in [GRA, SBG, WITNESS] {
+            self.0.run(host, "systemctl enable --now twinsite-guardian twinsite-node");
+        }
+        if owner(&self.wait("an owner", |status| owner(status).is_some())).unwrap() != "gra-1" {
+            self.switch_to("gra");
+        }
+        // The cluster would otherwise move the leadership in the middle of a test.
+        self.insist(&["members", "lead", "sbg-1"]);
+        self.wait("all is well", |status| status["headline"]["severity"] == "good");
+    }
+
+    pub(super) fn switch_to(&self, site: &str) {
+        self.insist(&["switchover", "--to", site]);
+    }
+
+    fn insist(&self, arguments: &[&str]) {
+        retry(arguments[0], SOON, || {
+            let output = self.ask(arguments);
+            if output.code == 0 { Ok(()) } else { Err(output.out + &output.err) }
+        });
+    }
+
+    /// Returns a command that runs its arguments in a host's network.
+    pub(super) fn command(&self, host: &str) -> Command {
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &self.0.namespace(host)]);
+        command
+    }
+
+    #[track_caller]
+    pub(super) fn sh(&self, host: &str, script: &str) -> String {
+        let mut command = self.command(host);
+        command.args(["sh", "-ec", script]);
+        run_command(command).assert_success().out
+    }
+
+    /// Replaces a host's own firewall rules at a hook.
+    pub(super) fn filter(&self, host: &str, hook: &str, rules: &str) {
+        let table = format!("table inet own-{hook}");
+        let chain = format!("chain rules {{\ntype filter hook {hook} priority 0\n{rules}\n}}");
+        self.sh(host, &format!("nft 'add {table}; delete {table}; {table} {{\n{chain}\n}}'"));
+    }
+
+    pub(super) fn ask(&self, arguments: &[&str]) -> CommandOutput {
+        let mut command = self.command(DESK);
+        command.arg(program()).args(arguments).arg("--client");
+        command.arg(self.0.folder.path().join("meet/people/admin/client.toml"));
+        run_command(command)
+    }
+
+    #[track_caller]
+    pub(super) fn wait(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+        retry(what, SOON, || self.ask(&["status", "--json"]).json_if(&wanted))
+    }
+}
+
+pub(super) fn has_alarm(status: &Value, name: &str) -> bool {
+    status["alarms"].as_array().unwrap().iter().any(|alarm| alarm["name"] == name)
+}
