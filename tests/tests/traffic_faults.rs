@@ -105,6 +105,21 @@ fn failing_requests_and_a_missing_root_raise_alarms_until_the_repair() {
     });
 }
 
+#[test]
+fn a_node_without_upstreams_is_a_ready_candidate() {
+    let files = LoneNode::single(Profile::Wan);
+    let mut spec: toml::Table = files.read("cluster.toml").parse().unwrap();
+    spec.remove("upstream").unwrap();
+    spec.extend("route = [{ name = 'all', respond = { status = 200 } }]".parse::<toml::Table>().unwrap());
+    files.write("cluster.toml", &spec.to_string());
+    let processes = ["node", "guardian"].map(|command| files.spawn(command));
+    let service = Service { files, processes, is_broken: Arc::default() };
+    let client = service.files.path("client.toml").display().to_string();
+    retry("a ranked candidate", SOON, || {
+        run(&["explain", "--json", "--client", &client]).json_if(|it| it.to_string().contains(r#""rank":0"#))
+    });
+}
+
 /// A network namespace that is deleted on drop.
 struct Namespace(String);
 

@@ -4,6 +4,7 @@ use super::observer::{Distance, Observer, Probe};
 use super::{Evidence, Finding, Grade, Impact};
 use crate::report::{FloatingIpView, OutsideView, PathQuality};
 use crate::view::View;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, Outcome};
@@ -146,9 +147,12 @@ impl<'a> Outside<'a> {
             let since = observer.silent_since.unwrap_or(self.view.now - GRACE);
             // The owner's report may have taken longer than the observer's.
             let after = since + self.view.timing.round_trip_max();
-            let traffic_at = self.traffic_at(probe);
-            let goes_on = traffic_at > Some(after) && self.has_traffic(probe, TRAFFIC_COUNTS);
-            let has_stopped = traffic_at.is_some_and(|at| (since - SAME_MOMENT..=after).contains(&at));
+            let (connected_at, acknowledged_at) = self.traffic_at(probe);
+            let goes_on =
+                connected_at.max(acknowledged_at) > Some(after) && self.has_traffic(probe, TRAFFIC_COUNTS);
+            // One short visit is no traffic that could stop.
+            let has_stopped = connected_at <= Some(after)
+                && acknowledged_at.is_some_and(|at| (since - SAME_MOMENT..=after).contains(&at));
             goes_on || (is_doubtful && !has_stopped)
         };
         is_suspect && !DisabledRules::for_thread().has(DisabledRule::ObserverAlwaysTrusted)
@@ -294,17 +298,20 @@ impl<'a> Outside<'a> {
     }
 
     fn has_traffic(&self, probe: Probe, within: Duration) -> bool {
-        self.traffic_at(probe).is_some_and(|at| self.view.now < at + within)
+        let (connected_at, acknowledged_at) = self.traffic_at(probe);
+        connected_at.max(acknowledged_at).is_some_and(|at| self.view.now < at + within)
     }
 
-    /// Returns when the owner last delivered traffic through the router. Only a fault of a single port needs that port's.
-    fn traffic_at(&self, probe: Probe) -> Option<BootTime> {
-        let (owner, seen) = self.holder?;
+    /// Returns when a client beyond the router last connected, and when one acknowledged data on an open connection.
+    /// Only a fault of a single port needs that port's traffic.
+    fn traffic_at(&self, probe: Probe) -> (Option<BootTime>, Option<BootTime>) {
+        let Some((owner, seen)) = self.holder else { return (None, None) };
         let is_single = |it: &Observer<'_>| it.fails(probe) && self.ports().any(|port| !it.fails(port));
         let is_any = probe == Probe::Large || !self.observers.iter().any(is_single);
-        let ages = seen.last_traffic.iter().chain(&seen.last_routed_clients);
-        let age =
-            ages.filter(|(port, _)| is_any || probe == Probe::Port(**port)).map(|(_, age)| *age).min()?;
-        Some(self.view.leader_term.report(owner)?.0 - age)
+        let newest = |ages: &BTreeMap<u16, Duration>| {
+            let ages = ages.iter().filter(|(port, _)| is_any || probe == Probe::Port(**port));
+            Some(self.view.leader_term.report(owner)?.0 - ages.map(|(_, age)| *age).min()?)
+        };
+        (newest(&seen.last_routed_clients), newest(&seen.last_traffic))
     }
 }

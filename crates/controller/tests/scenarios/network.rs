@@ -31,6 +31,8 @@ pub(crate) struct Network {
     pub(crate) without_files: BTreeSet<NodeId>,
     /// Time until which open connections carry data.
     pub(crate) traffic_until: Option<Duration>,
+    /// Time of a single visit from beyond the router.
+    pub(crate) visit_at: Option<Duration>,
     silent_since: BTreeMap<NodeId, Duration>,
     /// The faults that hosts find themselves.
     pub(crate) faults: BTreeMap<NodeId, PathFault>,
@@ -75,6 +77,7 @@ impl Network {
                 // Clients use the last port.
                 let port = *ip.ports.last().unwrap();
                 seen.last_routed_clients.extend(self.has_routed_clients.then_some((port, Duration::ZERO)));
+                seen.last_routed_clients.extend(self.visit_at.map(|at| (port, now.saturating_sub(at))));
                 seen.last_clients.extend(&seen.last_routed_clients);
                 seen.last_traffic.extend(self.traffic_until.map(|end| (port, now.saturating_sub(end))));
             } else {

@@ -100,7 +100,7 @@ situations! {
         => [Good, Good], STAYS, WARNING, ["node-degraded its probes"];
     witness_loses_uplink: |c| { c.network.cut_off.insert(WITNESS); keep_traffic(c); }
         => [Good, Unknown], STAYS, WARNING, ["node-degraded its probes"];
-    witness_loses_uplink_without_clients: |c| { c.network.cut_off.insert(WITNESS); }
+    witness_loses_uplink_after_one_visit: |c| { c.network.cut_off.insert(WITNESS); c.network.visit_at = Some(c.now); }
         => [Good, Unknown], STAYS, WARNING, ["node-degraded its probes"];
     witness_loses_packets: |c| { c.network.has_lossy_observer = true; }
         => [Good, Unknown], STAYS, WARNING, ["node-degraded its probes"];

@@ -32,7 +32,7 @@ pub enum ClientPath {
     Good,
     /// The host has no evidence: the address is a loopback address, the gateway's reply is pending, or a lookup failed.
     Unknown,
-    /// The interface of the address or of the route is missing, is down, or has no carrier.
+    /// The interface of the address, or else of the route, is missing, is down, or has no carrier.
     NoCarrier(String),
     /// Clients beyond the local network cannot be answered.
     NoRoute(String),
@@ -107,7 +107,11 @@ impl NetworkReading {
         let paths = route.hops.iter().map(|hop| self.hop(*hop)).collect::<io::Result<Vec<_>>>()?;
         let best =
             paths.into_iter().min_by_key(|path| (*path != ClientPath::Good, *path != ClientPath::Unknown));
-        Ok(best.unwrap_or(ClientPath::Unknown))
+        Ok(match best {
+            // The address's own interface has a carrier, and its clients may not need this route.
+            Some(ClientPath::NoCarrier(why)) if interface.is_some() => ClientPath::NoRoute(why),
+            best => best.unwrap_or(ClientPath::Unknown),
+        })
     }
 
     fn route(&mut self, source: IpAddr) -> io::Result<Option<RouteEntry>> {

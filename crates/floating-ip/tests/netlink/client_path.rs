@@ -54,7 +54,8 @@ fn a_lost_route_or_carrier_is_named() {
 
         hosts.at("client", "ip link set port-a down");
         let no_carrier = "the interface `eth0` has no carrier: check its cable and its switch port";
-        for interface in [Some("eth0"), Some("lo"), None] {
+        assert_eq!(path(hosts, address, Some("lo")), ClientPath::NoRoute(no_carrier.to_owned()));
+        for interface in [Some("eth0"), None] {
             assert_eq!(path(hosts, address, interface), ClientPath::NoCarrier(no_carrier.to_owned()));
         }
         hosts.at("client", "ip link set port-a up");

@@ -76,6 +76,7 @@ pub(super) async fn run_until_stopped(
     let (preflight, obstacles) = Preflight::new(Arc::clone(&shared), loaded.node.clone());
 
     let (path_monitor, paths) = PathMonitor::new(Arc::clone(&shared), loaded.node.clone());
+    let traffic = path_monitor.last_traffic();
 
     let mut tasks = JoinSet::new();
     let supervisor = shared.supervisor.clone();
@@ -144,6 +145,7 @@ pub(super) async fn run_until_stopped(
             incarnation: shared.incarnation,
             upstreams: VoteSource::new(shared.me, shared.probes.opinions()),
             outside: outside.answers(),
+            traffic,
             prober: Arc::clone(&outside),
             announced: announced.view(),
             media: media.answers(),

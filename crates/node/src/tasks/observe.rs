@@ -4,7 +4,7 @@ use super::announcing::AnnouncementView;
 use super::faults::Faults;
 use super::health_votes::VoteSource;
 use super::media;
-use super::paths::PathFindings;
+use super::paths::{LastTraffic, PathFindings};
 use super::preflight::PreflightFailures;
 use super::readiness::unable_to_serve;
 use super::redis::HostRedisStatus;
@@ -58,6 +58,8 @@ pub(super) struct ObservationSources {
     pub obstacles: watch::Receiver<Arc<PreflightFailures>>,
     /// Findings about the paths between clients and the addresses.
     pub paths: watch::Receiver<Arc<PathFindings>>,
+    /// The times of the last traffic on open connections.
+    pub traffic: LastTraffic,
     /// This node's lesser faults.
     pub faults: Faults,
     /// The nodes that answer pings.
@@ -209,6 +211,8 @@ impl ObservationSources {
             view.drained = ip_driver.drained();
             let clients = self.proxy.as_ref().map(|proxy| proxy.last_clients(ip)).unwrap_or_default();
             (view.last_clients, view.last_routed_clients) = (clients.any, clients.routed);
+            let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
+            view.last_traffic = named.map(|ip| self.traffic.ages(ip)).unwrap_or_default();
         }
         for (ip, status) in self.provider_statuses.each::<TokioRuntime>() {
             let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(&ip));

@@ -3,6 +3,9 @@
 mod host_load;
 mod own_path;
 mod probes;
+mod traffic;
+
+pub(super) use traffic::LastTraffic;
 
 use super::shared::NodeShared;
 use host_load::HostLoad;
@@ -14,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use traffic::TrafficMeter;
 use twinsite_agents::PATH_CHECK_INTERVAL;
 use twinsite_controller::{FaultKind, ObserverView, PathFault, PathQuality, PathView};
 use twinsite_floating_ip::{NetworkReading, host_networks, is_beyond_router, public_addresses};
@@ -53,6 +57,7 @@ pub(super) struct PathMonitor {
     found: watch::Sender<Arc<PathFindings>>,
     probes: PathProbes,
     load: HostLoad,
+    traffic: TrafficMeter,
     own: BTreeMap<FloatingIpName, OwnPath>,
     observers: BTreeMap<FloatingIpName, Observer>,
     surveyed_at: Option<Instant>,
@@ -76,8 +81,13 @@ impl PathMonitor {
     ) -> (Self, watch::Receiver<Arc<PathFindings>>) {
         let (found, receiver) = watch::channel(Arc::default());
         let probes = PathProbes::new(config.dial.clone());
-        let (load, own, observers) = Default::default();
-        (Self { shared, config, found, probes, load, own, observers, surveyed_at: None }, receiver)
+        let (load, traffic, own, observers) = Default::default();
+        (Self { shared, config, found, probes, load, traffic, own, observers, surveyed_at: None }, receiver)
+    }
+
+    /// Returns the times of the last traffic. They change too often to be among the findings.
+    pub(super) fn last_traffic(&self) -> LastTraffic {
+        self.traffic.last.clone()
     }
 
     /// Measures until cancelled.
@@ -111,6 +121,7 @@ impl PathMonitor {
             observed: self.observed(),
             is_busy: self.load.is_busy(),
         };
+        self.announce_again(&found);
         self.found.send_if_modified(|known| {
             let changed = **known != found;
             if changed {
@@ -118,6 +129,27 @@ impl PathMonitor {
             }
             changed
         });
+        let is_owned =
+            |ip: &&FloatingIpSpec| state.owner(&ip.name).is_some_and(|it| it.node == self.shared.me);
+        let owned =
+            spec.floating_ips.iter().filter(is_owned).filter(|ip| self.observers.contains_key(&ip.name));
+        let ports =
+            owned.flat_map(|ip| ip.ports.iter().map(|port| SocketAddr::new(ip.address, *port))).collect();
+        self.traffic.measure(&ports, now);
+    }
+
+    /// Announces the held addresses whose path has just returned, or whose observers fail.
+    fn announce_again(&self, found: &PathFindings) {
+        let (before, unreached) =
+            (Arc::clone(&self.found.borrow()), self.shared.controller_task.health_digest().unreached);
+        let returned = found
+            .own
+            .iter()
+            .filter(|(ip, path)| **path == PathView::Good && before.own.get(ip) != Some(path));
+        for held in returned.map(|(ip, _)| ip).chain(&unreached).filter_map(|ip| self.shared.ip_driver.of(ip))
+        {
+            held.announce_again();
+        }
     }
 
     /// Returns the address that a connection to a floating IP is really made to, unless it stays on this machine.
@@ -154,10 +186,9 @@ impl PathMonitor {
             let cluster =
                 spec.nodes.iter().flat_map(of_node).chain(spec.floating_ips.iter().map(|ip| ip.address));
             let segments = networks.iter().map(|(_, network)| *network).collect();
-            proxy.set_networks(OwnNetworks {
-                cluster: cluster.chain(local.iter().copied()).collect(),
-                segments,
-            });
+            self.traffic.networks =
+                OwnNetworks { cluster: cluster.chain(local.iter().copied()).collect(), segments };
+            proxy.set_networks(self.traffic.networks.clone());
         }
         let mut before = std::mem::take(&mut self.observers);
         let mut targets = BTreeSet::new();
