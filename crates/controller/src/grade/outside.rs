@@ -145,14 +145,17 @@ impl<'a> Outside<'a> {
             is_doubtful || (is_contradicted && self.has_traffic(probe, TRAFFIC_CONFIRMS))
         } else {
             let since = observer.silent_since.unwrap_or(self.view.now - GRACE);
-            // The owner's report may have taken longer than the observer's.
-            let after = since + self.view.timing.round_trip_max();
+            // Owner and observer count on different clocks, and their reports take different times.
+            let counted = self.view.now.since(since).min(2 * TRAFFIC_COUNTS);
+            let error =
+                self.view.timing.outlast(counted).saturating_sub(counted) + self.view.timing.round_trip_max();
+            let (before, after) = (since - SAME_MOMENT - error, since + error);
             let (connected_at, acknowledged_at) = self.traffic_at(probe);
             let goes_on =
                 connected_at.max(acknowledged_at) > Some(after) && self.has_traffic(probe, TRAFFIC_COUNTS);
             // One short visit is no traffic that could stop.
             let has_stopped = connected_at <= Some(after)
-                && acknowledged_at.is_some_and(|at| (since - SAME_MOMENT..=after).contains(&at));
+                && acknowledged_at.is_some_and(|at| (before..=after).contains(&at));
             goes_on || (is_doubtful && !has_stopped)
         };
         is_suspect && !DisabledRules::for_thread().has(DisabledRule::ObserverAlwaysTrusted)
