@@ -104,7 +104,7 @@ fn a_banned_witness_moves_nothing() {
     let (client, began) = (situation.resident(), Instant::now());
     situation.sites.filter(GRA, "input", "ip saddr 198.51.100.3 tcp dport 80 reject");
     let moves = situation.watch(75, |_, status| {
-        assert_ne!(status["headline"]["severity"], "critical", "{}", status["headline"])
+        assert_ne!(status["headline"]["severity"], "critical", "{}", status["headline"]);
     });
     assert_eq!(moves, 0);
     assert!(client.longest_gap(began) < seconds(2));
