@@ -136,7 +136,8 @@ impl Client {
             }
             return Ok(false);
         };
-        if std::mem::take(&mut self.too_large) {
+        if std::mem::take(&mut self.too_large) || length > COMMAND_BYTES_MAX {
+            self.submit_batch(together);
             self.input.advance(length);
             self.dispatcher.reject("twinsite: the command is too large");
             return Ok(true);

@@ -11,6 +11,8 @@ use tokio_util::either::Either;
 
 /// Replies are held back for the rest of their batch until they reach this many bytes.
 const PIECE: usize = 64 * 1024;
+/// Bytes of unread replies beyond which a client is disconnected. It is twice the largest reply.
+const UNREAD_BYTES_MAX: usize = 2 * crate::server_connection::ANSWER_BYTES_MAX;
 
 /// Delivers the replies to one client in the order of its commands, regardless of their order of arrival.
 #[derive(Default)]
@@ -24,6 +26,7 @@ struct Inner {
     oldest: u64,
     /// Replies that arrived out of order, each with the number of commands that it covers.
     early: BTreeMap<u64, (Box<[u8]>, usize)>,
+    early_bytes: usize,
     /// Write half of the connection, until the client disconnects.
     to: Option<ClientWriter>,
     /// Bytes that the client has not accepted yet.
@@ -83,7 +86,18 @@ impl Outbox {
         if inner.has_left {
             return;
         }
+        // The server connection is shared, so it cannot wait for this client.
+        if inner.out.len() + inner.early_bytes + answers.len() > UNREAD_BYTES_MAX {
+            tracing::warn!(
+                "connection closed: its unread replies exceed {} MiB; let it send fewer commands at a time",
+                UNREAD_BYTES_MAX >> 20
+            );
+            let task = std::mem::replace(inner, Inner { has_left: true, ..Inner::default() }).task;
+            task.into_iter().for_each(Waker::wake);
+            return;
+        }
         if number != inner.oldest {
+            inner.early_bytes += answers.len();
             inner.early.insert(number, (answers.into(), commands));
             if !more {
                 inner.flush(); // flush the replies that were held back for these
@@ -96,6 +110,7 @@ impl Outbox {
         let written = if is_all { inner.write(answers) } else { 0 };
         inner.out.extend_from_slice(&answers[written..]);
         while let Some((early, commands)) = inner.early.remove(&inner.oldest) {
+            inner.early_bytes -= early.len();
             inner.out.extend_from_slice(&early);
             inner.oldest += commands as u64;
         }
@@ -132,6 +147,9 @@ impl Outbox {
                 Poll::Ready(_) => return Err(()),
                 Poll::Pending => break,
             }
+        }
+        if out.is_empty() && out.try_reclaim(16 * PIECE) {
+            *out = BytesMut::new(); // an idle client keeps no large buffer
         }
         Ok(())
     }
@@ -179,5 +197,18 @@ mod tests {
         outbox.answer(numbers[0], b"a", 1, true);
         let inner = outbox.0.borrow();
         assert_eq!((inner.out.len(), inner.early.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_client_that_reads_nothing_is_disconnected_at_the_limit() {
+        let reply = vec![0; UNREAD_BYTES_MAX / 2];
+        for unanswered in [0, 1] {
+            let outbox = Outbox::default();
+            outbox.number(unanswered);
+            for (reply, has_left) in [(&reply[..], false), (&reply[..], false), (&reply[..1], true)] {
+                outbox.answer(outbox.number(1), reply, 1, false);
+                assert_eq!(outbox.0.borrow().has_left, has_left);
+            }
+        }
     }
 }

@@ -503,8 +503,8 @@ impl ActiveConnection<'_> {
         let (mut end, mut commands) = (0, 0);
         let all = loop {
             let length = match self.scanner.scan(&self.input[end..]) {
-                Ok(Some(length)) => length,
-                Ok(None) => break Ok(()),
+                Ok(Some(length)) if length <= ANSWER_BYTES_MAX => length,
+                Ok(_) => break Ok(()),
                 Err(_) => break Err(ServerDisconnect::Why(StoreDownReason::Protocol)),
             };
             if let Err(lost) = self.lane.check_refusal(&self.input[end..end + length]) {
