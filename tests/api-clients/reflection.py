@@ -9,4 +9,6 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 files = (pathlib.Path(name).read_bytes() for name in ("ca.pem", "client.key", "client.pem"))
 options = [("grpc.ssl_target_name_override", os.environ["SERVER_NAME"])]
 with grpc.secure_channel(os.environ["NODES"].split(",")[0], grpc.ssl_channel_credentials(*files), options) as channel:
-    print(*ProtoReflectionDescriptorDatabase(channel).get_services(), sep="\n")
+    database = ProtoReflectionDescriptorDatabase(channel)
+    database.FindFileContainingSymbol("google.rpc.ErrorInfo")  # tools need it to decode errors
+    print(*database.get_services(), sep="\n")

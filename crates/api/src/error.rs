@@ -155,7 +155,13 @@ impl ApiError {
     /// Creates an error, with the retry delay of its reason.
     pub fn new(reason: ErrorReason, message: impl Into<String>) -> Self {
         let retry_after = reason.retry_delay();
-        Self { reason, message: message.into(), retry_after, leader: None, metadata: BTreeMap::new() }
+        Self {
+            reason,
+            message: shortened(message.into()),
+            retry_after,
+            leader: None,
+            metadata: BTreeMap::new(),
+        }
     }
 
     /// Creates the error about one field of a request.
@@ -166,7 +172,7 @@ impl ApiError {
     /// Adds a fact to the metadata.
     #[must_use]
     pub fn with(mut self, key: &str, value: impl Display) -> Self {
-        self.metadata.insert(key.to_owned(), value.to_string());
+        self.metadata.insert(key.to_owned(), shortened(value.to_string()));
         self
     }
 
@@ -196,6 +202,19 @@ impl ApiError {
     pub fn retryable(&self) -> bool {
         self.reason.retryable()
     }
+}
+
+/// Removes the middle of a text that echoes a long value. gRPC clients reject a status of more than 8 KiB.
+fn shortened(mut text: String) -> String {
+    const BYTES_MAX: usize = 2_000;
+    const END_BYTES: usize = 500;
+    if text.len() > BYTES_MAX {
+        text.replace_range(
+            text.floor_char_boundary(END_BYTES)..text.ceil_char_boundary(text.len() - END_BYTES),
+            "...",
+        );
+    }
+    text
 }
 
 impl From<ApiError> for Status {
@@ -292,5 +311,14 @@ mod tests {
             !ApiError::from(Status::unimplemented("x")).retryable(),
             "an older node was asked again and again"
         );
+    }
+
+    #[test]
+    fn a_long_value_fits_into_a_status() {
+        let mut headers = http::HeaderMap::new();
+        Status::from(ApiError::invalid_field("node_json", "é".repeat(500_000)))
+            .add_header(&mut headers)
+            .unwrap();
+        assert!(headers.values().map(http::HeaderValue::len).sum::<usize>() < 7_000);
     }
 }

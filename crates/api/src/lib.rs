@@ -18,6 +18,7 @@ mod request_size;
 mod revocation;
 mod server;
 mod services;
+mod unread;
 
 /// The generated types of `proto/twinsite/v1`.
 pub mod v1 {
@@ -27,6 +28,8 @@ pub mod v1 {
 
 /// Encoded file descriptors of the API, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/twinsite.v1.binpb");
+/// Encoded file descriptors of the error details, for gRPC reflection.
+pub const ERROR_DESCRIPTOR_SET: &[u8] = tonic_types::pb::FILE_DESCRIPTOR_SET;
 
 pub use backend::{
     ApiBackend, DrillCall, DrillMessages, DrillSource, DrillUpdates, MoveResponse, Mutation, RoomLocation,

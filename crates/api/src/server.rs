@@ -11,6 +11,7 @@ use crate::raw::RawCall;
 use crate::request_body;
 use crate::revocation::CallerAccess;
 use crate::services::{CallerCheck, services};
+use crate::unread::UnreadBytes;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
@@ -32,6 +33,7 @@ pub fn routes(backend: Arc<dyn ApiBackend>, hub: WatchHub, caller: CallerCheck, 
         others: others.prepare(),
         caller,
         limiter: CallLimiter::default(),
+        unread: UnreadBytes::default(),
     };
     Routes::default().into_axum_router().fallback_service(entry).into()
 }
@@ -47,6 +49,7 @@ struct Entry {
     others: Routes,
     caller: CallerCheck,
     limiter: CallLimiter,
+    unread: UnreadBytes,
 }
 
 impl Entry {
@@ -70,7 +73,9 @@ impl Entry {
         access: CallerAccess,
     ) -> Result<Response<Body>, Status> {
         let (frame, permit) = self.read(&head, &mut body, &access).await?;
-        self.execute(&RawCall::new(head, frame), access, permit).await
+        let (call, certificate) = (RawCall::new(head, frame), access.certificate().into());
+        let response = self.execute(&call, access, permit).await?;
+        self.limit_unread(call.path(), certificate, response).await
     }
 
     async fn json(
@@ -82,8 +87,24 @@ impl Entry {
         let (text, permit) =
             self.read(&head, &mut body, &access).await.inspect_err(|_| request_body::discard(body))?;
         let call = JsonCall::parse(head, text)?;
+        let (path, certificate) = (call.grpc().path().to_owned(), access.certificate().into());
         let response = self.execute(call.grpc(), access, permit).await?;
-        call.respond(response).await
+        let response = call.respond(response).await?;
+        Ok(self.limit_unread(&path, certificate, response).await?)
+    }
+
+    /// Limits only reads, because a change always reports its result.
+    async fn limit_unread(
+        &self,
+        path: &str,
+        certificate: Arc<[u8]>,
+        response: Response<Body>,
+    ) -> Result<Response<Body>, Status> {
+        if !is_read(path) {
+            return Ok(response);
+        }
+        let is_stream = method(path).is_some_and(|method| method.is_server_streaming());
+        self.unread.clone().limit(certificate, response, is_stream).await
     }
 
     async fn other(mut self, request: Request<Body>, access: CallerAccess) -> Result<Response<Body>, Status> {

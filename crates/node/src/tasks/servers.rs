@@ -163,6 +163,7 @@ fn with_reflection(routes: Routes) -> Result<Routes, NodeError> {
     let builder = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(twinsite_api::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(twinsite_api::ERROR_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let failed = |error| NodeError::System { what: "describe the API", source: std::io::Error::other(error) };
