@@ -11,12 +11,14 @@
 mod acme;
 mod address;
 mod balancing;
+mod basic_auth;
 mod branch;
 mod check;
 mod condition;
 mod diagnostics;
 mod directive;
 mod duration;
+mod error_pages;
 mod files;
 mod headers;
 mod health;
@@ -73,6 +75,8 @@ pub struct AdaptedConfig {
     pub trusted_proxies: Vec<Cidr>,
     /// Limit on idle connections per upstream, if the Caddyfile sets one.
     pub idle_per_upstream_max: Option<u32>,
+    /// Limit on the size of a head, if the Caddyfile sets one.
+    pub head_bytes_max: Option<u32>,
     /// Warnings about surprising behaviour, in source order.
     pub traps: Vec<AdaptWarning>,
 }
@@ -111,6 +115,7 @@ pub fn adapt(document: &Document, adapt_options: &AdaptOptions) -> Result<Adapte
         ports: sites.ports.iter().map(|(port, (scheme, _))| (*port, *scheme)).collect(),
         trusted_proxies: options.trusted_proxies,
         idle_per_upstream_max,
+        head_bytes_max: options.head_bytes_max,
         traps: Vec::new(),
     };
     adapted.shorten_acme();

@@ -2,18 +2,20 @@
 
 use crate::discovery::{Http2SupportCache, speaks_http2};
 use crate::dns_cache::{DnsCache, Retention, refresh};
-use crate::stream::Stream;
+use crate::proxy_header::{self, ClientEndpoints};
+use crate::stream::{Socket, Stream};
 use crate::target::ConnectTarget;
 use crate::trust::TlsConfigCache;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::net::TcpStream;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use twinsite_model::dial::DialMap;
-use twinsite_model::spec::UpstreamProtocol;
+use twinsite_model::spec::{UpstreamProtocol, unix_socket};
 
 /// Time after which the next address of a name is tried in parallel (RFC 8305 section 8).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -100,7 +102,9 @@ impl Connector {
 
     /// Looks up the name of a target again in the background, and invalidates its cached HTTP/2 support.
     pub fn invalidate(&self, target: &ConnectTarget) {
-        refresh(&target.address);
+        if unix_socket(&target.address).is_none() {
+            refresh(&target.address);
+        }
         self.discovered.forget(&target.address);
     }
 
@@ -115,13 +119,27 @@ impl Connector {
         purpose: Purpose,
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
+        self.connect_for(None, target, purpose, timeout).await
+    }
+
+    /// Like [`Self::connect`], with the client that a PROXY header names.
+    pub async fn connect_for(
+        &self,
+        client: Option<ClientEndpoints>,
+        target: &ConnectTarget,
+        purpose: Purpose,
+        timeout: Duration,
+    ) -> Result<(Stream, HttpVersion), ConnectError> {
         let deadline = Instant::now() + timeout;
-        let addresses = DnsCache::shared().resolve(&target.address, self.retention, timeout).await;
-        let addresses =
-            addresses.map_err(|why| ConnectError::Unresolved { host: target.host().to_owned(), why })?;
-        let connected = match timeout_at(deadline, race_addresses(&self.dial, &addresses, timeout)).await {
+        let mut opener = SocketOpener { dial: &self.dial, target, addresses: Vec::new(), client };
+        if unix_socket(&target.address).is_none() {
+            let addresses = DnsCache::shared().resolve(&target.address, self.retention, timeout).await;
+            opener.addresses =
+                addresses.map_err(|why| ConnectError::Unresolved { host: target.host().to_owned(), why })?;
+        }
+        let connected = match timeout_at(deadline, opener.open(timeout)).await {
             Ok(Ok(stream)) => {
-                let handshake = self.handshake(stream, target, &addresses, purpose, timeout);
+                let handshake = self.handshake(stream, target, &opener, purpose, timeout);
                 timeout_at(deadline, handshake).await.unwrap_or(Err(ConnectError::HandshakeTimeout(timeout)))
             }
             Ok(Err(error)) => Err(error),
@@ -136,9 +154,9 @@ impl Connector {
 
     async fn handshake(
         &self,
-        stream: TcpStream,
+        stream: Socket,
         target: &ConnectTarget,
-        addresses: &[SocketAddr],
+        opener: &SocketOpener<'_>,
         purpose: Purpose,
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
@@ -155,7 +173,7 @@ impl Connector {
             }
             UpstreamProtocol::H2c => match self.discovered.known(&target.address) {
                 Some(speaks) => Ok((Stream::Left(stream), http_version(speaks))),
-                None => self.discover(target, addresses, stream, timeout).await,
+                None => self.discover(target, opener, stream, timeout).await,
             },
         }
     }
@@ -164,8 +182,8 @@ impl Connector {
     async fn discover(
         &self,
         target: &ConnectTarget,
-        addresses: &[SocketAddr],
-        probe_stream: TcpStream,
+        opener: &SocketOpener<'_>,
+        probe_stream: Socket,
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
         // The other half of the time is reserved for the real connection.
@@ -180,8 +198,29 @@ impl Connector {
             );
         }
         // If the probe timed out, use HTTP/1.1 now and probe again on the next connection.
-        let stream = race_addresses(&self.dial, addresses, timeout).await?;
+        let stream = opener.open(timeout).await?;
         Ok((Stream::Left(stream), http_version(probe_result == Some(true))))
+    }
+}
+
+/// Opens sockets to a target whose name is resolved.
+struct SocketOpener<'a> {
+    dial: &'a DialMap,
+    target: &'a ConnectTarget,
+    addresses: Vec<SocketAddr>,
+    client: Option<ClientEndpoints>,
+}
+
+impl SocketOpener<'_> {
+    async fn open(&self, timeout: Duration) -> Result<Socket, ConnectError> {
+        let mut socket = match unix_socket(&self.target.address) {
+            Some(path) => Socket::Right(UnixStream::connect(path).await?),
+            None => Socket::Left(race_addresses(self.dial, &self.addresses, timeout).await?),
+        };
+        if let Some(version) = self.target.proxy_protocol {
+            socket.write_all(&proxy_header::encode(version, self.client)?).await?;
+        }
+        Ok(socket)
     }
 }
 

@@ -9,6 +9,7 @@
 //! | `trust` | verification of upstream certificates |
 //! | `pem` | error messages for certificate and key files that do not reveal their content |
 //! | `discovery` | detects whether an h2c upstream really supports HTTP/2 |
+//! | `proxy_header` | the PROXY protocol towards upstreams |
 //! | `request` | one HTTP request on a connection of its own |
 //! | `shortage` | failures for lack of ports or descriptors on this host |
 //! | `connector` | combines these to open a [`Stream`] |
@@ -17,6 +18,7 @@ mod connector;
 mod discovery;
 mod dns_cache;
 mod pem;
+mod proxy_header;
 mod request;
 mod shortage;
 mod stream;
@@ -26,8 +28,9 @@ mod trust;
 pub use connector::{ConnectError, Connector, HttpVersion, Purpose};
 pub use dns_cache::{look_up, refresh, resolve};
 pub use pem::{key_problem, pem_problem};
+pub use proxy_header::ClientEndpoints;
 pub use request::{Io, send_request, start_tls};
 pub use shortage::LocalShortage;
-pub use stream::Stream;
+pub use stream::{Socket, Stream};
 pub use target::ConnectTarget;
 pub use trust::{TlsSetupError, accept_any_certificate, client_config, crypto_provider};

@@ -137,8 +137,17 @@ impl Checker {
     }
 
     async fn connect(&self, address: &str) -> Result<(), Failure> {
-        let connected =
-            self.connector.connect(&ConnectTarget::cleartext(address), Purpose::Requests, self.timeout).await;
+        let connected = self
+            .connector
+            .connect(
+                &ConnectTarget {
+                    proxy_protocol: self.target.proxy_protocol,
+                    ..ConnectTarget::cleartext(address)
+                },
+                Purpose::Requests,
+                self.timeout,
+            )
+            .await;
         connected.map(drop).map_err(|error| classify(&error.into(), self.late_streak))
     }
 
@@ -146,7 +155,7 @@ impl Checker {
         let mut headers = self.cookies.headers();
         let etag = self.etag.clone().filter(|_| extent == Extent::Head);
         headers.extend(etag.map(|etag| (header::IF_NONE_MATCH, etag)));
-        let host = self.settings.host.as_deref().unwrap_or(&self.target.address);
+        let host = self.settings.host.as_deref().unwrap_or(self.target.authority());
         let request = ProbeRequest { host, path, headers: &headers, extent };
         let answer = request.send(&self.connector, &self.target, timeout).await;
         answer.map_err(|error| classify(&error, self.late_streak))
@@ -176,7 +185,7 @@ pub(crate) fn judge_response(settings: &ProbeSettings, answer: &ProbeResponse) -
     let json: Option<serde_json::Value> = serde_json::from_slice(&answer.body).ok();
     match json.as_ref().and_then(|json| json.get("status")) {
         Some(status) if answer.status.is_success() && !is_good_word(status) => {
-            Err(format!("says that its status is {status}"))
+            Err(format!("says that its status is {}", twinsite_text::one_line(&status.to_string())))
         }
         _ => Ok(()),
     }

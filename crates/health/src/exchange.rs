@@ -63,7 +63,7 @@ pub(crate) async fn get(
     headers: &[(HeaderName, HeaderValue)],
     timeout: Duration,
 ) -> Result<ProbeResponse, ProbeError> {
-    ProbeRequest { host: &target.address, path, headers, extent: Extent::Body }
+    ProbeRequest { host: target.authority(), path, headers, extent: Extent::Body }
         .send(connector, target, timeout)
         .await
 }

@@ -19,6 +19,8 @@ use twinsite_text::{FileError, KeyPositions, parse_toml, read_text};
 
 /// The largest configuration file that is read, in bytes.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of separators in `node.toml`. The parser needs far more memory for a value than its text has.
+const SEPARATORS_MAX: usize = 200_000;
 
 /// A node's local configuration. Paths are relative to the file's directory. Secrets are looked up in the
 /// service's systemd credentials first.
@@ -231,6 +233,12 @@ pub fn read_node(path: &Path) -> Result<NodeConfig, FileError> {
 }
 
 fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
+    if text.matches([',', '=', '.', '[', '{']).nth(SEPARATORS_MAX).is_some() {
+        let problem = format!(
+            "the file has more than {SEPARATORS_MAX} keys and values; check the path, or shorten the file"
+        );
+        return Err(FileError::new(path.display(), twinsite_text::Diagnostic::new(problem)));
+    }
     let mut node: NodeConfig =
         parse_toml(text).map_err(|diagnostic| FileError::new(path.display(), with_right_file(diagnostic)))?;
     let base = path.parent().unwrap_or(Path::new("."));
@@ -344,22 +352,38 @@ pub fn load(path: &Path) -> Result<HostConfig, FileError> {
     Ok(HostConfig { node, spec, me })
 }
 
-fn absolutize(node: &mut NodeConfig, base: &Path, credentials: Option<&Path>) {
-    let secrets = [
-        Some(&mut node.tls.ca),
-        Some(&mut node.tls.cert),
-        Some(&mut node.tls.key),
-        node.sessions.username_file.as_mut(),
-        node.sessions.password_file.as_mut(),
-        node.sessions.ca_file.as_mut(),
-    ];
+impl NodeConfig {
+    /// Returns the files with a short secret, such as a password or a URL.
+    pub fn secret_files(&self) -> Vec<PathBuf> {
+        short_secrets(&mut self.clone())
+            .map(|path| path.clone())
+            .chain(self.sessions.default_password_file.clone())
+            .collect()
+    }
+
+    /// Returns the node's own files and directories, which no route may publish.
+    pub fn private_paths(&self) -> Vec<PathBuf> {
+        let beside =
+            ["node.toml", "client.toml", "credentials"].map(|name| self.cluster_file.with_file_name(name));
+        let named = [&self.data, &self.cluster_file, &self.tls.key].into_iter().chain(&self.access_log);
+        named.cloned().chain(beside).chain(self.secret_files()).collect()
+    }
+}
+
+fn short_secrets(node: &mut NodeConfig) -> impl Iterator<Item = &mut PathBuf> {
+    let store = [node.sessions.username_file.as_mut(), node.sessions.password_file.as_mut()];
     let sentinel = node
         .redis
         .iter_mut()
         .flat_map(|redis| [redis.sentinel_username_file.as_mut(), redis.sentinel_password_file.as_mut()]);
-    for path in secrets.into_iter().chain(sentinel).flatten().chain(node.notify.secrets()) {
-        *path = secret(path, base, credentials);
-    }
+    store.into_iter().chain(sentinel).flatten().chain(node.notify.secrets())
+}
+
+fn absolutize(node: &mut NodeConfig, base: &Path, credentials: Option<&Path>) {
+    let resolve = |path: &mut PathBuf| *path = secret(path, base, credentials);
+    let tls = [&mut node.tls.ca, &mut node.tls.cert, &mut node.tls.key];
+    tls.into_iter().chain(&mut node.sessions.ca_file).for_each(resolve);
+    short_secrets(node).for_each(resolve);
     let password = secret(Path::new("credentials/redis.password"), base, credentials);
     node.sessions.default_password_file = password.exists().then_some(password);
     let instances = node.instances.iter_mut().map(|instance| &mut instance.announced_file);
@@ -391,6 +415,12 @@ mod tests {
             assert!(error(text).contains("belongs in cluster.toml"), "{}", error(text));
         }
         assert!(error("[redis]\nlisten_at = 1").contains("did you mean `listen`"));
+    }
+
+    #[test]
+    fn too_many_values_are_refused_before_parsing() {
+        let error = parse_node(Path::new("node.toml"), &format!("a = [{}]", "{},".repeat(SEPARATORS_MAX)));
+        assert!(error.unwrap_err().to_string().contains("keys and values"));
     }
 
     #[test]

@@ -35,6 +35,8 @@ impl Format {
     pub const SCALE: Self = Self(13);
     /// Adds corrections of the cluster's time, and a floating IP's prefix and gateway. Every member compares foundings.
     pub const FOUNDING: Self = Self(14);
+    /// Adds passwords and error pages of routes, and Unix sockets, limits and the PROXY protocol of upstreams.
+    pub const GATEWAY: Self = Self(15);
     /// The newest format that this program reads and writes.
-    pub const NEWEST: Self = Self::FOUNDING;
+    pub const NEWEST: Self = Self::GATEWAY;
 }

@@ -10,7 +10,7 @@ mod web;
 pub(crate) use acme::*;
 pub(crate) use requests::*;
 pub(crate) use states::*;
-pub(crate) use web::spec_with_rewrites;
+pub(crate) use web::{spec_with_passwords, spec_with_rewrites};
 
 use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::DrillOutcome;
@@ -500,6 +500,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         ("put-node-https", Command::PutNode { node: spec_with_edge().nodes[0].clone() }),
         ("apply-spec-routed", Command::ApplySpec { spec: Arc::new(spec_with_routed()) }),
         ("apply-spec-gateway", Command::ApplySpec { spec: Arc::new(spec_with_gateway()) }),
+        ("apply-spec-passwords", Command::ApplySpec { spec: Arc::new(spec_with_passwords()) }),
         ("put-node-server", Command::PutNode { node: spec_with_routed().nodes[0].clone() }),
         ("rotate-ticket-key", Command::RotateTicketKey { secret: TicketSecret::new([9; 32]) }),
         ("apply-spec-redis", Command::ApplySpec { spec: Arc::new(spec_with_redis()) }),

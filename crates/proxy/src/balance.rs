@@ -34,13 +34,22 @@ pub(crate) fn choose<'a>(
         table.tiers(route, ip).find_map(|tier| {
             let upstreams = tier.iter().map(|index| &table.upstreams[*index]);
             let left = upstreams.filter(|upstream| !tried.contains(&upstream.name) && takes(upstream));
-            one_of(left, route, client, turns)
+            let chosen = one_of(left.clone(), route, client, turns)?;
+            // A hash promises the same upstream, so its requests wait.
+            if has_room(chosen) || route.balance == Balance::IpHash {
+                return Some(chosen);
+            }
+            one_of(left.filter(|upstream| has_room(upstream)), route, client, turns).or(Some(chosen))
         })
     };
     if !table.ejects() {
         return among(&|_| true);
     }
     among(&|upstream| !upstream.load.outlier_detector.is_ejected()).or_else(|| among(&|_| true))
+}
+
+fn has_room(upstream: &Upstream) -> bool {
+    upstream.slots.as_ref().is_none_or(|(_, slots)| slots.available_permits() > 0)
 }
 
 fn one_of<'a>(

@@ -118,6 +118,8 @@ enum Source {
     Upstream {
         from: UpstreamBody,
         silence: IdleTimeout,
+        /// Whether silence ends the body only if its upstream is lost.
+        may_be_quiet: bool,
     },
     /// The upstream's body has failed. The error is held back until the earlier data has been written.
     Failed(Option<ResponseBodyError>),
@@ -181,7 +183,14 @@ impl ResponseBody {
     pub(crate) fn upstream(mut from: UpstreamBody, silence: Duration, attached: ResponseGuards) -> Self {
         from.give_back_at_end();
         let silence = IdleTimeout::new(silence);
-        Self { source: Source::Upstream { from, silence }, encoding: None, attached }
+        Self { source: Source::Upstream { from, silence, may_be_quiet: false }, encoding: None, attached }
+    }
+
+    /// Lets the body be quiet for as long as its upstream lives.
+    pub(crate) fn allow_silence(&mut self) {
+        if let Source::Upstream { silence, may_be_quiet, .. } = &mut self.source {
+            (*silence, *may_be_quiet) = (IdleTimeout::new(crate::streams::CHECK_AFTER), true);
+        }
     }
 }
 
@@ -209,11 +218,17 @@ impl ResponseBody {
     fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         match &mut self.source {
             Source::Own(full) => Pin::new(full).poll_frame(cx).map_err(|never| match never {}),
-            Source::Upstream { from, silence } => {
+            Source::Upstream { from, silence, may_be_quiet } => {
                 let frame = if let Poll::Ready(frame) = from.poll_frame(cx) {
                     frame
                 } else {
                     ready!(silence.poll_expired(cx));
+                    while *may_be_quiet
+                        && self.attached.upstream.as_ref().is_some_and(|it| !it.load.is_lost())
+                    {
+                        silence.reset();
+                        ready!(silence.poll_expired(cx));
+                    }
                     Some(Err(BodyError::Silent(silence.limit()).into()))
                 };
                 silence.reset();

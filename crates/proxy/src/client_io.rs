@@ -2,6 +2,9 @@
 
 use crate::group::{CloseMode, Group, Phase};
 use crate::http1_client_io::Outbox;
+use crate::read_ahead::read_some;
+use bytes::Bytes;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -159,6 +162,8 @@ impl ClientTimeouts {
 /// A client's TCP stream with its lease check and timeout state.
 pub(crate) struct ClientIo {
     stream: TcpStream,
+    /// Input that was read to detect the protocol.
+    unread: Bytes,
     group: Arc<Group>,
     pub(crate) waiting: Arc<ClientTimeouts>,
 }
@@ -172,7 +177,22 @@ impl ClientIo {
         idle: Duration,
         stall_min: Duration,
     ) -> Self {
-        Self { stream, group, waiting: Arc::new(ClientTimeouts::new(head, idle, stall_min)) }
+        Self {
+            stream,
+            unread: Bytes::new(),
+            group,
+            waiting: Arc::new(ClientTimeouts::new(head, idle, stall_min)),
+        }
+    }
+
+    /// Whether the input begins with these bytes. It consumes none.
+    pub(crate) async fn begins_with(&mut self, start: &[u8]) -> io::Result<bool> {
+        while self.unread.len() < start.len() && start.starts_with(&self.unread) {
+            if poll_fn(|cx| read_some(cx, &mut self.stream, &mut self.unread, None)).await? == 0 {
+                break;
+            }
+        }
+        Ok(self.unread.starts_with(start))
     }
 
     fn check(&self) -> io::Result<()> {
@@ -200,7 +220,12 @@ impl AsyncRead for ClientIo {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
-        std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        if self.unread.is_empty() {
+            std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        } else {
+            let count = self.unread.len().min(buf.remaining());
+            buf.put_slice(&self.unread.split_to(count));
+        }
         self.check()?;
         if buf.filled().len() > before {
             self.waiting.on_read(|| self.waiting.born.elapsed());

@@ -12,7 +12,11 @@ impl MatchInput<'_> {
         if wanted.after_rewrite.is_empty() {
             return self.meets(wanted);
         }
-        rewrite::apply(&wanted.after_rewrite, self).is_some_and(|uri| self.with_uri(&uri).meets(wanted))
+        let length = self.uri.path_and_query().map_or(0, |target| target.as_str().len());
+        // A rewrite is several times faster than a regular expression.
+        self.memo.may_search(length / 4)
+            && rewrite::apply(&wanted.after_rewrite, self)
+                .is_some_and(|uri| self.with_uri(&uri).meets(wanted))
     }
 
     /// Tests the cheap conditions first, and files last.
@@ -43,7 +47,9 @@ impl MatchInput<'_> {
             lines.map(http::HeaderValue::as_bytes).chain(host)
         };
         let fits = |(name, regex): (&String, &RegexPattern)| {
-            values(name).any(|value| regex.compiled().is_match(&String::from_utf8_lossy(value)))
+            let texts = || values(name).map(String::from_utf8_lossy).filter(|text| regex.may_match(text));
+            self.memo.may_search(texts().map(|text| text.len()).sum())
+                && texts().any(|text| regex.compiled().is_match(&text))
         };
         wanted
             .headers
@@ -53,16 +59,19 @@ impl MatchInput<'_> {
     }
 
     fn has_parameters(&self, wanted: &MatchSpec) -> bool {
-        let parameters = || form_urlencoded::parse(self.uri.query().unwrap_or_default().as_bytes());
-        wanted
-            .query
-            .iter()
-            .all(|(name, pattern)| parameters().any(|(key, value)| key == *name && pattern.matches(&value)))
+        wanted.query.iter().all(|(name, pattern)| {
+            let values = self.parameter(name);
+            self.memo.may_search(values.len()) && values.iter().any(|value| pattern.matches(value))
+        })
     }
 
     /// Whether the path matches. If it does, its groups become the values of `{re.1}` and so on.
     fn capture(&self, regex: &RegexPattern) -> bool {
-        let Some(groups) = regex.compiled().captures(self.normal_path()) else { return false };
+        let path = self.normal_path();
+        if !regex.may_match(path) || !self.memo.may_search(path.len()) {
+            return false;
+        }
+        let Some(groups) = regex.compiled().captures(path) else { return false };
         let groups =
             groups.iter().map(|group| rewrite::encode_path(group.map_or("", |group| group.as_str())));
         self.memo.captures.replace(groups.collect());

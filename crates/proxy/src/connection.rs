@@ -4,6 +4,7 @@ use crate::admission::Admission;
 use crate::client_body::ClientBody;
 use crate::client_io::{ClientIo, ClientTimeouts};
 use crate::context::{ConnectionGuard, Context, Core};
+use crate::fair_share::{ClientKey, SharePermit};
 use crate::forward::answer;
 use crate::group::{CloseMode, Group, LAST_BYTES, Phase, cut_off, is_closed};
 use crate::handshake::{NegotiatedConnection, handshake};
@@ -58,6 +59,7 @@ async fn serve_http(
 ) {
     let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
     drop(stream.set_nodelay(true)); // affects only latency
+    crate::streams::watch_client(&stream);
     let table = core.table();
     let (limits, stall_min) = (table.limits.clone(), table.silence_min);
     drop(table); // a connection must not keep an old table alive
@@ -73,6 +75,7 @@ async fn serve_http(
         biased;
         negotiated = timeout(head_timeout, greeting) => negotiated,
         () = is_closed(&mut phases) => return,
+        () = place.seat.share.revoked() => return,
     };
     let NegotiatedConnection { edge, client, is_http2 } = match negotiated {
         Ok(Ok(negotiated)) => negotiated,
@@ -83,11 +86,15 @@ async fn serve_http(
         Err(_too_late) => return,
     };
     phases.mark_changed();
+    if client != peer {
+        place.seat.share.assign(ClientKey::of(client.ip()));
+    }
     let token = group.authority.as_ref().map(|authority| authority.token().to_string());
     let context = Rc::new(Context {
         client,
         address: headers::address(client.ip().to_canonical()),
         port: local.port(),
+        local_ip: local.ip(),
         scheme,
         group: Arc::clone(&group),
         token_header: token.and_then(|token| HeaderValue::from_str(&token).ok()),
@@ -104,6 +111,7 @@ async fn serve_http(
             ShutdownPolicy::WhenDraining,
             &waiting,
             &admission,
+            &place.seat.share,
             &mut phases,
         )
         .await;
@@ -122,6 +130,7 @@ async fn serve_http(
             ShutdownPolicy::WhenClosed,
             &waiting,
             &admission,
+            &place.seat.share,
             &mut phases,
         )
         .await;
@@ -146,6 +155,8 @@ enum Event {
     Phase(Phase),
     /// The timeouts are due to be checked.
     Look,
+    /// The connection must give way to another client.
+    Revoked,
 }
 
 /// Drives a connection until it ends, its group closes, or it times out. `leave` starts a graceful shutdown.
@@ -156,6 +167,7 @@ async fn drive<C: Future>(
     leaves: ShutdownPolicy,
     waiting: &ClientTimeouts,
     admission: &Admission,
+    permit: &SharePermit,
     phases: &mut watch::Receiver<Phase>,
 ) -> Option<C::Output> {
     tokio::pin!(connection);
@@ -165,6 +177,7 @@ async fn drive<C: Future>(
                 tokio::select! {
                     biased;
                     Ok(()) = phases.changed() => Event::Phase(*phases.borrow_and_update()),
+                    () = permit.revoked() => Event::Revoked,
                     () = sleep_until(waiting.next_check()) => Event::Look,
                 }
             });
@@ -189,7 +202,7 @@ async fn drive<C: Future>(
                 finish_gracefully(connection.as_mut(), phases).await;
                 break;
             }
-            Event::Phase(Phase::Closed(CloseMode::Involuntary)) => break,
+            Event::Phase(Phase::Closed(CloseMode::Involuntary)) | Event::Revoked => break,
             Event::Look => {
                 // When the node is nearly full, close idle connections to make room for new clients.
                 if waiting.has_expired()

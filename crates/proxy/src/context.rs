@@ -3,6 +3,7 @@
 use crate::access_log::AccessLog;
 use crate::admission::{Admission, ConnectionPermit};
 use crate::balance::RoundRobin;
+use crate::basic_auth::PasswordChecker;
 use crate::client_io::ClientTimeouts;
 use crate::connection_tracker::TrackedConnection;
 use crate::group::{CountGuard, Group};
@@ -19,7 +20,7 @@ use arc_swap::ArcSwap;
 use arc_swap::cache::Cache;
 use http::{HeaderValue, StatusCode};
 use std::cell::RefCell;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::broadcast;
@@ -39,6 +40,7 @@ pub(crate) struct Core {
     pub(crate) live: Arc<LiveRooms>,
     pub(crate) sids: Arc<SidTable>,
     pub(crate) tls: Arc<Tls>,
+    pub(crate) passwords: Arc<PasswordChecker>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) table: RefCell<Cache<Arc<ArcSwap<RoutingTable>>, Arc<RoutingTable>>>,
     pub(crate) failures: broadcast::Sender<UpstreamName>,
@@ -81,6 +83,7 @@ pub(crate) struct Context {
     /// The client's address as a header value.
     pub(crate) address: HeaderValue,
     pub(crate) port: u16,
+    pub(crate) local_ip: IpAddr,
     pub(crate) scheme: Scheme,
     pub(crate) group: Arc<Group>,
     pub(crate) token_header: Option<HeaderValue>,

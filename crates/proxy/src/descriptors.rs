@@ -57,6 +57,21 @@ impl Descriptors {
         self.for_clients() / OF_CONNECTION
     }
 
+    /// Returns the number of connections that fit beside these HTTP/2 requests, which take one descriptor each.
+    pub(crate) const fn connections_beside(self, streams: u32) -> u32 {
+        self.for_clients().saturating_sub(streams) / OF_CONNECTION
+    }
+
+    /// Returns the number of HTTP/2 requests that fit beside these connections. A few always fit, in the reserve.
+    pub(crate) fn streams_beside(self, connections: u32) -> u32 {
+        self.for_clients().saturating_sub(connections.saturating_mul(OF_CONNECTION)).max(self.leaving_max())
+    }
+
+    /// Maximum number of connections that have given way and are still closing.
+    pub(crate) const fn leaving_max(self) -> u32 {
+        self.reserved() / 8
+    }
+
     /// Returns advice for the operator if the limit is too low for `connections_max`.
     pub fn shortage(self, connections_max: u32) -> Option<String> {
         let enough_for = self.connections_max();

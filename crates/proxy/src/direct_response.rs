@@ -25,6 +25,14 @@ pub(crate) enum RequestError {
     NoRoute,
     #[error("the request head is too large")]
     HeadTooLarge,
+    #[error("the path is longer than 8192 bytes")]
+    PathTooLong,
+    #[error("the target or a header is too long for the conditions of the routes")]
+    TooCostly,
+    #[error("too many passwords wait for their check; try again soon")]
+    TooManyPasswords,
+    #[error("the upstream is at its limit of connections; try again soon")]
+    UpstreamFull,
     #[error("the request body is too large")]
     TooLarge,
     #[error("the rest of the body did not come")]
@@ -65,12 +73,16 @@ impl RequestError {
             Self::Method => StatusCode::METHOD_NOT_ALLOWED,
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::HeadTooLarge => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            Self::PathTooLong | Self::TooCostly => StatusCode::URI_TOO_LONG,
+            Self::TooManyPasswords => StatusCode::TOO_MANY_REQUESTS,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Unfinished => StatusCode::REQUEST_TIMEOUT,
             // Not 429, because the limit is the node's and other clients may have used it up.
-            Self::NoUpstream | Self::RoomUnavailable | Self::RoomRefused | Self::TooManyNewRooms => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            Self::NoUpstream
+            | Self::UpstreamFull
+            | Self::RoomUnavailable
+            | Self::RoomRefused
+            | Self::TooManyNewRooms => StatusCode::SERVICE_UNAVAILABLE,
             Self::Unreachable | Self::BadAnswer(_) => StatusCode::BAD_GATEWAY,
             Self::Late => StatusCode::GATEWAY_TIMEOUT,
         }
@@ -83,6 +95,8 @@ impl RequestError {
             | Self::RoomUnavailable
             | Self::RoomRefused
             | Self::TooManyNewRooms
+            | Self::UpstreamFull
+            | Self::TooManyPasswords
             | Self::Unreachable => Some(Duration::from_secs(1)),
             _ => None,
         }
@@ -129,7 +143,7 @@ pub(crate) fn from_route(answer: &DirectResponse, facts: &MatchInput<'_>) -> Opt
     *response.status_mut() = StatusCode::from_u16(status).ok()?;
     let headers = response.headers_mut();
     if let DirectResponse::Redirect(redirect) = answer {
-        headers.insert(header::LOCATION, facts.header_value(&redirect.to)?);
+        headers.insert(header::LOCATION, crate::redirect::location(&redirect.to, facts)?);
     }
     if has_text {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));

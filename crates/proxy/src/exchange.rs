@@ -8,7 +8,9 @@ pub(crate) use waiting::overdue_after;
 use crate::balance::choose;
 use crate::body::{ResponseBody, ResponseGuards, UpstreamBody};
 use crate::direct_response::RequestError;
-use crate::finish::{ResponseFinalizer, error_response};
+use crate::error_page;
+use crate::fair_share::ClientKey;
+use crate::finish::ResponseFinalizer;
 use crate::headers;
 use crate::http1::{ProtocolViolation, UpstreamError};
 use crate::outcomes::{Outcome, OutcomeScope};
@@ -17,6 +19,7 @@ use crate::pool::{Connection, Sender};
 use crate::request_stats::RequestSample;
 use crate::route_options::UpstreamChoice;
 use crate::sticky::Affinity;
+use crate::streams;
 use crate::table::{Route, RoutingTable, Upstream};
 use crate::tunnel::Tunnel;
 use crate::upgrade::UpgradeKind;
@@ -28,11 +31,12 @@ use hyper::upgrade::OnUpgrade;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-use twinsite_connector::{LocalShortage, Purpose};
+use twinsite_connector::{ClientEndpoints, LocalShortage, Purpose};
 use twinsite_model::{RoomKey, UpstreamName};
 use waiting::AbandonGuard;
 
@@ -58,6 +62,7 @@ pub(crate) struct UpstreamRequest {
     pub(crate) choice: Option<Box<UpstreamChoice>>,
     /// The client's address as a header value.
     pub(crate) address: HeaderValue,
+    pub(crate) client_ip: IpAddr,
 }
 
 /// The state of a proxied request. It is boxed once, so that it does not move while the request waits.
@@ -125,17 +130,24 @@ impl Exchange {
         drop(guard);
         // Interim responses must be written before hyper gets the final one.
         poll_fn(|_| self.attached.waiting.outbox.poll_flushed()).await;
-        let Self { route, attached, mut finish, .. } = *self;
+        let is_page_view = answered.is_err() && error_page::is_page_view(&self.request);
+        let Self { route, mut attached, mut finish, .. } = *self;
         let response = match answered {
             Ok(UpstreamResponse { response, from }) => {
                 let silence = table.routes[route].body_idle_timeout;
-                response.map(|()| ResponseBody::upstream(from, silence, attached))
+                let mut response = response.map(|()| ResponseBody::upstream(from, silence, attached));
+                if silence == streams::DEFAULT_TIMEOUT && streams::may_be_quiet(response.headers()) {
+                    response.body_mut().allow_silence();
+                }
+                response
             }
             Err(problem) => {
                 if let Some((key, outcome)) = finish.outcome_key.take().zip(Outcome::of_error(&problem)) {
                     finish.core.outcomes.record(key, outcome);
                 }
-                error_response(&problem, attached)
+                attached.log_error(&problem);
+                let error = if is_page_view { error_page::built_in(&problem) } else { problem.answer() };
+                Box::pin(error_page::respond(&finish.core, &table.routes[route], error, attached)).await
             }
         };
         finish.finish(&table, response)
@@ -187,6 +199,10 @@ impl Exchange {
             {
                 logged.0.upstream = Some(next.name.clone());
             }
+            if next.slots.is_some() {
+                Box::pin(self.wait_for_slot(route, next)).await?;
+                asked_at = Instant::now();
+            }
             let attempt = if self.request.room.is_some() {
                 Box::pin(self.attempt_in_room(route, next, asked_at)).await
             } else {
@@ -196,7 +212,7 @@ impl Exchange {
                 Ok(answered) => match self.handle_response(route, next, answered, asked_at)? {
                     UpstreamResult::Answered(mut answered) => {
                         if let Some(affinity) = &self.request.affinity {
-                            affinity.set_cookie(
+                            self.finish.sets_affinity = affinity.set_cookie(
                                 &core,
                                 (table, route),
                                 self.request.room,
@@ -237,10 +253,29 @@ impl Exchange {
         Err(RequestError::Unreachable)
     }
 
+    /// Waits for a place within the upstream's `connections_max`.
+    async fn wait_for_slot(&mut self, route: &Route, upstream: &Upstream) -> Result<(), RequestError> {
+        let (Some((_, slots)), Some(guard)) = (&upstream.slots, &mut self.attached.upstream) else {
+            return Ok(());
+        };
+        let slot = tokio::time::timeout(route.response_timeout, Arc::clone(slots).acquire_owned()).await;
+        guard.slot = Some(slot.ok().and_then(Result::ok).ok_or(RequestError::UpstreamFull)?);
+        Ok(())
+    }
+
+    /// Returns the addresses for a PROXY header. Behind a trusted proxy, the port is that of the proxy.
+    fn endpoints(&self) -> ClientEndpoints {
+        let context = &self.finish.context;
+        ClientEndpoints {
+            source: SocketAddr::new(self.request.client_ip, context.client.port()),
+            destination: SocketAddr::new(context.local_ip, context.port),
+        }
+    }
+
     /// Gives `{upstream}` in the header edits its value for the next attempt.
     fn name_upstream(&mut self, upstream: &Upstream) {
         let Some(choice) = &mut self.request.choice else { return };
-        let address = &*upstream.target.address;
+        let address = upstream.target.authority();
         choice.edit_headers(&self.table.routes[self.route], address, &mut self.request.headers);
         if let Some((_, values)) = &mut self.finish.edits {
             values.set_upstream(address);
@@ -255,7 +290,16 @@ impl Exchange {
         room: RoomKey,
     ) -> Result<&'a Upstream, RequestError> {
         let ip = self.finish.context.group.authority.as_ref().map(|authority| authority.ip());
-        RoomLookup { core: &self.finish.core, ip, table, route, room }.upstream().await
+        RoomLookup {
+            core: &self.finish.core,
+            ip,
+            table,
+            route,
+            room,
+            client: ClientKey::of(self.request.client_ip),
+        }
+        .upstream()
+        .await
     }
 
     /// An attempt that ends when the room's upstream is given up. The client would otherwise wait while its room is elsewhere.
@@ -295,12 +339,13 @@ impl Exchange {
     ) -> Result<UpstreamResponse, AttemptError> {
         let core = Rc::clone(&self.finish.core);
         let pool = &core.pool;
-        let mut fresh = self.request.client.is_some();
+        let mut fresh = self.request.client.is_some() || upstream.target.proxy_protocol.is_some();
         loop {
             let connection = if fresh {
                 let purpose =
                     if self.request.client.is_some() { Purpose::Upgrade } else { Purpose::Requests };
                 Box::pin(pool.fresh(
+                    Some(self.endpoints()),
                     &upstream.target,
                     purpose,
                     route.connect_timeout,
@@ -404,7 +449,8 @@ impl Exchange {
             return Err(reject_response(upstream, ProtocolViolation::Upgrade));
         };
         // Register the tunnel before checking the room, so that no move is missed between the two.
-        let tunnel = Tunnel::new(&self.finish, upstream, self.request.room, route.tunnel_idle_timeout, kind);
+        let mut tunnel =
+            Tunnel::new(&self.finish, upstream, self.request.room, route.tunnel_idle_timeout, kind);
         if let Some(room) = self.request.room
             && !self.request.has_body
             && core.rooms.remembered(room).is_some_and(|place| place != upstream.name)
@@ -412,6 +458,7 @@ impl Exchange {
             self.request.client = Some(client);
             return Ok(UpstreamResult::RoomMoved(room));
         }
+        tunnel.inherit(self.attached.upstream.as_mut());
         tokio::task::spawn_local(tunnel.run(client, connection));
         headers::prepare_response(response.headers_mut(), true);
         Ok(UpstreamResult::Answered(UpstreamResponse { response, from: UpstreamBody::Http1(None) }))

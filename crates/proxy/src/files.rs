@@ -6,17 +6,19 @@ mod body;
 mod lookup;
 
 pub(crate) use body::FileBody;
-pub(crate) use lookup::FileLookups;
+pub(crate) use lookup::{FileLookups, real_paths};
 
 use crate::admission::LogThrottle;
 use crate::compress;
 use crate::match_input::MatchInput;
+use crate::options::ProxyOptions;
 use crate::rewrite::encode_path;
+use body::FileSource;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
-use lookup::find;
+use lookup::{Entry, find};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use tower_http::services::ServeFile;
 use tower_http::services::fs::ServeFileSystemResponseBody;
@@ -33,6 +35,7 @@ pub(crate) struct FileServer {
 /// A request for a file.
 pub(crate) struct FileRequest {
     server: Arc<FileServer>,
+    options: Arc<ProxyOptions>,
     method: Method,
     headers: HeaderMap,
     /// The decoded and cleaned path, after all rewrites.
@@ -43,8 +46,8 @@ pub(crate) struct FileRequest {
 
 /// The file that answers a request.
 struct Selection {
-    /// The path on disk, which is that of a compressed copy if there is an `encoding`.
-    file: PathBuf,
+    /// The file on disk, which is a compressed copy if there is an `encoding`.
+    file: Entry,
     encoding: Option<FileEncoding>,
     /// The uncompressed file's path below the root.
     name: String,
@@ -56,9 +59,14 @@ impl FileServer {
         Self { spec: spec.clone(), log: LogThrottle::new() }
     }
 
-    pub(crate) fn request(self: &Arc<Self>, facts: &MatchInput<'_>) -> FileRequest {
+    pub(crate) fn request(
+        self: &Arc<Self>,
+        facts: &MatchInput<'_>,
+        options: &Arc<ProxyOptions>,
+    ) -> FileRequest {
         FileRequest {
             server: Arc::clone(self),
+            options: Arc::clone(options),
             method: facts.method.clone(),
             headers: facts.headers.clone(),
             path: facts.normal_path().to_owned(),
@@ -66,8 +74,14 @@ impl FileServer {
         }
     }
 
-    /// Whether a pattern matches a name in the path, or its beginning.
+    /// Whether a path is hidden, or is a compressed copy of a hidden file.
     fn hides(&self, path: &str) -> bool {
+        let original = [".br", ".zst", ".gz"].into_iter().find_map(|ending| path.strip_suffix(ending));
+        self.has_hidden_name(path) || original.is_some_and(|path| self.has_hidden_name(path))
+    }
+
+    /// Whether a pattern matches a name in the path, or its beginning.
+    fn has_hidden_name(&self, path: &str) -> bool {
         let names = || path.split('/').filter(|name| !name.is_empty());
         self.spec.hide.iter().any(|pattern| match pattern.strip_prefix('/') {
             None => names().any(|name| matches_wildcards(pattern, name)),
@@ -79,42 +93,45 @@ impl FileServer {
     }
 
     /// Selects the file for a path. It blocks.
-    fn select(&self, path: &str, headers: &HeaderMap) -> io::Result<Selection> {
+    fn select(&self, path: &str, headers: &HeaderMap, private: &[PathBuf]) -> io::Result<Selection> {
         let root = self.spec.root.canonicalize().inspect_err(|error| {
             if self.log.should_log() {
                 let root = self.spec.root.display();
                 tracing::warn!(%root, %error, "root of static files unusable; check that the node's user and unit can read it");
             }
         })?;
+        let public = |path: &str| find(&root, path)?.unless_private(private);
         let visible = |path: &str| {
             if self.hides(path) {
                 return Err(io::ErrorKind::NotFound.into());
             }
-            find(&root, path).inspect_err(|error| {
+            let entry = public(path).inspect_err(|error| {
                 if error.kind() == io::ErrorKind::PermissionDenied && self.log.should_log() {
                     let root = root.display();
-                    tracing::warn!(%root, ?path, "static file denied; if it is public, let all users read it (chmod a+r)");
+                    tracing::warn!(%root, ?path, "static file denied; if it is public, let all users read it and enter its directories (chmod -R a+rX)");
                 }
-            })
+            })?;
+            // A link must not lead to a hidden file.
+            let is_hidden =
+                entry.path.strip_prefix(&root).is_ok_and(|real| self.hides(&real.to_string_lossy()));
+            if is_hidden { Err(io::Error::from(io::ErrorKind::NotFound)) } else { Ok(entry) }
         };
-        let regular =
-            |path: &str| visible(path).ok().filter(|entry| !entry.is_directory).map(|entry| entry.path);
+        let regular = |path: &str| visible(path).ok().filter(|entry| !entry.is_directory);
         let entry = visible(path)?;
-        let (name, file) = if entry.is_directory {
+        let is_index = entry.is_directory;
+        let (name, file) = if is_index {
             let mut names = self.spec.index.iter().map(|index| format!("{path}/{index}"));
             names.find_map(|name| regular(&name).map(|file| (name, file))).ok_or(io::ErrorKind::NotFound)?
         } else {
-            (path.to_owned(), entry.path)
+            (path.to_owned(), entry)
         };
         // A hidden copy still stands for its visible file.
-        let copy = |encoding| {
-            find(&root, &format!("{name}.{}", names_of(encoding).1)).ok().filter(|it| !it.is_directory)
-        };
+        let copy =
+            |encoding| public(&format!("{name}.{}", names_of(encoding).1)).ok().filter(|it| !it.is_directory);
         let accepted = compress::ranked(headers, &self.spec.precompressed, |encoding| names_of(encoding).0);
-        let mut copies =
-            accepted.into_iter().filter_map(|encoding| Some((copy(encoding)?.path, Some(encoding))));
+        let mut copies = accepted.into_iter().filter_map(|encoding| Some((copy(encoding)?, Some(encoding))));
         let (file, encoding) = copies.next().unwrap_or((file, None));
-        Ok(Selection { file, encoding, name, is_index: entry.is_directory })
+        Ok(Selection { file, encoding, name, is_index })
     }
 }
 
@@ -130,7 +147,11 @@ const fn names_of(encoding: FileEncoding) -> (&'static str, &'static str) {
 impl FileRequest {
     /// Returns the response. [`error_status`] gives the status for an error.
     pub(crate) async fn answer(self) -> io::Result<Response<Option<FileBody>>> {
-        let select = move || self.server.select(&self.path, &self.headers).map(|selection| (self, selection));
+        let select = move || {
+            self.server
+                .select(&self.path, &self.headers, &self.options.private_paths)
+                .map(|selection| (self, selection))
+        };
         let (this, selection) = tokio::task::spawn_blocking(select).await??;
         if !matches!(this.method, Method::GET | Method::HEAD) {
             return Ok(without_body(
@@ -142,7 +163,7 @@ impl FileRequest {
         if let Some(location) = this.canonical_location(selection.is_index) {
             return Ok(without_body(StatusCode::PERMANENT_REDIRECT, header::LOCATION, location));
         }
-        let (mut head, source) = this.open(&selection.file).await?.into_parts();
+        let (mut head, body) = this.open(&selection.file).await?.into_parts();
         if head.status.is_success() {
             head.headers.insert(header::CONTENT_TYPE, content_type(&selection.name));
             if let Some(encoding) = selection.encoding {
@@ -156,10 +177,23 @@ impl FileRequest {
         if !this.server.spec.precompressed.is_empty() {
             head.headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
-        let length =
-            head.headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-        let body = length.filter(|_| this.method == Method::GET).map(|left| FileBody { source, left });
-        Ok(Response::from_parts(head, body))
+        Ok(Response::from_parts(head, body.filter(|_| this.method == Method::GET)))
+    }
+
+    /// Opens the file. `tower-http` panics at a time that no HTTP date can express, so such a file is sent whole.
+    async fn open(&self, file: &Entry) -> io::Result<Response<Option<FileBody>>> {
+        if !file.has_http_date {
+            let body = FileBody::whole(&file.path).await?;
+            return Ok(
+                without_body(StatusCode::OK, header::CONTENT_LENGTH, body.left.into()).map(|_| Some(body))
+            );
+        }
+        let response = self.open_range(file).await?;
+        let length = response
+            .headers()
+            .get(header::CONTENT_LENGTH)
+            .and_then(|length| length.to_str().ok()?.parse().ok());
+        Ok(response.map(|source| length.map(|left| FileBody { source: FileSource::Selected(source), left })))
     }
 
     /// Returns the redirect that adds the slash to a directory, or removes it from a file, so that relative links work.
@@ -180,13 +214,19 @@ impl FileRequest {
 
     /// Opens the file. `tower-http` ignores `If-Range`, so an outdated range is requested again as a whole (RFC 9110
     /// section 13.1.5).
-    async fn open(&self, file: &Path) -> io::Result<Response<ServeFileSystemResponseBody>> {
-        let mut service = ServeFile::new(file).ignore_multi_range_requests(true);
+    async fn open_range(&self, file: &Entry) -> io::Result<Response<ServeFileSystemResponseBody>> {
+        let mut service = ServeFile::new(&file.path).ignore_multi_range_requests(true);
         let mut request = Request::new(());
         (*request.method_mut(), *request.headers_mut()) = (self.method.clone(), self.headers.clone());
         // An unknown unit must be ignored (RFC 9110 section 14.2).
-        if !self.headers.get(header::RANGE).is_some_and(|range| range.as_bytes().starts_with(b"bytes=")) {
-            request.headers_mut().remove(header::RANGE);
+        match self.headers.get(header::RANGE).and_then(|range| range.to_str().ok()?.strip_prefix("bytes=")) {
+            Some(range) if file.length > 0 => {
+                // A suffix that is longer than the file selects all of it (RFC 9110 section 14.1.2).
+                if range.strip_prefix('-').and_then(|suffix| suffix.parse().ok()) > Some(file.length) {
+                    request.headers_mut().insert(header::RANGE, HeaderValue::from_static("bytes=0-"));
+                }
+            }
+            _ => drop(request.headers_mut().remove(header::RANGE)),
         }
         let response = service.try_call(request.clone()).await?;
         let is_current = |validator| {
@@ -205,6 +245,20 @@ impl FileRequest {
     }
 }
 
+/// Opens an error page by the rules for static files. Its directory is the root.
+pub(crate) async fn open_page(path: PathBuf, options: Arc<ProxyOptions>) -> io::Result<FileBody> {
+    let look = move || {
+        let (root, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::NotFound)?;
+        find(&root.canonicalize()?, &name.to_string_lossy())?.unless_private(&options.private_paths)
+    };
+    let entry = tokio::task::spawn_blocking(look).await??;
+    if entry.is_directory {
+        Err(io::ErrorKind::IsADirectory.into())
+    } else {
+        FileBody::whole(&entry.path).await
+    }
+}
+
 fn without_body(
     status: StatusCode,
     name: header::HeaderName,
@@ -217,7 +271,7 @@ fn without_body(
 }
 
 /// Returns the media type for a file's extension. Text is taken for UTF-8.
-fn content_type(name: &str) -> HeaderValue {
+pub(crate) fn content_type(name: &str) -> HeaderValue {
     let kind = mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream");
     let with_charset =
         kind.starts_with("text/").then(|| HeaderValue::try_from(format!("{kind}; charset=utf-8")).ok());
@@ -232,6 +286,9 @@ pub(crate) fn error_status(error: &io::Error) -> StatusCode {
         InvalidInput => StatusCode::BAD_REQUEST,
         PermissionDenied => StatusCode::FORBIDDEN,
         TimedOut => StatusCode::GATEWAY_TIMEOUT,
+        _ if rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::LOOP) => {
+            StatusCode::NOT_FOUND
+        }
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }

@@ -26,6 +26,7 @@ pub(crate) struct ResponseFinalizer {
     pub(crate) version: Version,
     /// Whether the client requested the trace headers.
     pub(crate) is_traced: bool,
+    pub(crate) sets_affinity: bool,
     /// The index of the route, and the evaluated values for its response header edits.
     pub(crate) edits: Option<(usize, Values)>,
     pub(crate) encoding_preference: Option<EncodingPreference>,
@@ -44,7 +45,16 @@ impl ResponseFinalizer {
             && request.headers().get(headers::TRACE).is_some_and(|value| value == "1");
         let version = request.version();
         let (core, context) = (Rc::clone(core), Rc::clone(context));
-        Self { core, context, version, is_traced, edits: None, encoding_preference: None, outcome_key: None }
+        Self {
+            core,
+            context,
+            version,
+            is_traced,
+            sets_affinity: false,
+            edits: None,
+            encoding_preference: None,
+            outcome_key: None,
+        }
     }
 
     /// Counts an outcome of this request.
@@ -72,6 +82,9 @@ impl ResponseFinalizer {
                 && let Some(edits) = &table.routes[place].response_edits
             {
                 edits.apply(values, response.headers_mut());
+            }
+            if self.sets_affinity {
+                crate::sticky::withhold_if_public(response.headers_mut());
             }
             if let Some(preference) = self.encoding_preference {
                 response = compressed(response, preference);

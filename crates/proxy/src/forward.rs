@@ -1,15 +1,16 @@
 //! Routes one request and produces its response. The exchange with upstreams is in `exchange.rs`.
 
 use crate::access_log::Record;
+use crate::blocking_task::{BlockingTask, BlockingWork};
 use crate::body::{RequestAccounting, ResponseBody, ResponseGuards};
 use crate::client_address::Origin;
 use crate::client_body::ClientBody;
 use crate::compress::EncodingPreference;
 use crate::context::{Context, Core};
 use crate::direct_response::{self, RequestError, WHO_PATH};
-use crate::disk_task::{DiskTask, DiskWork};
-use crate::edits::Values;
+use crate::edits::{Edits, Values};
 use crate::exchange::{Exchange, UpstreamRequest};
+use crate::fair_share::ClientKey;
 use crate::finish::{ResponseFinalizer, error_response};
 use crate::group::CounterKind;
 use crate::headers;
@@ -41,11 +42,11 @@ use tracing::Instrument;
 #[error("the lease for this address has ended")]
 pub(crate) struct LeaseExpired;
 
-/// The result of the synchronous part of a request: a response, an exchange to run, or work on the disk.
+/// The result of the synchronous part of a request: a response, an exchange to run, or blocking work.
 pub(crate) enum Dispatch {
     Answered(Box<Response<ResponseBody>>),
     Asks(Box<Exchange>),
-    Reads(Box<DiskTask>),
+    Waits(Box<BlockingTask>),
 }
 
 /// Handles one request. All synchronous work happens before the future is created, so that the future that
@@ -63,7 +64,7 @@ pub(crate) fn answer(
                 let span = exchange.span();
                 Ok(exchange.answer().instrument(span).await)
             }
-            Dispatch::Reads(task) => Ok(Box::pin(task.answer()).await),
+            Dispatch::Waits(task) => Ok(Box::pin(task.answer()).await),
         }
     }
 }
@@ -126,8 +127,8 @@ pub(crate) fn dispatch(
                 has_failed,
             }));
         }
-        Ok(RoutingResult::Reads(work)) => {
-            return Dispatch::Reads(Box::new(DiskTask { work, table, began, attached, finish }));
+        Ok(RoutingResult::Waits(work)) => {
+            return Dispatch::Waits(Box::new(BlockingTask { work, table, began, attached, finish }));
         }
         Ok(RoutingResult::Answered(response)) => response.map(|bytes| ResponseBody::own(bytes, attached)),
         Err(problem) => error_response(&problem, attached),
@@ -144,7 +145,14 @@ enum RoutingResult {
     Answered(Response<Bytes>),
     /// Forward the request to an upstream of the route at this index.
     Asks(usize, UpstreamRequest),
-    Reads(DiskWork),
+    Waits(BlockingWork),
+}
+
+impl RoutingResult {
+    /// An error that a page of the route at this index may replace.
+    fn error(place: usize, response: Response<Bytes>) -> Self {
+        Self::Waits(BlockingWork::ErrorPage(place, Box::new(response)))
+    }
 }
 
 /// The context for routing a request.
@@ -160,6 +168,17 @@ struct Router<'a> {
     outcome_key: &'a mut Option<OutcomeKey>,
 }
 
+/// The results of routing that a request to an upstream needs.
+struct Prepared<'a> {
+    host: Host,
+    origin: Origin,
+    rewritten: Option<http::Uri>,
+    edits: Option<(&'a Edits, Values)>,
+    choice: Option<Box<UpstreamChoice>>,
+    /// The limit of the body.
+    max: u64,
+}
+
 impl Router<'_> {
     fn route(
         mut self,
@@ -171,6 +190,10 @@ impl Router<'_> {
         let trusted = &self.table.limits.trusted_proxies;
         let Context { port, scheme, .. } = *self.context;
         let origin = Origin::of(connection, port, scheme, request.headers(), trusted);
+        if origin.is_trusted && request.version() != Version::HTTP_2 {
+            self.context.place.seat.share.assign(ClientKey::of(origin.client));
+        }
+        memo.searched_bytes.set(0);
         let host = checked.map_err(|problem| self.log_unrouted(&request, origin, problem))?;
         let (method, uri, headers) = (request.method(), request.uri(), request.headers());
         let spellings = PathSpellings::default();
@@ -188,9 +211,12 @@ impl Router<'_> {
         let place = self.table.route(&facts);
         let rewrites = place.map(|place| &self.table.routes[place].rewrites).filter(|all| !all.is_empty());
         let rewritten = rewrites.and_then(|rewrites| rewrite::apply(rewrites, &facts));
+        if memo.is_too_costly() {
+            return Err(self.log_unrouted(&request, origin, RequestError::TooCostly));
+        }
         if memo.files.has_guessed() {
             memo.is_unanswerable.set(false);
-            return Ok(RoutingResult::Reads(DiskWork::Lookup(Box::new((request, memo)))));
+            return Ok(RoutingResult::Waits(BlockingWork::Lookup(Box::new((request, memo)))));
         }
         if memo.is_unanswerable.get() {
             return Err(self.log_unrouted(&request, origin, RequestError::Unanswerable));
@@ -201,22 +227,56 @@ impl Router<'_> {
         }
         let route = &self.table.routes[place];
         self.prepare_response(place, &facts, request.version());
+        if let Some(auth) = &route.basic_auth {
+            let Some(login) = auth.login(headers).filter(|_| !memo.has_wrong_password) else {
+                return Ok(RoutingResult::error(place, auth.challenge()));
+            };
+            if !login.is_accepted() {
+                let client = ClientKey::of(origin.client);
+                return Ok(RoutingResult::Waits(BlockingWork::Password(Box::new((
+                    request, memo, client, login,
+                )))));
+            }
+        }
         if let Some(answer) = &route.own_answer {
-            return direct_response::from_route(answer, &facts)
-                .map(RoutingResult::Answered)
-                .ok_or(RequestError::Unanswerable);
+            let response = direct_response::from_route(answer, &facts).ok_or(RequestError::Unanswerable)?;
+            let needs_page = !route.error_pages.is_empty()
+                && response.status().as_u16() >= 400
+                && response.body().is_empty();
+            return Ok(if needs_page {
+                RoutingResult::error(place, response)
+            } else {
+                RoutingResult::Answered(response)
+            });
         }
         self.set_timeouts(route);
         if let Some(files) = &route.files {
-            return Ok(RoutingResult::Reads(DiskWork::Serve(place, Box::new(files.request(&facts)))));
+            return Ok(RoutingResult::Waits(BlockingWork::Serve(
+                place,
+                Box::new(files.request(&facts, &self.core.options)),
+            )));
         }
         let max = route.body_bytes_max.unwrap_or(self.table.limits.body_bytes_max);
         if max > 0 && request.body().size_hint().lower() > max {
-            return Err(RequestError::TooLarge);
+            self.attached.log_error(&RequestError::TooLarge);
+            return Ok(RoutingResult::error(place, RequestError::TooLarge.answer()));
         }
         let edits = route.request_edits.as_ref().filter(|edits| !edits.names_upstream);
         let edits = edits.map(|edits| (edits, edits.values(&facts)));
         let choice = UpstreamChoice::of(route, &facts);
+        let prepared = Prepared { host, origin, rewritten, edits, choice, max };
+        Ok(RoutingResult::Asks(place, self.upstream_request(request, route, prepared)))
+    }
+
+    #[inline]
+    fn upstream_request(
+        &mut self,
+        mut request: Request<ClientBody>,
+        route: &Route,
+        prepared: Prepared<'_>,
+    ) -> UpstreamRequest {
+        let Prepared { host, origin, rewritten, edits, choice, max } = prepared;
+        let (uri, headers) = (request.uri(), request.headers());
         let address = self.client_address(origin);
         let cluster = &self.core.options.cluster;
         let room = route.rooms.room(cluster, uri);
@@ -240,22 +300,20 @@ impl Router<'_> {
         let target = target.unwrap_or_else(|| PathAndQuery::from_static("/"));
         let headers = UpstreamHeaders::new(head.headers, forwarded, edits);
         let has_body = body.is_some();
-        Ok(RoutingResult::Asks(
-            place,
-            UpstreamRequest {
-                method: head.method,
-                target,
-                headers,
-                body,
-                has_body,
-                client,
-                upgrade,
-                room,
-                affinity,
-                choice,
-                address,
-            },
-        ))
+        UpstreamRequest {
+            method: head.method,
+            target,
+            headers,
+            body,
+            has_body,
+            client,
+            upgrade,
+            room,
+            affinity,
+            choice,
+            address,
+            client_ip: origin.client,
+        }
     }
 
     /// Writes the access log entry of a request that reaches no route, and returns its error.

@@ -11,6 +11,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use twinsite_model::spec::Cidr;
 
+/// The first line from a client that uses HTTP/2 without TLS (RFC 9113 section 3.3).
+const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
+
 /// A connection on which HTTP can begin.
 pub(crate) struct NegotiatedConnection {
     pub(crate) edge: ClientStream,
@@ -27,6 +30,8 @@ pub(crate) enum HandshakeError {
     ProxyProtocol(#[from] ProxyProtocolError),
     #[error("TLS handshake failed: {0}")]
     Tls(io::Error),
+    #[error(transparent)]
+    Read(io::Error),
     /// The handshake itself was the response (RFC 8737 section 4).
     #[error("the client was a certificate authority")]
     Challenge,
@@ -46,7 +51,8 @@ pub(crate) async fn handshake(
         client = named.unwrap_or(peer);
     }
     let Some(tls) = tls else {
-        return Ok(NegotiatedConnection { edge: ClientStream::Left(io), client, is_http2: false });
+        let is_http2 = io.begins_with(HTTP_2_PREFACE).await.map_err(HandshakeError::Read)?;
+        return Ok(NegotiatedConnection { edge: ClientStream::Left(io), client, is_http2 });
     };
     let key = OutcomeKey { scope: OutcomeScope::Handshakes, client: client.ip().to_canonical() };
     let mut stall = StallGuard { outcomes, key, connection: Some(Arc::clone(&io.waiting)) };

@@ -48,6 +48,8 @@ pub(crate) struct Http1Connection {
     framing: Framing,
     /// Whether another request may follow.
     keeps_alive: bool,
+    /// How long the connection may be idle before the next request. A response can shorten it.
+    pub(crate) idle_max: Duration,
     /// Timer for the response head. It is reused across requests, so that it is rarely reset.
     head_timer: LazyTimer,
     /// The response timeout.
@@ -89,6 +91,7 @@ impl Http1Connection {
             sending: RequestWriter::default(),
             framing: Framing::Ended,
             keeps_alive: true,
+            idle_max: crate::pool::IDLE_MAX,
             head_timer: LazyTimer::default(),
             limit: Duration::ZERO,
         })
@@ -138,6 +141,7 @@ impl Http1Connection {
                         continue;
                     }
                     (self.framing, self.keeps_alive) = (head.framing, head.keeps_alive);
+                    self.idle_max = self.idle_max.min(head.idle_max.unwrap_or(Duration::MAX));
                     return Poll::Ready(Ok(head.response));
                 }
                 // An upstream that does not read the whole request may still have responded.
@@ -268,7 +272,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at: SocketAddr = listener.local_addr().unwrap();
         let (here, there) = tokio::join!(TcpStream::connect(at), listener.accept());
-        (Http1Connection::new(Either::Left(here.unwrap())), there.unwrap().0)
+        (Http1Connection::new(Either::Left(Either::Left(here.unwrap()))), there.unwrap().0)
     }
 
     async fn ask(

@@ -3,6 +3,7 @@
 
 use crate::client_io::ClientTimeouts;
 use crate::client_stream::ClientStream;
+use crate::read_ahead::read_and;
 use crate::target_encoder::TargetEncoder;
 use bytes::{Buf, Bytes};
 use http::Response;
@@ -11,7 +12,12 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+/// Time for which the rest of a refused upload is discarded.
+const LINGER: Duration = Duration::from_secs(5);
 
 /// Bytes that a request sends past hyper, after all that hyper has buffered.
 ///
@@ -57,6 +63,7 @@ pub(crate) struct Http1ClientIo {
     unread: Bytes,
     /// Output from the outbox that has not been written yet.
     unwritten: Bytes,
+    linger: Option<Pin<Box<Sleep>>>,
 }
 
 impl Http1ClientIo {
@@ -67,6 +74,7 @@ impl Http1ClientIo {
             encoder: TargetEncoder::default(),
             unread: Bytes::new(),
             unwritten: Bytes::new(),
+            linger: None,
         }
     }
 
@@ -140,7 +148,20 @@ impl AsyncWrite for Http1ClientIo {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    /// Discards the rest of a refused upload. Closing with unread data resets the connection, and the client may lose
+    /// the response (RFC 9112 section 9.6).
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.linger.is_none() {
+            ready!(Pin::new(&mut this.stream).poll_shutdown(cx))?;
+        }
+        if this.encoder.is_within_body() {
+            let linger = this.linger.get_or_insert_with(|| Box::pin(sleep(LINGER)));
+            while linger.as_mut().poll(cx).is_pending()
+                && ready!(read_and(cx, &mut this.stream, |_, read| Poll::Ready(Ok(!read.is_empty()))))?
+            {
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 }

@@ -7,9 +7,15 @@ use http::header::{HeaderMap, HeaderValue};
 use http::{Method, Uri};
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::IpAddr;
 use twinsite_model::spec::{Scheme, Template, Variable, fold_case, normalize_path};
+
+/// Length up to which a text is searched without counting, so that ordinary requests pass any number of routes.
+const FREE_BYTES: usize = 512;
+/// Maximum number of further bytes that the conditions of all routes search for one request.
+const SEARCHED_BYTES_MAX: usize = 128 * 1024;
 
 /// A request before any header edits.
 pub(crate) struct MatchInput<'a> {
@@ -35,6 +41,22 @@ pub(crate) struct RequestMemo {
     pub(crate) files: FileLookups,
     /// Whether a rewrite has failed, so that no condition on its result can be trusted.
     pub(crate) is_unanswerable: Cell<bool>,
+    pub(crate) searched_bytes: Cell<usize>,
+    /// Whether the request's password was checked, and is wrong.
+    pub(crate) has_wrong_password: bool,
+}
+
+impl RequestMemo {
+    /// Counts a search through a text of this length. Returns whether it may run.
+    pub(crate) fn may_search(&self, bytes: usize) -> bool {
+        self.searched_bytes.set(self.searched_bytes.get() + bytes.saturating_sub(FREE_BYTES));
+        !self.is_too_costly()
+    }
+
+    /// Whether a search was omitted, so that no route's result can be trusted.
+    pub(crate) fn is_too_costly(&self) -> bool {
+        self.searched_bytes.get() > SEARCHED_BYTES_MAX
+    }
 }
 
 /// Other spellings of the path, computed on first use. Each is `None` if it equals the one before it.
@@ -42,6 +64,8 @@ pub(crate) struct RequestMemo {
 pub(crate) struct PathSpellings {
     normal: OnceCell<Option<String>>,
     folded: OnceCell<Option<String>>,
+    /// The decoded query.
+    parameters: OnceCell<BTreeMap<String, Vec<String>>>,
 }
 
 fn if_changed(text: Cow<'_, str>) -> Option<String> {
@@ -67,6 +91,20 @@ impl MatchInput<'_> {
     pub(crate) fn folded_path(&self) -> &str {
         let path = self.normal_path();
         self.spellings.folded.get_or_init(|| if_changed(fold_case(path))).as_deref().unwrap_or(path)
+    }
+
+    /// Returns the decoded values of a query parameter.
+    pub(crate) fn parameter(&self, name: &str) -> &[String] {
+        let all = self.spellings.parameters.get_or_init(|| {
+            let mut all = BTreeMap::<_, Vec<_>>::new();
+            for (name, value) in
+                form_urlencoded::parse(self.uri.query().unwrap_or_default().as_bytes()).into_owned()
+            {
+                all.entry(name).or_default().push(value);
+            }
+            all
+        });
+        all.get(name).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the value of a variable.
@@ -116,12 +154,7 @@ impl MatchInput<'_> {
             Variable::Header(name) => {
                 *text += self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
             }
-            Variable::Parameter(name) => {
-                let mut pairs = form_urlencoded::parse(self.uri.query().unwrap_or_default().as_bytes());
-                if let Some((_, value)) = pairs.find(|(key, _)| key == name) {
-                    *text += &value;
-                }
-            }
+            Variable::Parameter(name) => text.extend(self.parameter(name).first().map(String::as_str)),
         }
     }
 }

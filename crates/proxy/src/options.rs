@@ -26,6 +26,8 @@ pub struct ProxyOptions {
     pub access_log: Option<PathBuf>,
     /// The directory with the private keys of automatic HTTPS.
     pub key_directory: PathBuf,
+    /// The node's own files and directories, which no route serves.
+    pub private_paths: Vec<PathBuf>,
     /// Address translations for upstream connections.
     pub dial: DialMap,
 }

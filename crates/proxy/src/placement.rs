@@ -3,6 +3,8 @@
 use crate::balance::upstream_for_room;
 use crate::context::Core;
 use crate::direct_response::RequestError;
+use crate::fair_share::ClientKey;
+use crate::overload::Limit;
 use crate::rooms::RoomPlacementError;
 use crate::table::{Route, RoutingTable, Upstream};
 use twinsite_model::{FloatingIpName, RoomKey, UpstreamName};
@@ -14,6 +16,7 @@ pub(crate) struct RoomLookup<'a, 't> {
     pub(crate) table: &'t RoutingTable,
     pub(crate) route: &'t Route,
     pub(crate) room: RoomKey,
+    pub(crate) client: ClientKey,
 }
 
 impl<'t> RoomLookup<'_, 't> {
@@ -52,9 +55,14 @@ impl<'t> RoomLookup<'_, 't> {
     ) -> Result<UpstreamName, RequestError> {
         let by_hash = || Some(upstream_for_room(self.table, self.route, self.ip, self.room)?.name.clone());
         let proposal = proposal.or_else(by_hash).ok_or(RequestError::NoUpstream)?;
-        self.core.rooms.place(self.room, proposal, replace).await.map_err(|refused| match refused {
-            RoomPlacementError::QuorumUnknown => RequestError::RoomRefused,
-            RoomPlacementError::TooManyNew => RequestError::TooManyNewRooms,
+        self.core.rooms.place(self.client.address(), self.room, proposal, replace).await.map_err(|refused| {
+            match refused {
+                RoomPlacementError::QuorumUnknown => RequestError::RoomRefused,
+                RoomPlacementError::TooManyNew => {
+                    self.core.admission.overload.record(Limit::NewRooms, || Some(self.client));
+                    RequestError::TooManyNewRooms
+                }
+            }
         })
     }
 }

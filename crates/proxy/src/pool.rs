@@ -4,7 +4,7 @@ use crate::http1::Http1Connection;
 use crate::http2::LocalExecutor;
 use crate::upload::RequestBody;
 use hyper::client::conn::http2;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -13,13 +13,14 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use twinsite_connector::{
-    ConnectError as NotConnected, ConnectTarget, Connector, HttpVersion, LocalShortage, Purpose,
+    ClientEndpoints, ConnectError as NotConnected, ConnectTarget, Connector, HttpVersion, LocalShortage,
+    Purpose,
 };
 use twinsite_model::dial::DialMap;
 
-/// Idle connections older than this are not reused. Most servers close after five seconds (Node's default) or
+/// The default time for which an idle connection is reused. Most servers close after five seconds (Node's default) or
 /// more, and a request that races with the close is lost.
-const IDLE_MAX: Duration = Duration::from_secs(4);
+pub(crate) const IDLE_MAX: Duration = Duration::from_secs(4);
 /// Factor by which a burst of responses may exceed the limit on idle connections, until the next sweep. The
 /// next burst of requests usually follows immediately, and would otherwise open new connections.
 const BURST_FACTOR: usize = 4;
@@ -28,9 +29,6 @@ const BURST_FACTOR: usize = 4;
 const STREAMS_MAX: u32 = 100;
 /// How long an HTTP/2 connection without requests is kept.
 const LINE_IDLE_MAX: Duration = Duration::from_secs(60);
-/// Interval of keep-alive pings to a silent HTTP/2 upstream with open requests. `PONG_TIMEOUT` is their timeout.
-const PING_EVERY: Duration = Duration::from_secs(5);
-const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pool of one core.
 pub(crate) struct Pool {
@@ -167,35 +165,35 @@ impl Pool {
                 return Ok(Connection { sender, reused: true });
             }
             let left = timeout.saturating_sub(begun.elapsed());
-            return self.fresh(target, Purpose::Requests, left, head_bytes_max).await;
+            return self.fresh(None, target, Purpose::Requests, left, head_bytes_max).await;
         }
-        self.fresh(target, Purpose::Requests, timeout, head_bytes_max).await
+        self.fresh(None, target, Purpose::Requests, timeout, head_bytes_max).await
     }
 
-    /// Opens a new connection.
+    /// Opens a new connection. One whose PROXY header names a client is never shared.
     pub(crate) async fn fresh(
         &self,
+        client: Option<ClientEndpoints>,
         target: &Arc<ConnectTarget>,
         purpose: Purpose,
         timeout: Duration,
         head_bytes_max: u32,
     ) -> Result<Connection, ConnectError> {
-        let (stream, spoken) = self.connector.connect(target, purpose, timeout).await?;
+        let (stream, spoken) = self.connector.connect_for(client, target, purpose, timeout).await?;
+        crate::streams::watch_upstream(&stream, spoken);
         let sender = match spoken {
             HttpVersion::Http1 => Sender::Http1(Http1Connection::new(stream)),
             HttpVersion::Http2 => {
                 let mut builder = http2::Builder::new(LocalExecutor);
-                builder
-                    .timer(TokioTimer::new())
-                    .max_header_list_size(head_bytes_max)
-                    .keep_alive_interval(PING_EVERY)
-                    .keep_alive_timeout(PONG_TIMEOUT);
+                builder.max_header_list_size(head_bytes_max);
                 let shaken = builder.handshake(TokioIo::new(stream)).await;
                 let (sender, connection) = shaken.inspect_err(|_| self.connector.invalidate(target))?;
                 tokio::task::spawn_local(async move { drop(connection.await) });
                 let line = Http2Connection { sender, streams: Rc::default() };
                 let shared = Http2Sender::of(&line);
-                self.lines.borrow_mut().entry(Arc::clone(target)).or_default().push(line);
+                if target.proxy_protocol.is_none() {
+                    self.lines.borrow_mut().entry(Arc::clone(target)).or_default().push(line);
+                }
                 Sender::Http2(shared)
             }
         };
@@ -222,7 +220,9 @@ impl Pool {
         let mut idle = self.idle.borrow_mut();
         let kept = idle.get_mut(target)?;
         while let Some(mut entry) = kept.pop() {
-            if now.saturating_duration_since(entry.since) < IDLE_MAX && entry.connection.is_open() {
+            if now.saturating_duration_since(entry.since) < entry.connection.idle_max
+                && entry.connection.is_open()
+            {
                 return Some(Sender::Http1(entry.connection));
             }
         }
@@ -237,7 +237,9 @@ impl Pool {
     pub(crate) fn sweep(&self, idle_max: u32) {
         self.idle.borrow_mut().retain(|_, kept| {
             kept.drain(..kept.len().saturating_sub(idle_max as usize));
-            kept.retain_mut(|entry| entry.since.elapsed() < IDLE_MAX && entry.connection.is_open());
+            kept.retain_mut(|entry| {
+                entry.since.elapsed() < entry.connection.idle_max && entry.connection.is_open()
+            });
             !kept.is_empty()
         });
         let is_idle = |streams: &Streams| {
@@ -259,7 +261,7 @@ impl PoolReturn {
             tokio::task::spawn_local(async move { connection.finish_sending().await });
             return;
         }
-        if !connection.is_reusable() {
+        if !connection.is_reusable() || self.target.proxy_protocol.is_some() {
             return;
         }
         let mut idle = self.pool.idle.borrow_mut();

@@ -78,7 +78,7 @@ struct FloatingGroups {
 
 impl Proxy {
     /// Starts the threads and listeners. No request is routed until a state is published.
-    pub fn start(options: ProxyOptions, rooms: Arc<dyn RoomDirectory>) -> Result<Self, ProxyError> {
+    pub fn start(mut options: ProxyOptions, rooms: Arc<dyn RoomDirectory>) -> Result<Self, ProxyError> {
         let count = options.cores.max(1);
         let of = |addresses: &[SocketAddr], scheme| {
             addresses.iter().map(move |at| (scheme, *at)).collect::<Vec<_>>()
@@ -92,7 +92,8 @@ impl Proxy {
             AccessLog::start(path).map_err(|source| ProxyError::AccessLog { path: path.clone(), source })
         };
         let access_log = options.access_log.as_ref().map(open).transpose()?;
-        let options = Arc::new(options);
+        options.private_paths = crate::files::real_paths(&options.private_paths);
+        let (options, passwords) = (Arc::new(options), Arc::default());
         let table = Arc::new(ArcSwap::from_pointee(RoutingTable::empty()));
         let (failures, _) = broadcast::channel(FAILURES_KEPT);
         let (own, live) = (Group::new(None), Arc::new(LiveRooms::default()));
@@ -110,6 +111,7 @@ impl Proxy {
                 live: Arc::clone(&live),
                 sids: Arc::clone(&sids),
                 tls: Arc::clone(&tls),
+                passwords: Arc::clone(&passwords),
                 listeners: listeners.pop().unwrap_or_default(),
                 own: Arc::clone(&own),
                 given,

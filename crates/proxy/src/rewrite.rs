@@ -153,7 +153,7 @@ fn split_query(target: &str) -> (&str, Option<&str>) {
 }
 
 /// Returns a variable's value as a part of a path.
-fn in_path(variable: &Variable, value: &str) -> String {
+pub(crate) fn in_path(variable: &Variable, value: &str) -> String {
     match variable {
         Variable::Uri
         | Variable::OriginalUri
@@ -165,7 +165,7 @@ fn in_path(variable: &Variable, value: &str) -> String {
 }
 
 /// Returns a variable's value as a part of a query.
-fn in_query(variable: &Variable, value: &str) -> String {
+pub(crate) fn in_query(variable: &Variable, value: &str) -> String {
     let plain: Cow<'_, [u8]> = match variable {
         Variable::Query | Variable::OriginalQuery => return value.to_owned(),
         Variable::Path | Variable::OriginalPath | Variable::Capture(_) => percent_decode_str(value).into(),

@@ -26,9 +26,10 @@ pub trait RoomDirectory: Send + Sync + 'static {
     fn find_at_peers(&self, key: RoomKey) -> Pin<Box<dyn Future<Output = Option<UpstreamName>> + Send + '_>>;
 
     /// Assigns `proposal` to a room unless it already has an upstream. `replace` is an upstream that is no
-    /// longer usable. May wait for a store, for a bounded time.
+    /// longer usable. May wait for a store, for a bounded time. A new room counts towards the share of `client`.
     fn place<'a>(
         &'a self,
+        client: std::net::IpAddr,
         room: RoomKey,
         proposal: UpstreamName,
         replace: Option<UpstreamName>,

@@ -65,7 +65,7 @@ impl Affinity {
         is_usable.then_some(upstream)
     }
 
-    /// Sets the cookie on a response of `upstream`, if the client's affinity has changed.
+    /// Sets the cookie on a response of `upstream`, if the client's affinity has changed. Returns whether it has.
     pub(crate) fn set_cookie(
         &self,
         core: &Core,
@@ -73,19 +73,19 @@ impl Affinity {
         room: Option<RoomKey>,
         upstream: &Upstream,
         response: &mut Response<()>,
-    ) {
+    ) -> bool {
         let opens = self.is_handshake || response.status() == StatusCode::SWITCHING_PROTOCOLS;
         let entry = match (self.mode, room) {
             (Sticky::Cookie, _) => Entry::Upstream(upstream.id),
             // The polls of a meeting in another tab must not divert a login.
             (Sticky::Websocket, Some(room)) if opens || self.sid.is_none() => Entry::Room(room),
             (Sticky::Websocket, None) if opens => Entry::Upstream(upstream.id),
-            (Sticky::Websocket | Sticky::Sid, _) => return,
+            (Sticky::Websocket | Sticky::Sid, _) => return false,
         };
         let is_of_route = |entry| resolve(core, table, route, entry).is_some();
-        if let Some(value) = self.cookie.replacing(entry, is_of_route) {
-            response.headers_mut().append(header::SET_COOKIE, value);
-        }
+        let Some(value) = self.cookie.replacing(entry, is_of_route) else { return false };
+        response.headers_mut().append(header::SET_COOKIE, value);
+        true
     }
 
     /// The reader of a handshake's response body, if the route sticks by `sid`.
@@ -97,6 +97,19 @@ impl Affinity {
                 upstream.name.clone(),
             ))
         })
+    }
+}
+
+/// Removes the affinity cookie from a response for shared caches, which would give it to all their clients.
+pub(crate) fn withhold_if_public(headers: &mut HeaderMap) {
+    let is_shared = |token: &str| token.eq_ignore_ascii_case("public") || token.starts_with("s-maxage=");
+    if !headers.get_all(header::CACHE_CONTROL).iter().flat_map(crate::headers::tokens).any(is_shared) {
+        return;
+    }
+    let cookies: Vec<_> = headers.get_all(header::SET_COOKIE).iter().cloned().collect();
+    headers.remove(header::SET_COOKIE);
+    for cookie in cookies.into_iter().filter(|cookie| !cookie.as_bytes().starts_with(b"twinsite-")) {
+        headers.append(header::SET_COOKIE, cookie);
     }
 }
 

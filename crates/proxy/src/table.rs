@@ -6,6 +6,7 @@ mod update;
 pub(crate) use update::{TableStats, TableUpdate};
 
 use crate::admission::LogThrottle;
+use crate::basic_auth::BasicAuth;
 use crate::edits::Edits;
 use crate::exchange::overdue_after;
 use crate::files::FileServer;
@@ -23,11 +24,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tiers::UpstreamSet;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use twinsite_connector::ConnectTarget;
 use twinsite_model::spec::{
-    Balance, Compression, HeaderEdits, HealthSpec, MatchSpec, ProxySpec, RedirectSpec, RespondSpec,
-    RewriteSpec, RouteSpec, Scheme, Sticky, Template,
+    Balance, Compression, ErrorPageSpec, HeaderEdits, HealthSpec, MatchSpec, ProxySpec, RedirectSpec,
+    RespondSpec, RewriteSpec, RouteSpec, Scheme, Sticky, Template,
 };
 use twinsite_model::{
     FloatingIpName, RouteName, SharedMap, SiteName, State, TicketSecret, UpstreamName, Verdict, rendezvous,
@@ -72,6 +73,10 @@ pub(crate) struct Upstream {
     pub(crate) id: u64,
     pub(crate) target: Arc<ConnectTarget>,
     pub(crate) weight: u32,
+    /// How long an idle connection is reused.
+    pub(crate) idle_max: Duration,
+    /// Its `connections_max`, and the places within it. They outlive tables while that limit stays the same.
+    pub(crate) slots: Option<(u32, Arc<Semaphore>)>,
     /// The sets that contain it.
     sets: Vec<usize>,
     pub(crate) load: Arc<UpstreamLoad>,
@@ -117,6 +122,7 @@ impl Default for UpstreamLoad {
 #[derive(Debug)]
 pub(crate) struct UpstreamGuard {
     pub(crate) load: Arc<UpstreamLoad>,
+    pub(crate) slot: Option<OwnedSemaphorePermit>,
     tunnel: bool,
 }
 
@@ -144,7 +150,7 @@ impl UpstreamLoad {
         if tunnel {
             self.tunnels.fetch_add(1, Ordering::Relaxed);
         }
-        UpstreamGuard { load: Arc::clone(self), tunnel }
+        UpstreamGuard { load: Arc::clone(self), slot: None, tunnel }
     }
 }
 
@@ -166,7 +172,7 @@ pub(crate) struct Route {
     pub(crate) tally: Arc<RequestStats>,
     hosts: Vec<HostPattern>,
     path: PathPattern,
-    /// Whether the route responds with an error. It then matches every spelling of its paths.
+    /// Whether the route responds with an error or asks for a password. It then matches every spelling of its paths.
     is_closed: bool,
     /// The `path` of a closed route, for decoded paths.
     decoded_path: Option<PathPattern>,
@@ -175,6 +181,10 @@ pub(crate) struct Route {
     /// All rewrites in order, including `strip_prefix` and `files.try_files`.
     pub(crate) rewrites: Vec<RewriteSpec>,
     pub(crate) files: Option<Arc<FileServer>>,
+    pub(crate) basic_auth: Option<BasicAuth>,
+    pub(crate) error_pages: Vec<ErrorPageSpec>,
+    /// Limits the warnings about unusable pages.
+    pub(crate) page_log: LogThrottle,
     /// The direct response, if the route has one.
     pub(crate) own_answer: Option<DirectResponse>,
     /// Header edits for requests and for responses.
@@ -247,7 +257,8 @@ impl RoutingTable {
     pub(crate) fn route(&self, facts: &MatchInput<'_>) -> Option<usize> {
         let (host, path) = (facts.host.name(), facts.uri.path());
         let place = self.routes.iter().position(|route| route.is_for(host, path, facts))?;
-        Some(self.closed_before(place, facts).unwrap_or(place))
+        // A password for one route opens no earlier route.
+        std::iter::successors(Some(place), |place| self.closed_before(*place, facts)).last()
     }
 
     /// Returns an earlier closed route that matches another reading of the request's path.
@@ -333,7 +344,8 @@ impl RoutingTable {
 impl Route {
     fn new(spec: &RouteSpec, set: usize, is_uneven: bool, tally: Arc<RequestStats>) -> Self {
         let path = PathPattern::new(&spec.path, spec.normalize_path);
-        let is_closed = spec.respond.as_ref().is_some_and(|respond| respond.status >= 400);
+        let is_closed =
+            spec.basic_auth.is_some() || spec.respond.as_ref().is_some_and(|respond| respond.status >= 400);
         Self {
             name: spec.name.clone(),
             id: rendezvous::score(spec.name.as_str(), &[]),
@@ -345,6 +357,9 @@ impl Route {
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
             rewrites: crate::rewrite::of_route(spec),
             files: spec.files.as_ref().map(|files| Arc::new(FileServer::new(files))),
+            basic_auth: spec.basic_auth.as_ref().map(BasicAuth::new),
+            error_pages: spec.error_pages.clone(),
+            page_log: LogThrottle::new(),
             hash_key: spec.hash_key.clone(),
             failure_rule: FailureRule::of(spec),
             body_bytes_max: spec.body_bytes_max,

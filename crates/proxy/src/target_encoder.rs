@@ -74,6 +74,11 @@ impl TargetEncoder {
         (copied > 0).then(|| [&encoded, &bytes[copied..]].concat())
     }
 
+    /// Whether a part of a body is still to come.
+    pub(crate) const fn is_within_body(&self) -> bool {
+        matches!(self.position, Position::Body(1..) | Position::ChunkSize | Position::Chunk(_))
+    }
+
     /// Consumes a special character of the request line.
     fn needs_encoding(&mut self, byte: u8) -> bool {
         self.position = match (self.position, byte) {

@@ -54,6 +54,11 @@ impl IdleTimeout {
         self.limit
     }
 
+    /// Returns the length of the current silence.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     /// Restarts the timeout, because data arrived.
     pub(crate) const fn reset(&mut self) {
         self.since = None;

@@ -53,6 +53,8 @@ enum EndReason {
     Moved,
     /// The lease is lost.
     Lost,
+    /// The node is full, and this client has the most connections.
+    Evicted,
     /// The upstream is given up.
     UpstreamLost,
     /// The room's clients must reconnect.
@@ -65,7 +67,7 @@ impl EndReason {
         match self {
             Self::Moved => Some(SERVICE_RESTART),
             Self::UpstreamLost | Self::Left(_) => Some(GOING_AWAY),
-            Self::Closed | Self::Broken | Self::Idle | Self::Lost => None,
+            Self::Closed | Self::Broken | Self::Idle | Self::Lost | Self::Evicted => None,
         }
     }
 
@@ -76,6 +78,7 @@ impl EndReason {
             Self::Idle => "idle",
             Self::Moved => "moved",
             Self::Lost => "lost",
+            Self::Evicted => "evicted",
             Self::UpstreamLost => "upstream_lost",
             Self::Left(CloseReason::RoomMoved) => "room_moved",
             Self::Left(CloseReason::AnnouncedChanged) => "announced_changed",
@@ -97,7 +100,7 @@ pub(crate) struct Tunnel {
     idle: Duration,
     phases: watch::Receiver<Phase>,
     given_up: watch::Receiver<bool>,
-    _place: Rc<ConnectionGuard>,
+    place: Rc<ConnectionGuard>,
     _as_open: CountGuard,
     _as_served: Option<TunnelClient>,
     /// Whether the tunnel opened during a drain.
@@ -119,13 +122,18 @@ impl Tunnel {
             idle,
             phases: context.group.phases(),
             given_up: upstream.load.given_up.subscribe(),
-            _place: Rc::clone(&context.place),
+            place: Rc::clone(&context.place),
             is_late: context.group.is_leaving(),
             _as_open: context.group.count(CounterKind::Tunnel),
             _as_served: outcome_key.map(|key| core.outcomes.open_tunnel(key.client)),
             opened: upstream.load.open(true),
             live: room.map(|room| core.live.register(room, &upstream.name)),
         }
+    }
+
+    /// Takes over the request's place within the upstream's limit.
+    pub(crate) fn inherit(&mut self, request: Option<&mut UpstreamGuard>) {
+        self.opened.slot = request.and_then(|request| request.slot.take());
     }
 
     /// Copies bytes until the tunnel ends.
@@ -151,6 +159,7 @@ impl Tunnel {
             biased;
             both = upgraded => both?,
             () = cut_off(&mut self.phases) => return None,
+            () = self.place.seat.share.revoked() => return None,
         };
         let Ok(Parts { io, read_buf, .. }) = client.downcast::<TokioIo<Http1ClientIo>>() else {
             tracing::error!("upgrade on an unknown connection type");
@@ -206,6 +215,7 @@ impl Tunnel {
                         Ok(()) = self.phases.changed() => Event::Phase,
                         Ok(()) = self.given_up.changed() => Event::Ended(EndReason::UpstreamLost),
                         why = close_requested(self.live.as_ref()) => Event::Ended(EndReason::Left(why)),
+                        () = self.place.seat.share.revoked() => Event::Ended(EndReason::Evicted),
                         () = sleep_until(wake_at) => Event::Look,
                     }
                 });
@@ -242,7 +252,7 @@ impl Tunnel {
         match *self.phases.borrow_and_update() {
             Phase::Open | Phase::Draining(None) => *leave_at = None,
             Phase::Draining(Some(window)) => {
-                *leave_at = Some(Instant::now() + window.mul_f64(fastrand::f64()))
+                *leave_at = Some(Instant::now() + window.mul_f64(fastrand::f64()));
             }
             Phase::Closed(CloseMode::Planned) => return Some(EndReason::Moved),
             Phase::Closed(CloseMode::Involuntary) => return Some(EndReason::Lost),

@@ -1,7 +1,8 @@
-//! The request body that is sent to an upstream, with a size limit and an idle timeout.
+//! The request body that is sent to an upstream, with a size limit, an idle timeout and a minimum rate.
 
 use crate::client_body::ClientBody;
 use crate::direct_response::RequestError;
+use crate::streams::DEFAULT_TIMEOUT;
 use crate::timers::IdleTimeout;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -19,6 +20,8 @@ pub(crate) enum BodyError {
     TooLarge(u64),
     #[error("nothing came for {0:?}")]
     Silent(Duration),
+    #[error("the body comes too slowly")]
+    Slow,
     #[error("a chunk is malformed")]
     Malformed,
     #[error(transparent)]
@@ -30,7 +33,7 @@ impl From<&BodyError> for RequestError {
         match error {
             BodyError::TooLarge(_) => Self::TooLarge,
             BodyError::Malformed => Self::MalformedBody,
-            BodyError::Silent(_) | BodyError::Broken(_) => Self::Unfinished,
+            BodyError::Silent(_) | BodyError::Slow | BodyError::Broken(_) => Self::Unfinished,
         }
     }
 }
@@ -90,6 +93,26 @@ impl Upload {
     }
 }
 
+/// Requires some progress in each period. Only the time spent waiting for the client counts.
+#[derive(Debug, Default)]
+struct MinimumRate {
+    bytes: u32,
+    waited_ms: u32,
+}
+
+impl MinimumRate {
+    const BYTES_MIN: u32 = 1_024;
+
+    fn is_met(&mut self, bytes: u64, waited: Duration, period: Duration) -> bool {
+        self.bytes = self.bytes.saturating_add(bytes.try_into().unwrap_or(u32::MAX));
+        self.waited_ms = self.waited_ms.saturating_add(waited.as_millis().try_into().unwrap_or(u32::MAX));
+        if self.bytes >= Self::BYTES_MIN {
+            *self = Self::default();
+        }
+        u128::from(self.waited_ms) < period.as_millis()
+    }
+}
+
 /// A client's body as it is forwarded to an upstream.
 #[derive(Debug)]
 pub(crate) struct RequestBody {
@@ -100,6 +123,8 @@ pub(crate) struct RequestBody {
     left: u64,
     max: u64,
     silence: IdleTimeout,
+    /// `None` for a stream, which has no minimum rate.
+    rate: Option<MinimumRate>,
     upload: Upload,
 }
 
@@ -124,8 +149,14 @@ impl RequestBody {
             left: 0,
             max: 0,
             silence,
+            rate: Some(MinimumRate::default()),
             upload: Upload(Rc::new(progress)),
         }
+    }
+
+    /// Lifts the minimum rate, and the default of the idle timeout.
+    pub(crate) const fn make_stream(&mut self) {
+        self.rate = None;
     }
 
     /// Puts the last data back, so that a retry can send it.
@@ -164,10 +195,14 @@ impl Body for RequestBody {
         let Some(inner) = &mut this.inner else { return Poll::Ready(None) };
         let Poll::Ready(frame) = Pin::new(inner).poll_frame(cx) else {
             this.turn(UploadState::Clients);
+            if this.rate.is_none() && this.silence.limit() == DEFAULT_TIMEOUT {
+                return Poll::Pending;
+            }
             ready!(this.silence.poll_expired(cx));
             return Poll::Ready(Some(Err(this.fail(BodyError::Silent(this.silence.limit())))));
         };
         this.turn(UploadState::Upstreams(Instant::now()));
+        let waited = this.silence.elapsed();
         this.silence.reset();
         let frame = frame.transpose().map_err(|error| this.fail(error))?;
         let Some(frame) = frame else {
@@ -176,6 +211,11 @@ impl Body for RequestBody {
         };
         let size = frame.data_ref().map_or(0, |data| data.len() as u64);
         this.upload.0.bytes.set(this.upload.bytes() + size);
+        let period = this.silence.limit().max(DEFAULT_TIMEOUT);
+        if !this.is_end_stream() && this.rate.as_mut().is_some_and(|rate| !rate.is_met(size, waited, period))
+        {
+            return Poll::Ready(Some(Err(this.fail(BodyError::Slow))));
+        }
         match this.left.checked_sub(size) {
             Some(left) => this.left = left,
             None => return Poll::Ready(Some(Err(this.fail(BodyError::TooLarge(this.max))))),
@@ -191,5 +231,22 @@ impl Body for RequestBody {
         let hint = self.inner.as_ref().map_or_else(|| SizeHint::with_exact(0), ClientBody::size_hint);
         let exact = hint.exact().map(|left| SizeHint::with_exact(left + self.returned.len() as u64));
         exact.unwrap_or(hint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trickle_ends_and_a_slow_link_does_not() {
+        let parts_passed = |bytes, seconds| {
+            let mut rate = MinimumRate::default();
+            (0..1_000)
+                .take_while(|_| rate.is_met(bytes, Duration::from_secs(seconds), DEFAULT_TIMEOUT))
+                .count()
+        };
+        assert_eq!((parts_passed(1, 30), parts_passed(1, 1)), (1, 59));
+        assert_eq!((parts_passed(20, 1), parts_passed(1_400, 59)), (1_000, 1_000));
     }
 }

@@ -3,6 +3,7 @@
 use crate::access_log::AccessLog;
 use crate::admission::Admission;
 use crate::balance::RoundRobin;
+use crate::basic_auth::PasswordChecker;
 use crate::connection::serve;
 use crate::context::{ConnectionGuard, Core};
 use crate::cores::{AcceptedConnection, Cores};
@@ -51,6 +52,7 @@ pub(crate) struct WorkerConfig {
     pub(crate) live: Arc<LiveRooms>,
     pub(crate) sids: Arc<SidTable>,
     pub(crate) tls: Arc<Tls>,
+    pub(crate) passwords: Arc<PasswordChecker>,
     pub(crate) listeners: Vec<(Scheme, std::net::TcpListener)>,
     pub(crate) own: Arc<Group>,
     pub(crate) given: mpsc::UnboundedReceiver<AcceptedConnection>,
@@ -99,6 +101,7 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         live,
         sids,
         tls,
+        passwords,
         listeners,
         own,
         mut given,
@@ -125,6 +128,7 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         live,
         sids,
         tls,
+        passwords,
         admission,
         table: RefCell::new(Cache::new(table)),
         failures,
@@ -196,10 +200,12 @@ impl CoreListener {
     }
 
     fn admit(&self, stream: tokio::net::TcpStream) {
-        let max = self.core.table().limits.connections_max;
+        let table = self.core.table();
         let is_clear = self.scheme == Scheme::Http;
         let Some(core) = self.cores.for_new_connection(self.core.number) else { return };
-        let Some(seat) = self.core.admission.acquire(&core.taken, &stream, max, is_clear) else { return };
+        let Some(seat) = self.core.admission.acquire(&core.taken, &stream, &table.limits, is_clear) else {
+            return;
+        };
         let (scheme, group) = (self.scheme, Arc::clone(&self.own));
         let counted = group.count(CounterKind::Connection);
         if core.number == self.core.number {

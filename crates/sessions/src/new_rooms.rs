@@ -5,36 +5,54 @@
 //! rate of new rooms. Existing rooms are never delayed.
 
 use crate::runtime::RuntimeInstant;
+use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+/// A client may use this multiple of the budget that is still free. The largest user thus stops first, and leaves a rest.
+const SHARE_FACTOR: usize = 4;
 
 /// One node's rate limiter for new rooms: a burst, then a steady rate.
 #[derive(Debug)]
 pub(crate) struct RoomRateLimiter {
-    /// The budget that one room consumes.
+    /// The time after which one room stops counting.
     each: Duration,
-    /// How far `used_until` may run ahead of the clock.
-    ahead_max: Duration,
-    /// The budget is consumed up to this instant. A past instant means a full budget.
-    used_until: Mutex<RuntimeInstant>,
+    /// The budget of all clients, in rooms. A client that is alone gets the whole burst of it.
+    budget: usize,
+    usage: Mutex<Usage>,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    /// The client of each room that still counts, oldest first.
+    clients: VecDeque<Option<IpAddr>>,
+    /// The time at which the oldest room stops counting.
+    next_refill: RuntimeInstant,
 }
 
 impl RoomRateLimiter {
     pub(crate) fn new(burst: u32, per_second: u32) -> Self {
-        let each = Duration::from_secs(1) / per_second.max(1);
-        Self { each, ahead_max: each * burst.max(1), used_until: Mutex::default() }
+        let (each, burst) = (Duration::from_secs(1) / per_second.max(1), burst.max(1) as usize);
+        Self { each, budget: burst + burst / SHARE_FACTOR, usage: Mutex::default() }
     }
 
-    /// Acquires a permit to create one room. Returns `None` if the limit is exceeded.
-    pub(crate) fn admit(&self, now: RuntimeInstant) -> Option<RoomPermit<'_>> {
-        let mut used_until = self.used_until.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = (*used_until).max(now) + self.each;
-        if next > now + self.ahead_max {
+    /// Acquires a permit to create one room. Returns `None` if the client has used up its share.
+    pub(crate) fn admit(&self, client: Option<IpAddr>, now: RuntimeInstant) -> Option<RoomPermit<'_>> {
+        let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        while usage.next_refill <= now && usage.clients.pop_front().is_some() {
+            usage.next_refill.0 += self.each;
+        }
+        if usage.clients.is_empty() {
+            usage.next_refill = now + self.each;
+        }
+        let used = usage.clients.iter().filter(|other| **other == client).count();
+        if used >= SHARE_FACTOR * (self.budget - usage.clients.len()) {
             metrics::counter!("twinsite_sessions_new_rooms_refused_total").increment(1);
             return None;
         }
-        *used_until = next;
-        Some(RoomPermit { counted_in: Some(self) })
+        usage.clients.push_back(client);
+        Some(RoomPermit { counted_in: Some(self), client })
     }
 }
 
@@ -42,12 +60,13 @@ impl RoomRateLimiter {
 #[derive(Debug)]
 pub(crate) struct RoomPermit<'a> {
     counted_in: Option<&'a RoomRateLimiter>,
+    client: Option<IpAddr>,
 }
 
 impl RoomPermit<'_> {
     /// Returns a free permit, for an existing room.
     pub(crate) const fn uncounted() -> Self {
-        Self { counted_in: None }
+        Self { counted_in: None, client: None }
     }
 
     /// Consumes the permit after the room was created.
@@ -59,8 +78,10 @@ impl RoomPermit<'_> {
 impl Drop for RoomPermit<'_> {
     fn drop(&mut self) {
         if let Some(all) = self.counted_in {
-            let mut used_until = all.used_until.lock().unwrap_or_else(PoisonError::into_inner);
-            used_until.0 = used_until.0.saturating_sub(all.each);
+            let mut usage = all.usage.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(index) = usage.clients.iter().rposition(|client| *client == self.client) {
+                usage.clients.remove(index);
+            }
         }
     }
 }
@@ -75,20 +96,35 @@ mod tests {
     fn a_burst_passes_and_unused_permits_are_refunded() {
         let rooms = RoomRateLimiter::new(3, 1);
         for _ in 0..10 {
-            assert!(rooms.admit(BEGUN).is_some(), "given back each time");
+            assert!(rooms.admit(None, BEGUN).is_some(), "given back each time");
         }
         for _ in 0..3 {
-            rooms.admit(BEGUN).unwrap().spend();
+            rooms.admit(None, BEGUN).unwrap().spend();
         }
-        assert!(rooms.admit(BEGUN).is_none());
+        assert!(rooms.admit(None, BEGUN).is_none());
+    }
+
+    #[test]
+    fn a_client_that_invents_rooms_leaves_a_share_for_others() {
+        let rooms = RoomRateLimiter::new(1_000, 50);
+        let create = |client: u8, tries, second| {
+            let admit =
+                |_| rooms.admit(Some([192, 0, 2, client].into()), BEGUN + Duration::from_secs(second));
+            (0..tries).filter_map(admit).map(RoomPermit::spend).count()
+        };
+        assert_eq!((create(1, 2_000, 0), create(1, 400, 1), create(2, 100, 1)), (1_000, 50, 100));
+        for second in 2..60 {
+            create(1, 400, second);
+            assert_eq!(create(2, 10, second), 10);
+        }
     }
 
     #[test]
     fn permits_refill_over_time() {
         let rooms = RoomRateLimiter::new(1, 50);
-        rooms.admit(BEGUN).unwrap().spend();
-        assert!(rooms.admit(BEGUN + Duration::from_millis(19)).is_none());
-        rooms.admit(BEGUN + Duration::from_millis(20)).unwrap().spend();
-        assert!(rooms.admit(BEGUN + Duration::from_millis(39)).is_none(), "one at a time");
+        rooms.admit(None, BEGUN).unwrap().spend();
+        assert!(rooms.admit(None, BEGUN + Duration::from_millis(19)).is_none());
+        rooms.admit(None, BEGUN + Duration::from_millis(20)).unwrap().spend();
+        assert!(rooms.admit(None, BEGUN + Duration::from_millis(39)).is_none(), "one at a time");
     }
 }

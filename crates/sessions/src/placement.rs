@@ -79,11 +79,13 @@ enum PeerLookup {
     },
 }
 
-/// A placement query. Concurrent callers with an equal query share one decision.
+/// A placement query. Concurrent callers whose queries differ only in the client share one decision.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct PlacementQuery {
     pub room: RoomKey,
     pub replace: Option<UpstreamName>,
+    /// The client whose share of new rooms is used.
+    pub client: Option<std::net::IpAddr>,
 }
 
 impl PlacementQuery {
@@ -214,7 +216,7 @@ impl Inner {
         if query.replace.is_some() || self.table.peek(query.room).is_some() {
             return Ok(RoomPermit::uncounted());
         }
-        self.new_rooms.admit(self.now()).ok_or(PlacementError::TooManyNewRooms)
+        self.new_rooms.admit(query.client, self.now()).ok_or(PlacementError::TooManyNewRooms)
     }
 
     /// Returns the full TTL for a proven or moving room, and the short TTL for a new one.

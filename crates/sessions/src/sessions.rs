@@ -184,8 +184,9 @@ impl Inner {
         query: &PlacementQuery,
         proposal: &UpstreamName,
     ) -> Option<watch::Receiver<Decision>> {
+        let key = PlacementQuery { client: None, ..query.clone() };
         let mut deciding = lock(&self.deciding);
-        if let Some(decision) = deciding.get(query) {
+        if let Some(decision) = deciding.get(&key) {
             return Some(decision.clone());
         }
         if deciding.len() >= self.options.placements_max {
@@ -193,12 +194,12 @@ impl Inner {
             return None;
         }
         let (sender, decision) = watch::channel(None);
-        deciding.insert(query.clone(), decision.clone());
+        deciding.insert(key.clone(), decision.clone());
         drop(deciding);
         let (inner, query, proposal) = (Arc::clone(self), query.clone(), proposal.clone());
         self.runtime.spawn(Box::pin(async move {
             let result = inner.decide(&query, proposal).await;
-            lock(&inner.deciding).remove(&query);
+            lock(&inner.deciding).remove(&key);
             sender.send_replace(Some(result));
         }));
         Some(decision)
@@ -280,7 +281,18 @@ impl Sessions {
         proposal: UpstreamName,
         replace: Option<UpstreamName>,
     ) -> Result<PlacementResult, PlacementError> {
-        let query = PlacementQuery { room, replace };
+        self.place_for(None, room, proposal, replace).await
+    }
+
+    /// Like [`Self::place`]. A new room counts towards the share of this client.
+    pub async fn place_for(
+        &self,
+        client: Option<std::net::IpAddr>,
+        room: RoomKey,
+        proposal: UpstreamName,
+        replace: Option<UpstreamName>,
+    ) -> Result<PlacementResult, PlacementError> {
+        let query = PlacementQuery { room, replace, client };
         if let Some(placed) = self.inner.remembered(&query) {
             return Ok(placed);
         }

@@ -105,7 +105,9 @@ pub enum StoreDownReason {
     #[error("TLS handshake failed; check the certificate authority and the host name")]
     Tls,
     /// User name or password are wrong, missing, or cannot be read.
-    #[error("user name or password are missing, unreadable or wrong")]
+    #[error(
+        "user name or password are missing, unreadable or wrong (their files must be UTF-8, and at most 4 KiB)"
+    )]
     Authentication,
     /// Connected, but the server does not respond (hung or partitioned).
     #[error("it does not answer")]

@@ -27,6 +27,19 @@ pub(crate) fn escaped(text: &str, bytes_max: usize) -> String {
     line
 }
 
+/// Escapes the control characters that JSON and TOML writers leave in their strings.
+pub fn printable_document(document: &str) -> String {
+    let mut printable = String::new();
+    for character in document.chars() {
+        if is_control(character) && !character.is_ascii() {
+            printable += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            printable.push(character);
+        }
+    }
+    printable
+}
+
 /// Whether a character ends a line, controls a terminal, or overrides the direction of writing.
 fn is_control(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -50,6 +63,7 @@ mod tests {
     fn text_cannot_fake_a_line_or_clear_the_screen() {
         assert_eq!(one_line("Strom aus\nOWNER\u{1b}[2J\u{202e}"), r"Strom aus\nOWNER\u{1b}[2J\u{202e}");
         assert_eq!(one_line("l'été à Köln, 停电 \"x\""), "l'été à Köln, 停电 \"x\"");
+        assert_eq!(printable_document("é\u{9b}\u{202e}\n"), "é\\u009b\\u202e\n");
         let long = one_line(&format!("start{}end", "é".repeat(50_000)));
         assert!(long.len() <= 256 && long.starts_with("starté") && long.ends_with("éend"), "{long}");
     }

@@ -1,7 +1,8 @@
 //! Reads text files.
 
 use crate::diagnostic::{Diagnostic, FileError};
-use crate::encoding::{decode, without_byte_order_mark};
+use crate::encoding::decode;
+use crate::pem::tidy_pem;
 use crate::toml_input::parse_toml;
 use serde::de::DeserializeOwned;
 use std::fs::File;
@@ -22,9 +23,10 @@ pub fn read_bytes(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a file with certificates or a key, without its byte order mark.
+/// Reads a file with certificates or a key, and applies [`tidy_pem`].
 pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
-    read_bytes(path, PEM_BYTES_MAX).map(|pem| without_byte_order_mark(&pem).to_vec())
+    let tidy = tidy_pem(&String::from_utf8_lossy(&read_bytes(path, PEM_BYTES_MAX)?));
+    tidy.map(String::into_bytes).map_err(|problem| io::Error::new(io::ErrorKind::InvalidData, problem))
 }
 
 /// Reads a text file.

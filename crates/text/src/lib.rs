@@ -6,16 +6,19 @@
 //! | `encoding` | decodes UTF-8, and names other encodings |
 //! | `escape` | one-line text for terminals, and quoting for shells |
 //! | `file` | reads a file up to a limit; the only I/O of this crate |
+//! | `pem` | repairs joined PEM files |
 //! | `toml_input` | parses TOML, and adds position, key and remedy to errors |
 
 mod diagnostic;
 mod encoding;
 mod escape;
 mod file;
+mod pem;
 mod toml_input;
 
 pub use diagnostic::{Diagnostic, FileError, TextPosition, first_lines};
 pub use encoding::without_byte_order_mark;
-pub use escape::{one_line, shell_path};
+pub use escape::{one_line, printable_document, shell_path};
 pub use file::{PEM_BYTES_MAX, read_bytes, read_pem, read_text, read_toml};
+pub use pem::tidy_pem;
 pub use toml_input::{KeyPositions, parse_toml};

@@ -3,13 +3,14 @@
 use super::condition::{Condition, Intersection};
 use super::diagnostics::Diagnostics;
 use super::directive::Change;
+use super::error_pages::ErrorPages;
 use super::files::inherit_root;
 use super::headers::HeaderChanges;
 use super::rewrite;
 use crate::location::SourceLocation;
 use std::borrow::Cow;
 use std::path::Path;
-use twinsite_model::spec::{Compression, RewriteSpec};
+use twinsite_model::spec::{BasicAuthSpec, Compression, RewriteSpec};
 
 /// The conditions and changes collected along one branch.
 #[derive(Clone, Default)]
@@ -24,6 +25,8 @@ pub(super) struct Branch<'a> {
     pub(super) rewrites: Vec<RewriteSpec>,
     pub(super) root: Option<&'a Path>,
     pub(super) body_bytes_max: Option<u64>,
+    pub(super) basic_auth: Option<&'a BasicAuthSpec>,
+    pub(super) error_pages: Vec<&'a ErrorPages>,
     /// Number of changes that have a matcher of their own.
     pub(super) conditional: usize,
     /// Number of blocks that have a matcher of their own.
@@ -37,12 +40,19 @@ impl<'a> Branch<'a> {
             Change::Answer(changes) => self.answer.push(Cow::Borrowed(changes)),
             Change::Request(changes) => self.request.push(Cow::Borrowed(changes)),
             Change::Encode(ways) => self.compress = ways,
+            Change::ErrorPages(pages) => self.error_pages.push(pages),
+            Change::BasicAuth(auth) => {
+                if self.basic_auth.replace(auth).is_some_and(|earlier| earlier.users != auth.users) {
+                    let what = "another `basic_auth` with other users applies to the same requests";
+                    notes.error::<()>(place, what, "put each into a `handle` block of its own");
+                }
+            }
             Change::Root(root) => self.root = Some(root),
             Change::BodyLimit(max) => {
                 self.body_bytes_max = Some(self.body_bytes_max.unwrap_or(*max).min(*max));
             }
             Change::Rewrite(rewrite) => {
-                let mut rewrite = rewrite.clone();
+                let mut rewrite = RewriteSpec::clone(rewrite);
                 if rewrite.root.as_mut().is_some_and(|root| inherit_root(root, self.root).is_none()) {
                     missing_root::<()>(place, notes);
                 }

@@ -36,6 +36,8 @@ impl std::fmt::Display for AdaptWarning {
 pub(super) struct Diagnostics {
     pub(super) errors: Vec<AdaptError>,
     traps: Vec<AdaptWarning>,
+    /// The text of each error and warning.
+    seen: std::collections::BTreeSet<String>,
 }
 
 impl Diagnostics {
@@ -47,7 +49,7 @@ impl Diagnostics {
         remedy: impl Into<String>,
     ) -> Option<T> {
         let error = AdaptError { place: place.clone(), what: what.into(), remedy: remedy.into() };
-        if !self.errors.contains(&error) {
+        if self.seen.insert(error.to_string()) {
             self.errors.push(error);
         }
         None
@@ -60,7 +62,7 @@ impl Diagnostics {
         remedy: impl Into<String>,
     ) {
         let trap = AdaptWarning { place: place.clone(), what: what.into(), remedy: remedy.into() };
-        if !self.traps.contains(&trap) {
+        if self.seen.insert(trap.to_string()) {
             self.traps.push(trap);
         }
     }

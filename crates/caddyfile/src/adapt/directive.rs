@@ -2,15 +2,16 @@
 
 use super::condition::Condition;
 use super::diagnostics::Diagnostics;
+use super::error_pages::{self, ErrorPages};
 use super::files::{self, FileServer};
 use super::headers::{HeaderChanges, HeaderSide};
 use super::matcher::{self, MatcherScope, NamedMatchers};
 use super::proxy::{self, Backends, Rule};
-use super::{line, order, response, rewrite, unsupported};
+use super::{basic_auth, line, order, response, rewrite, unsupported};
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
 use std::path::PathBuf;
-use twinsite_model::spec::{Compression, RedirectSpec, RespondSpec, RewriteSpec, Template};
+use twinsite_model::spec::{BasicAuthSpec, Compression, RedirectSpec, RespondSpec, RewriteSpec, Template};
 
 /// Limit on directives per block, because each is compared with all others.
 const BLOCK_MAX: usize = 1_000;
@@ -50,9 +51,11 @@ pub(super) enum Change {
     Request(HeaderChanges),
     Encode(Vec<Compression>),
     /// A rewrite. An empty `root` stands for that of the site.
-    Rewrite(RewriteSpec),
+    Rewrite(Box<RewriteSpec>),
     Root(PathBuf),
     BodyLimit(u64),
+    BasicAuth(BasicAuthSpec),
+    ErrorPages(ErrorPages),
 }
 
 /// The handler that produces the response.
@@ -60,6 +63,8 @@ pub(super) enum Change {
 pub(super) enum Handler {
     Redirect(RedirectSpec),
     Respond(RespondSpec),
+    /// A status for which `handle_errors` may have a page.
+    Error(RespondSpec),
     Files(Box<FileServer>),
     Proxy(Box<Rule>),
 }
@@ -109,18 +114,22 @@ fn item<'d>(
 ) -> Option<Item<'d>> {
     use DirectiveAction::{Answer, Block};
     let place = &directive.name.place;
-    let name = if directive.name.text == "handle_path" { "handle" } else { directive.name.text.as_str() };
+    let name = match directive.name.text.as_str() {
+        "handle_path" => "handle",
+        "basicauth" => "basic_auth",
+        name => name,
+    };
     if !order::ORDER.contains(&name) {
         return unsupported::report(directive, notes);
     }
     let (mut to, arguments) = match (name, directive.arguments.as_slice()) {
-        ("try_files", all) | ("root" | "rewrite", all @ [_]) => (MatcherScope::All, all),
+        ("try_files" | "handle_errors", all) | ("root" | "rewrite", all @ [_]) => (MatcherScope::All, all),
         (_, all) => matcher::token(all, named, notes)?,
     };
     let what = match name {
         "redir" => Answer(Handler::Redirect(response::redirect(directive, arguments, notes)?)),
         "respond" => Answer(Handler::Respond(response::respond(directive, arguments, notes)?)),
-        "error" => Answer(Handler::Respond(response::error(directive, arguments, notes)?)),
+        "error" => Answer(Handler::Error(response::error(directive, arguments, notes)?)),
         "reverse_proxy" => {
             Answer(Handler::Proxy(Box::new(proxy::read(directive, arguments, backends, notes)?)))
         }
@@ -165,8 +174,10 @@ fn change(
         "request_header" => headers(HeaderSide::Request).map(Change::Request),
         "encode" => response::encode(directive, arguments, notes).map(Change::Encode),
         "request_body" => response::request_body(directive, arguments, notes).map(Change::BodyLimit),
-        "rewrite" => rewrite::rewrite(directive, to, arguments, notes).map(Change::Rewrite),
-        "uri" => rewrite::uri(directive, arguments, notes).map(Change::Rewrite),
+        "rewrite" => rewrite::rewrite(directive, to, arguments, notes).map(Box::new).map(Change::Rewrite),
+        "basic_auth" | "basicauth" => basic_auth::read(directive, arguments, notes).map(Change::BasicAuth),
+        "handle_errors" => error_pages::read(directive, notes).map(Change::ErrorPages),
+        "uri" => rewrite::uri(directive, arguments, notes).map(Box::new).map(Change::Rewrite),
         _ => match (arguments, lines) {
             ([root], None) => files::root(root, notes).map(Change::Root),
             _ => line::usage_error(directive, "root * /DIRECTORY", notes),
@@ -176,7 +187,7 @@ fn change(
 
 /// Returns a rewrite that is a part of another directive.
 fn implied_rewrite(directive: &Directive, rewrite: RewriteSpec) -> Item<'_> {
-    let what = DirectiveAction::Change(Change::Rewrite(rewrite));
+    let what = DirectiveAction::Change(Change::Rewrite(Box::new(rewrite)));
     Item { name: "uri", place: &directive.name.place, to: MatcherScope::All, what }
 }
 
@@ -205,7 +216,7 @@ fn try_files<'d>(directive: &'d Directive, notes: &mut Diagnostics) -> Option<Ve
         place: &directive.name.place,
         to: MatcherScope::All
             .and(&Condition { excluded: vec![Condition::of_file(file.clone())], ..Condition::default() }),
-        what: DirectiveAction::Answer(Handler::Respond(RespondSpec { status, body: Template::default() })),
+        what: DirectiveAction::Answer(Handler::Error(RespondSpec { status, body: Template::default() })),
     });
     let rewrite = RewriteSpec { root: Some(file.root), try_files: file.try_files, ..RewriteSpec::default() };
     Some(missing.into_iter().chain([implied_rewrite(directive, rewrite)]).collect())

@@ -25,6 +25,7 @@ impl AdaptedConfig {
         if let Some(idle) = self.idle_per_upstream_max {
             spec.proxy.idle_per_upstream_max = idle;
         }
+        spec.proxy.head_bytes_max = self.head_bytes_max.unwrap_or(spec.proxy.head_bytes_max);
         if let Some(acme) = &self.acme {
             spec.acme = Some(merged(acme.clone(), spec.acme.take().unwrap_or_default()));
         } else if spec.acme_certificates().is_empty() {

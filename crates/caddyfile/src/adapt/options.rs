@@ -2,7 +2,7 @@
 
 use super::acme::IssuerSettings;
 use super::diagnostics::{Diagnostics, shown};
-use super::{line, ranges};
+use super::{line, ranges, response};
 use crate::adapt_options::AdaptOptions;
 use crate::document::{Directive, Word};
 use twinsite_model::spec::Cidr;
@@ -11,6 +11,7 @@ use twinsite_model::spec::Cidr;
 #[derive(Debug)]
 pub(super) struct Options {
     pub(super) trusted_proxies: Vec<Cidr>,
+    pub(super) head_bytes_max: Option<u32>,
     /// Whether HTTP clients are redirected to HTTPS.
     pub(super) redirects: bool,
     /// Whether Caddy orders certificates.
@@ -23,6 +24,7 @@ pub(super) struct Options {
 pub(super) fn read(options: &[Directive], adapt_options: &AdaptOptions, notes: &mut Diagnostics) -> Options {
     let mut read = Options {
         trusted_proxies: Vec::new(),
+        head_bytes_max: None,
         redirects: true,
         orders_certificates: true,
         has_certificates: adapt_options.has_certificates,
@@ -75,7 +77,11 @@ impl Options {
                     _ => return line::unknown("value", word, "write `off` or `disable_redirects`", notes),
                 }
             }
-            "servers" if option.arguments.is_empty() => {
+            "servers" => {
+                if !option.arguments.is_empty() {
+                    let what = "the options of this listener apply to all listeners here";
+                    notes.warn(place, what, "write `servers {`, and check that they suit every port");
+                }
                 for one in option.block.iter().flatten() {
                     self.server(one, notes);
                 }
@@ -88,10 +94,6 @@ impl Options {
                         "add `trusted_proxies_strict`, and list every proxy in front",
                     );
                 }
-            }
-            "servers" => {
-                let what = "options for only one listener are not supported";
-                return notes.error(place, what, "write `servers {`, which applies to all listeners");
             }
             "http_port" | "https_port" | "default_bind" => {
                 let what = format!("the option `{name}` is not supported");
@@ -128,42 +130,51 @@ impl Options {
                 if let Some(h3) = versions.iter().find(|version| version.text == "h3") {
                     notes.warn(&h3.place, "twinsite supports no HTTP/3; clients use HTTP/2", "remove `h3`");
                 }
-                let known = |version: &&Word| !matches!(version.text.as_str(), "h1" | "h2" | "h3");
+                let known = |version: &&Word| !matches!(version.text.as_str(), "h1" | "h2" | "h2c" | "h3");
                 if let Some(other) = versions.iter().find(known) {
                     return line::unknown("protocol", other, "write `h1` and `h2`", notes);
                 }
             }
             "client_ip_headers" => {
-                for header in line::some(one, "client_ip_headers X-Forwarded-For", notes)? {
+                let headers = line::some(one, "client_ip_headers X-Forwarded-For", notes)?;
+                for (position, header) in headers.iter().enumerate() {
                     if !header.text.eq_ignore_ascii_case("x-forwarded-for") {
                         let what =
                             format!("the client's address cannot be read from `{}`", shown(&header.text));
-                        return notes.error(
-                            &header.place,
-                            what,
-                            "let the proxy in front send X-Forwarded-For",
-                        );
+                        let remedy = "let the proxy in front send X-Forwarded-For";
+                        // Caddy reads a later header only if the first is absent.
+                        if position == 0 {
+                            return notes.error(&header.place, what, remedy);
+                        }
+                        notes.warn(&header.place, what, remedy);
                     }
                 }
             }
-            "metrics" | "name" | "log_credentials" => {
+            "metrics" | "name" | "log_credentials" | "trace" | "enable_full_duplex"
+            | "keepalive_interval" | "keepalive_idle" | "keepalive_count" | "0rtt" => {
                 let what = format!("`{}` has no meaning here", one.name.text);
                 notes.warn(place, what, "remove it");
             }
             "timeouts" => {
                 let remedy = "remove it; `head_timeout` and `keep_alive_timeout` under [proxy] set the timeouts for clients";
-                return line::unknown("option", &one.name, remedy, notes);
+                notes.warn(place, "`timeouts` is not translated, so twinsite's own apply", remedy);
             }
             "max_header_size" => {
-                return line::unknown(
-                    "option",
-                    &one.name,
-                    "remove it; see `head_bytes_max` under [proxy]",
-                    notes,
-                );
+                let size = line::one(one, "max_header_size 128KB", notes)?;
+                let wanted = response::bytes(&size.text)
+                    .or_else(|| line::unknown("size", size, "write it as in `128KB`", notes))?;
+                let bytes = wanted.clamp(8 << 10, 1 << 20);
+                if bytes != wanted {
+                    notes.warn(&size.place, format!("the limit becomes {bytes} bytes"), "write 8KiB to 1MiB");
+                }
+                self.head_bytes_max = self.head_bytes_max.max(bytes.try_into().ok());
+            }
+            "listener_wrappers" => {
+                let remedy = "remove it; `proxy_protocol_from` under [proxy] accepts the PROXY protocol";
+                return line::unknown("option", &one.name, remedy, notes);
             }
             _ => {
-                let remedy = "remove it; the supported options are trusted_proxies, trusted_proxies_strict, client_ip_headers and protocols";
+                let remedy = "remove it; the supported options are trusted_proxies, trusted_proxies_strict, client_ip_headers, max_header_size and protocols";
                 return line::unknown("option", &one.name, remedy, notes);
             }
         }

@@ -3,7 +3,8 @@
 use super::directive::Item;
 
 /// The supported directives, in Caddy's order.
-pub(super) const ORDER: [&str; 15] = [
+pub(super) const ORDER: [&str; 17] = [
+    "handle_errors",
     "root",
     "header",
     "request_body",
@@ -11,6 +12,7 @@ pub(super) const ORDER: [&str; 15] = [
     "rewrite",
     "uri",
     "try_files",
+    "basic_auth",
     "request_header",
     "encode",
     "handle",

@@ -10,6 +10,7 @@ use super::upstream::{self, BackendProtocol, Pool};
 use super::{duration, line};
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::{Balance, HumanDuration, StatusPattern};
 
@@ -162,7 +163,7 @@ fn upstreams(
     notes: &mut Diagnostics,
 ) -> Option<Vec<usize>> {
     let errors = notes.errors.len();
-    let mut indices = Vec::new();
+    let (mut indices, mut seen) = (Vec::new(), BTreeSet::new());
     for word in to {
         for address in upstream::addresses(word, notes).into_iter().flatten() {
             let (speaks, at) = match (&transport.speaks, address.speaks) {
@@ -180,8 +181,8 @@ fn upstreams(
                 }
                 (None, own) => (own.unwrap_or(BackendProtocol::Http), &word.place),
             };
-            let index = backends.pool.add(&address, &word.place, (speaks, at), &transport.tls, notes);
-            if indices.contains(&index) {
+            let index = backends.pool.add(&address, &word.place, (speaks, at), transport, notes)?;
+            if !seen.insert(index) {
                 let what = format!("`{}` names an upstream for the second time", shown(&word.text));
                 return notes.error(
                     &word.place,
@@ -249,7 +250,8 @@ impl<'d> ProxyParser<'d> {
                 line::one(one, "flush_interval -1", notes)?;
                 let what =
                     "`flush_interval` has no meaning here: data from an upstream is forwarded immediately";
-                notes.warn(place, what, "remove it");
+                let remedy = "remove it; event streams and gRPC may be quiet, and other responses end after the route's `body_idle_timeout`";
+                notes.warn(place, what, remedy);
             }
             "stream_timeout" => {
                 line::one(one, "stream_timeout DURATION", notes)?;

@@ -178,7 +178,7 @@ pub(super) fn request_body(
     (max > 0).then_some(max)
 }
 
-fn bytes(size: &str) -> Option<u64> {
+pub(super) fn bytes(size: &str) -> Option<u64> {
     let end = size.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(size.len());
     let (number, unit) = size.split_at(end);
     let unit: u128 = match unit.trim().to_ascii_lowercase().as_str() {

@@ -6,7 +6,7 @@ use super::directive::Handler;
 use super::names::Names;
 use super::proxy::Rule;
 use super::upstream::Upstream;
-use super::{headers, rooms};
+use super::{error_pages, headers, rooms};
 use crate::adapt_options::AdaptOptions;
 use crate::location::SourceLocation;
 use twinsite_model::RouteName;
@@ -73,6 +73,7 @@ fn base(way: &Branch<'_>, otherwise: &str, names: &mut Names) -> Option<RouteSpe
         path: path.clone(),
         normalize_path: !way.condition.paths.is_any() && way.condition.paths.glob().is_some(),
         matches: way.condition.matches(),
+        basic_auth: way.basic_auth.cloned(),
         ..RouteSpec::new(RouteName::new(names.free(like, otherwise)).ok()?)
     })
 }
@@ -135,7 +136,7 @@ impl RouteBuilder<'_> {
     ) -> Option<Route> {
         let otherwise = match answer {
             Handler::Redirect(_) => "redirect",
-            Handler::Respond(_) => "answer",
+            Handler::Respond(_) | Handler::Error(_) => "answer",
             Handler::Files(_) => "files",
             Handler::Proxy(_) => "rest",
         };
@@ -149,7 +150,7 @@ impl RouteBuilder<'_> {
         let mut spread_by = None;
         match answer {
             Handler::Redirect(redirect) => spec.redirect = Some(redirect.clone()),
-            Handler::Respond(respond) => {
+            Handler::Respond(respond) | Handler::Error(respond) => {
                 spec.respond = Some(respond.clone());
                 spec.compress = way.compress.to_vec();
             }
@@ -163,6 +164,9 @@ impl RouteBuilder<'_> {
             }
         }
         add_rewrites(&mut spec, way);
+        if spec.basic_auth.is_some() || !matches!(answer, Handler::Redirect(_) | Handler::Respond(_)) {
+            spec.error_pages = error_pages::of_route(&way.error_pages, way.root, notes)?;
+        }
         check_captures(&spec, self.place, notes)?;
         Some(Route { spec, place: self.place.clone(), spread_by })
     }

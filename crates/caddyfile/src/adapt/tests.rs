@@ -4,6 +4,7 @@ mod directives;
 mod errors;
 mod examples;
 mod fuzz;
+mod gateway;
 mod https;
 mod order;
 mod pitfalls;

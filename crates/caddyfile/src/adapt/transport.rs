@@ -6,7 +6,7 @@ use super::{duration, line};
 use crate::document::Directive;
 use crate::location::SourceLocation;
 use std::time::Duration;
-use twinsite_model::spec::{HumanDuration, UpstreamTlsSpec};
+use twinsite_model::spec::{HumanDuration, ProxyProtocol, UpstreamTlsSpec};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -23,6 +23,11 @@ pub(super) struct Transport {
     pub(super) response_timeout: Option<HumanDuration>,
     pub(super) body_idle_timeout: Option<HumanDuration>,
     pub(super) tunnel_idle_timeout: Option<HumanDuration>,
+    /// Whether `versions` lists HTTP/1.1.
+    pub(super) allows_http1: bool,
+    pub(super) keep_alive_timeout: Option<HumanDuration>,
+    pub(super) connections_max: Option<u32>,
+    pub(super) proxy_protocol: Option<ProxyProtocol>,
     /// Limit on idle connections.
     pub(super) idle: Option<(u32, SourceLocation)>,
 }
@@ -102,6 +107,22 @@ impl Transport {
             "keepalive" if one.arguments.first().is_some_and(|word| word.text == "off") => {
                 self.idle = Some((0, place.clone()));
             }
+            "keepalive" if !duration::is_zero(one) => {
+                self.keep_alive_timeout =
+                    Some(HumanDuration(duration::of_line(one, MS..=WEEK, notes)?.min(HOUR)));
+            }
+            "max_conns_per_host" => {
+                self.connections_max =
+                    Some(line::number(one, "max_conns_per_host 100", notes)?).filter(|max| *max > 0);
+            }
+            "proxy_protocol" => self.proxy_protocol = Some(proxy_protocol(one, notes)?),
+            name @ ("read_buffer"
+            | "write_buffer"
+            | "dial_fallback_delay"
+            | "expect_continue_timeout"
+            | "tls_timeout") => {
+                notes.warn(place, format!("`{name}` has no meaning here"), "remove it");
+            }
             "keepalive" | "keepalive_interval" => {
                 duration::of_line(one, Duration::ZERO..=WEEK, notes)?;
                 let what = format!(
@@ -121,8 +142,8 @@ impl Transport {
             _ => {
                 let remedy = "remove it; the supported options are versions, tls, tls_insecure_skip_verify, \
                               tls_trusted_ca_certs, tls_server_name, dial_timeout, response_header_timeout, \
-                              read_timeout, write_timeout, keepalive, keepalive_idle_conns and compression \
-                              off";
+                              read_timeout, write_timeout, keepalive, keepalive_idle_conns, max_conns_per_host, \
+                              proxy_protocol and compression off";
                 return line::unknown("option", &one.name, remedy, notes);
             }
         }
@@ -132,7 +153,8 @@ impl Transport {
     fn versions(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         for version in line::some(one, "versions 1.1", notes)? {
             match version.text.as_str() {
-                "1.1" | "2" => {}
+                "1.1" => self.allows_http1 = true,
+                "2" => {}
                 "h2c"
                     if self.speaks.as_ref().is_some_and(|(speaks, _)| *speaks == BackendProtocol::Https) =>
                 {
@@ -186,5 +208,14 @@ impl Transport {
             self.idle = Some((number, one.name.place.clone()));
         }
         Some(())
+    }
+}
+
+fn proxy_protocol(one: &Directive, notes: &mut Diagnostics) -> Option<ProxyProtocol> {
+    let version = line::one(one, "proxy_protocol v2", notes)?;
+    match version.text.as_str() {
+        "v1" => Some(ProxyProtocol::V1),
+        "v2" => Some(ProxyProtocol::V2),
+        _ => line::unknown("version", version, "write `v1` or `v2`", notes),
     }
 }

@@ -19,10 +19,11 @@ pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Optio
         }
         "method" => "make the upstream accept the client's method",
         "map" | "vars" => "write each value where it is used, with a `handle` block for each case",
-        "basic_auth" | "basicauth" | "forward_auth" => "authenticate users in the upstream",
+        "forward_auth" => "use `basic_auth`, or authenticate users in the upstream",
         "abort" => "write `respond 403`, with the same matcher",
-        "handle_errors" | "intercept" | "copy_response" => {
-            "remove it: twinsite's own errors are plain text; `try_files {path} /404.html` gives a page for missing files"
+        "intercept" | "copy_response" => "remove it: twinsite passes on the responses of upstreams unchanged",
+        "rate_limit" => {
+            "limit requests in the upstream; a full node gives each client a fair share without any setting"
         }
         "bind" => {
             "remove it: the [[floating_ip]], and `http` and `https` of each [[node]], set the addresses"

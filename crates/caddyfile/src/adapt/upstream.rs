@@ -4,13 +4,14 @@ use super::diagnostics::{Diagnostics, shown};
 use super::line;
 use super::names::Names;
 use super::probe::Probe;
+use super::transport::Transport;
 use crate::adapt_options::AdaptOptions;
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use twinsite_model::spec::validate::host_and_port;
-use twinsite_model::spec::{UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec};
+use twinsite_model::spec::validate::{UPSTREAMS_MAX, host_and_port};
+use twinsite_model::spec::{HumanDuration, ProxyProtocol, UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec};
 use twinsite_model::{SiteName, UpstreamName};
 
 /// Maximum number of ports in a range.
@@ -32,7 +33,8 @@ pub(super) struct Address {
     /// `None` if the address has no scheme.
     pub(super) speaks: Option<BackendProtocol>,
     host: String,
-    port: u16,
+    /// `None` for a Unix socket, whose path is in `host`.
+    port: Option<u16>,
 }
 
 /// Parses a backend address. A port range gives several addresses.
@@ -51,8 +53,13 @@ pub(super) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Addr
     if rest.contains('{') {
         return wrong("an upstream needs a fixed address, not a placeholder", notes);
     }
+    if let Some((network @ ("unix" | "unix+h2c"), path)) = rest.split_once('/') {
+        let path = line::absolute_path(&Word { text: path.to_owned(), ..word.clone() }, notes)?;
+        let speaks = if network == "unix" { speaks } else { Some(BackendProtocol::H2c) };
+        return Some(vec![Address { speaks, host: path.display().to_string(), port: None }]);
+    }
     if rest.contains('/') {
-        return wrong("only TCP is supported, and no path", notes);
+        return wrong("only TCP and Unix sockets are supported, and no path", notes);
     }
     let usual = if speaks == Some(BackendProtocol::Https) { "443" } else { "80" };
     // The last colon, unless it is one within an IPv6 address.
@@ -73,7 +80,7 @@ pub(super) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Addr
             return wrong(problem, notes);
         }
     }
-    Some((first..=last).map(|port| Address { speaks, host: host.to_owned(), port }).collect())
+    Some((first..=last).map(|port| Address { speaks, host: host.to_owned(), port: Some(port) }).collect())
 }
 
 /// Parses `dynamic a [NAME [PORT]] { ... }`, and returns its `NAME:PORT`.
@@ -120,18 +127,39 @@ pub(super) fn dynamic(directive: &Directive, notes: &mut Diagnostics) -> Option<
 pub(super) struct Backend {
     pub(super) place: SourceLocation,
     host: String,
-    port: u16,
+    /// `None` for a Unix socket, whose path is in `host`.
+    port: Option<u16>,
     /// The protocol from each `reverse_proxy` that uses this backend.
     speaks: Vec<(BackendProtocol, SourceLocation)>,
     tls: Option<UpstreamTlsSpec>,
     weight: Option<u32>,
     is_dynamic: bool,
+    /// Whether its routes allow only `h2c`. Other routes to the same address have a backend of their own.
+    needs_http2: bool,
+    keep_alive_timeout: Option<HumanDuration>,
+    connections_max: Option<u32>,
+    proxy_protocol: Option<ProxyProtocol>,
     probe: Probe,
 }
 
 impl Backend {
     fn address(&self) -> String {
-        format!("{}:{}", self.host, self.port)
+        self.port.map_or_else(|| format!("unix:{}", self.host), |port| format!("{}:{port}", self.host))
+    }
+
+    /// Adds the connection settings of one `reverse_proxy`. The lowest limits apply to all routes.
+    fn merge_limits(&mut self, transport: &Transport, at: &SourceLocation, notes: &mut Diagnostics) {
+        if self.proxy_protocol != transport.proxy_protocol {
+            let what = "another route to this upstream has another `proxy_protocol`";
+            notes.error::<()>(at, what, "write the same value for all routes");
+        }
+        if !self.speaks.is_empty() && self.connections_max.or(transport.connections_max).is_some() {
+            let what = "all routes to this upstream share the lowest `max_conns_per_host`";
+            notes.warn(at, what, "check `connections_max` of the [[upstream]]");
+        }
+        self.connections_max = self.connections_max.into_iter().chain(transport.connections_max).min();
+        self.keep_alive_timeout =
+            self.keep_alive_timeout.into_iter().chain(transport.keep_alive_timeout).min();
     }
 
     /// Returns the protocol that all its routes agree on, or else HTTP/1.1.
@@ -149,12 +177,16 @@ impl Backend {
 
 /// All backends, without duplicates.
 #[derive(Debug, Default)]
-pub(super) struct Pool(Vec<Backend>);
+pub(super) struct Pool {
+    list: Vec<Backend>,
+    /// The index of each backend by its host, port and `needs_http2`.
+    indices: BTreeMap<(String, Option<u16>, bool), usize>,
+}
 
 impl Pool {
     /// Returns the source location of the backend at this index.
     pub(super) fn place(&self, index: usize) -> Option<&SourceLocation> {
-        self.0.get(index).map(|backend| &backend.place)
+        self.list.get(index).map(|backend| &backend.place)
     }
 
     /// Merges the settings of one `reverse_proxy` into a backend, and returns the backend's index.
@@ -163,12 +195,20 @@ impl Pool {
         address: &Address,
         at: &SourceLocation,
         (speaks, declared_at): (BackendProtocol, &SourceLocation),
-        tls: &UpstreamTlsSpec,
+        transport: &Transport,
         notes: &mut Diagnostics,
-    ) -> usize {
-        let is_same = |backend: &Backend| backend.host == address.host && backend.port == address.port;
-        let index = self.0.iter().position(is_same).unwrap_or_else(|| {
-            self.0.push(Backend {
+    ) -> Option<usize> {
+        let needs_http2 = speaks == BackendProtocol::H2c && !transport.allows_http1;
+        let key = (address.host.clone(), address.port, needs_http2);
+        if !self.indices.contains_key(&key) && self.list.len() == UPSTREAMS_MAX {
+            return notes.error(
+                at,
+                format!("there are more than {UPSTREAMS_MAX} upstreams"),
+                "use shorter ranges of ports",
+            );
+        }
+        let index = *self.indices.entry(key).or_insert_with(|| {
+            self.list.push(Backend {
                 place: at.clone(),
                 host: address.host.clone(),
                 port: address.port,
@@ -177,10 +217,15 @@ impl Pool {
                 weight: None,
                 is_dynamic: false,
                 probe: Probe::default(),
+                needs_http2,
+                keep_alive_timeout: None,
+                connections_max: None,
+                proxy_protocol: transport.proxy_protocol,
             });
-            self.0.len() - 1
+            self.list.len() - 1
         });
-        let Some(backend) = self.0.get_mut(index) else { return index };
+        let (backend, tls) = (self.list.get_mut(index)?, &transport.tls);
+        backend.merge_limits(transport, at, notes);
         let is_other = |(other, _): &&(BackendProtocol, SourceLocation)| {
             (*other == BackendProtocol::Https) != (speaks == BackendProtocol::Https)
         };
@@ -207,26 +252,26 @@ impl Pool {
             }
             backend.tls = Some(tls.clone());
         }
-        index
+        Some(index)
     }
 
     /// Adds the probe of one `reverse_proxy` to a backend.
     pub(super) fn add_probe(&mut self, index: usize, probe: &Probe, notes: &mut Diagnostics) {
-        if let Some(backend) = self.0.get_mut(index) {
+        if let Some(backend) = self.list.get_mut(index) {
             backend.probe.merge(probe, notes);
         }
     }
 
     /// Makes each address of a backend's name an upstream.
     pub(super) fn make_dynamic(&mut self, index: usize) {
-        if let Some(backend) = self.0.get_mut(index) {
+        if let Some(backend) = self.list.get_mut(index) {
             backend.is_dynamic = true;
         }
     }
 
     /// Sets the weight of a backend. All routes must give it the same weight.
     pub(super) fn weigh(&mut self, index: usize, weight: u32, at: &SourceLocation, notes: &mut Diagnostics) {
-        let Some(backend) = self.0.get_mut(index) else { return };
+        let Some(backend) = self.list.get_mut(index) else { return };
         if backend.weight.is_some_and(|other| other != weight) {
             let what = format!(
                 "`{}` has a different weight elsewhere, but an upstream has only one",
@@ -251,13 +296,28 @@ pub(super) fn named(pool: &Pool, adapt_options: &AdaptOptions, notes: &mut Diagn
     let mut names = Names::default();
     let mut upstreams = Vec::new();
     let mut warned_ports = BTreeSet::new();
-    for backend in &pool.0 {
-        let is_alone = pool.0.iter().filter(|other| other.host == backend.host).count() == 1;
-        let like = if is_alone { backend.host.clone() } else { backend.address() };
+    for backend in &pool.list {
+        let key = |port, needs_http2| (backend.host.clone(), port, needs_http2);
+        let is_alone = pool
+            .indices
+            .range(key(None, false)..=key(Some(u16::MAX), true))
+            .all(|(other, _)| other.1 == backend.port);
+        let has_twin = pool.indices.contains_key(&key(backend.port, !backend.needs_http2));
+        let mut like = if is_alone { backend.host.clone() } else { backend.address() };
+        if has_twin && backend.needs_http2 {
+            like += "-h2c";
+        }
+        let protocol = match backend.protocol() {
+            UpstreamProtocol::H2c if has_twin && !backend.needs_http2 => UpstreamProtocol::Http,
+            protocol => protocol,
+        };
         let Ok(name) = UpstreamName::new(names.free(&like, "upstream")) else { continue };
-        warn(backend, &mut warned_ports, notes);
+        warn(backend, protocol, &mut warned_ports, notes);
         let spec = site(backend, adapt_options, notes).map(|site| UpstreamSpec {
-            protocol: backend.protocol(),
+            protocol,
+            keep_alive_timeout: backend.keep_alive_timeout,
+            connections_max: backend.connections_max,
+            proxy_protocol: backend.proxy_protocol,
             tls: backend.tls.clone().unwrap_or_default(),
             dynamic: backend.is_dynamic,
             weight: backend.weight.unwrap_or(1),
@@ -288,22 +348,30 @@ fn site(backend: &Backend, adapt_options: &AdaptOptions, notes: &mut Diagnostics
     site.cloned()
 }
 
-fn warn(backend: &Backend, warned_ports: &mut BTreeSet<u16>, notes: &mut Diagnostics) {
-    let protocol = backend.protocol();
+fn warn(
+    backend: &Backend,
+    protocol: UpstreamProtocol,
+    warned_ports: &mut BTreeSet<u16>,
+    notes: &mut Diagnostics,
+) {
     for (_, place) in backend.speaks.iter().filter(|(speaks, _)| *speaks == BackendProtocol::H2c) {
         let what = "with `h2c` Caddy uses only HTTP/2 and no HTTP/1.1, which WebSockets and Node's servers \
                     need; twinsite always uses HTTP/1.1 for WebSockets";
         let remedy = if protocol == UpstreamProtocol::H2c {
-            "every route to this upstream uses `h2c`, so it gets `protocol = \"h2c\"`; remove `h2c` if it is a Node server"
+            "this route has an upstream for `h2c`, and it gets `protocol = \"h2c\"`; remove `h2c` if it is a Node server"
         } else {
-            "another route to this upstream does not use `h2c`, so twinsite uses HTTP/1.1 for it; remove `h2c`"
+            "another route to this upstream does not use `h2c`, so twinsite uses HTTP/1.1 for it; for gRPC, remove `1.1` from `versions`"
         };
         notes.warn(place, what, remedy);
     }
     let is_clear = protocol != UpstreamProtocol::Https;
-    if is_clear && PORTS_OF_TLS.contains(&backend.port) && warned_ports.insert(backend.port) {
-        let what = format!("port {} is configured as cleartext, but usually serves TLS", backend.port);
-        let remedy = if backend.port == 3_443 {
+    let Some(port) = backend.port else {
+        let remedy = "run the service on every serving host, and let the user `twinsite` open its socket";
+        return notes.warn(&backend.place, "each node opens this socket on its own host", remedy);
+    };
+    if is_clear && PORTS_OF_TLS.contains(&port) && warned_ports.insert(port) {
+        let what = format!("port {port} is configured as cleartext, but usually serves TLS");
+        let remedy = if port == 3_443 {
             "write `https://` before it, unless multiparty-meeting has `httpOnly: true` in its configuration"
         } else {
             "write `https://` before it, unless the upstream really speaks HTTP there"

@@ -59,6 +59,9 @@ pub struct GeneratedFiles {
 /// Why the cluster folder cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterFolderError {
+    /// The authority's key has a password.
+    #[error("{}: the key has a password; remove it with `openssl pkey -in FILE -out NEW-FILE`", .0.display())]
+    EncryptedKey(PathBuf),
     /// A file or folder cannot be read or written.
     #[error("{}: {source}; check the free space and the permissions", path.display())]
     File {
@@ -283,6 +286,9 @@ impl ClusterFolder {
         folder(&home)?;
         let (pem, key) = (home.join("ca.pem"), home.join("ca.key"));
         if key.exists() {
+            if read(&key)?.contains("ENCRYPTED") {
+                return Err(ClusterFolderError::EncryptedKey(key));
+            }
             return CertificateAuthority::from_pem(&spec.cluster, &read(&pem)?, &read(&key)?)
                 .map_err(|source| ClusterFolderError::Authority { path: key, source });
         }

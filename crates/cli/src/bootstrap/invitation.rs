@@ -8,6 +8,7 @@ use super::folder::{HOST_CERTIFICATE, HOST_KEY, addresses};
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
@@ -35,6 +36,10 @@ const WRONG_MAX: u32 = 5;
 const REQUEST_BYTES_MAX: u64 = 16 * 1024;
 /// Size limit of the reply. A specification may have two million bytes.
 const FILES_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Maximum number of connections whose requests are awaited.
+const GUESTS_MAX: usize = 256;
+
+type GuestStream = BufReader<tokio_rustls::server::TlsStream<TcpStream>>;
 /// The name in the inviter's certificate.
 const SERVER_NAME: &str = "invitation.twinsite.internal";
 
@@ -190,11 +195,24 @@ impl Invitation {
         timeout: Duration,
     ) -> Result<(SocketAddr, String), InvitationError> {
         let guests = async {
-            let mut wrong = 0;
+            let (mut wrong, mut greetings) = (0, FuturesUnordered::new());
             while wrong < WRONG_MAX {
-                let Ok((stream, from)) = self.listener.accept().await else { continue };
-                match tokio::time::timeout(EXCHANGE_TIMEOUT, self.serve(stream, authority, node, &files))
-                    .await
+                // Requests are read side by side, and answered one at a time, so that the secret works only once.
+                let (from, stream, request) = tokio::select! {
+                    accepted = self.listener.accept(), if greetings.len() < GUESTS_MAX => {
+                        greetings.extend(accepted.map(|(stream, from)| self.read_request(stream, from)));
+                        continue;
+                    }
+                    Some(greeting) = greetings.next() => match greeting {
+                        Some(greeting) => greeting,
+                        None => continue,
+                    },
+                };
+                match tokio::time::timeout(
+                    EXCHANGE_TIMEOUT,
+                    self.serve(stream, request, authority, node, &files),
+                )
+                .await
                 {
                     Ok(Ok(Some(certificate))) => return Ok((from, certificate)),
                     Ok(Ok(None)) => wrong += 1,
@@ -207,16 +225,29 @@ impl Invitation {
         tokio::time::timeout(timeout, guests).await.map_err(|_| InvitationError::Nobody(timeout))?
     }
 
-    /// Serves one connection. Returns the issued certificate, or `None` if the request was refused.
-    async fn serve(
+    async fn read_request(
         &self,
         stream: TcpStream,
+        from: SocketAddr,
+    ) -> Option<(SocketAddr, GuestStream, Request)> {
+        let reading = async {
+            let mut stream = BufReader::new(self.acceptor.accept(stream).await?);
+            let request = read_line(&mut stream, REQUEST_BYTES_MAX).await?;
+            io::Result::Ok((from, stream, request))
+        };
+        let read = timeout(EXCHANGE_TIMEOUT, reading).await.unwrap_or_else(|late| Err(late.into()));
+        read.inspect_err(|error| tracing::debug!(%from, %error, "invitation connection failed")).ok()
+    }
+
+    /// Answers one request. Returns the issued certificate, or `None` if the request was refused.
+    async fn serve(
+        &self,
+        mut stream: GuestStream,
+        request: Request,
         authority: &CertificateAuthority,
         node: &NodeSpec,
         files: &[(&'static str, String)],
     ) -> io::Result<Option<String>> {
-        let mut stream = BufReader::new(self.acceptor.accept(stream).await?);
-        let request: Request = read_line(&mut stream, REQUEST_BYTES_MAX).await?;
         let given = URL_SAFE_NO_PAD.decode(&request.secret).unwrap_or_default();
         // Compare hashes, so that the timing does not leak the secret.
         let is_right = hash(&given) == hash(&self.token.secret);
@@ -325,6 +356,7 @@ mod tests {
         let (authority, node, invitation) = invited().await;
         let token: InvitationToken = invitation.token().to_string().parse().unwrap();
         let files = vec![("node.toml", "node = \"sbg-1\"".to_owned())];
+        let _idle = [(); 3].map(|()| std::net::TcpStream::connect(token.at).unwrap());
         let waiting = invitation.wait(&authority, &node, files, SOON);
         let (served, files) = tokio::join!(waiting, accept(&token));
         let files = files.unwrap();

@@ -134,6 +134,8 @@ struct SpecFragment<'a> {
 struct ProxyPart<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     idle_per_upstream_max: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    head_bytes_max: Option<u32>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     trusted_proxies: &'a [Cidr],
 }
@@ -141,9 +143,12 @@ struct ProxyPart<'a> {
 fn print_part(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<Exit, CliError> {
     let proxy = ProxyPart {
         idle_per_upstream_max: adapted.idle_per_upstream_max,
+        head_bytes_max: adapted.head_bytes_max,
         trusted_proxies: &adapted.trusted_proxies,
     };
-    let says_of_proxy = proxy.idle_per_upstream_max.is_some() || !proxy.trusted_proxies.is_empty();
+    let says_of_proxy = proxy.idle_per_upstream_max.is_some()
+        || proxy.head_bytes_max.is_some()
+        || !proxy.trusted_proxies.is_empty();
     let part = SpecFragment {
         upstream: &adapted.upstreams,
         certificate: &adapted.certificates,

@@ -1,5 +1,6 @@
 //! `twinsite check`: preflight checks to run before a node starts.
 
+mod files;
 mod host;
 mod network;
 mod redis;
@@ -62,6 +63,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
         list.push(format!("floating IP `{ip}`: {what}"));
     }
     found.add(host::check_host(&loaded, path));
+    found.add(files::check_files(&loaded));
     found.add(check_providers(&loaded)?);
     found.add(crate::runtime::runtime()?.block_on(redis::check_redis(&loaded, arguments.network)));
     if loaded.spec.media.forward {

@@ -30,11 +30,15 @@ async fn show(arguments: &SpecArguments) -> Result<Exit, CliError> {
     };
     let spec = parse(json)?;
     if arguments.client.json {
-        output::line(&String::from_utf8_lossy(&spec::to_json(&spec)))?;
+        output::line(&twinsite_text::printable_document(&String::from_utf8_lossy(&spec::to_json(&spec))))?;
     } else {
         let text = spec::to_toml(&spec)
             .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
-        output::line(text.trim_end())?;
+        let printable = twinsite_text::printable_document(&text);
+        // A string in single quotes has no escapes, and a saved copy must keep its meaning.
+        let is_same = || printable.parse::<toml::Table>().ok() == text.parse().ok();
+        let escapes = std::io::IsTerminal::is_terminal(&std::io::stdout()) || printable == text || is_same();
+        output::line(if escapes { printable.trim_end() } else { text.trim_end() })?;
     }
     Ok(exit)
 }

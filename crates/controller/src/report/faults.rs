@@ -22,6 +22,8 @@ pub enum FaultKind {
     PeerLink,
     /// A high share of the clients' requests fails.
     Requests,
+    /// The node rejects clients at its limit of connections or of new rooms.
+    Overload,
     /// The probe target of a floating IP does not respond.
     ProbeTarget,
     /// Another node belongs to a second founding, or has lost its disk.
@@ -32,7 +34,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Disk,
         Self::Clock,
         Self::Descriptors,
@@ -40,6 +42,7 @@ impl FaultKind {
         Self::Files,
         Self::PeerLink,
         Self::Requests,
+        Self::Overload,
         Self::ProbeTarget,
         Self::History,
         Self::Probes,
@@ -55,6 +58,7 @@ impl FaultKind {
             Self::Files => "files",
             Self::PeerLink => "peer-link",
             Self::Requests => "requests",
+            Self::Overload => "overload",
             Self::ProbeTarget => "probe-target",
             Self::History => "history",
             Self::Probes => "probes",

@@ -1,7 +1,7 @@
-//! Test values for rewrites, static files and the conditions of format 11.
+//! Test values for the routes and upstreams of formats 11 and 15.
 
 use super::spec;
-use crate::spec::ClusterSpec;
+use crate::spec::{ClusterSpec, HumanDuration, ProxyProtocol};
 
 const PROXIED: &str = r#"
 name = "api"
@@ -49,4 +49,24 @@ hide = [".git", "/private"]
 /// A specification whose routes use every key of format 11.
 pub(crate) fn spec_with_rewrites() -> ClusterSpec {
     ClusterSpec { routes: [PROXIED, FILES].map(|route| toml::from_str(route).unwrap()).into(), ..spec() }
+}
+
+const PROTECTED: &str = r#"
+name = "board"
+basic_auth.realm = "board"
+basic_auth.users.anna = "$2a$04$aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
+error_pages = [
+    { on = ["5xx"], status = 503, body = "Back soon.", headers.retry-after = "10" },
+    { file = "/srv/{status}.html" },
+]
+"#;
+
+/// A specification that uses every key of format 15.
+pub(crate) fn spec_with_passwords() -> ClusterSpec {
+    let mut spec = ClusterSpec { routes: vec![toml::from_str(PROTECTED).unwrap()], ..spec() };
+    spec.upstreams[0].connections_max = Some(100);
+    spec.upstreams[0].keep_alive_timeout = Some(HumanDuration(std::time::Duration::from_secs(1)));
+    spec.upstreams[0].proxy_protocol = Some(ProxyProtocol::V1);
+    spec.upstreams[1].proxy_protocol = Some(ProxyProtocol::V2);
+    spec
 }

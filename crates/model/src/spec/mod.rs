@@ -4,6 +4,7 @@
 //! unit (`"250ms"`, `"3s"`, `"10m"`).
 
 mod acme;
+mod basic_auth;
 mod certificate;
 mod cidr;
 mod conditions;
@@ -11,6 +12,7 @@ pub mod diff;
 mod drills;
 mod duration;
 mod dynamic;
+mod error_page;
 mod files;
 mod floating_ip;
 #[cfg(any(test, fuzzing))]
@@ -41,12 +43,14 @@ pub use acme::{
     AcmeCertificateSpec, AcmeSpec, AuthoritySpec, ChallengeKind, DnsProviderKind, ExternalAccountSpec,
     KeyType, LETS_ENCRYPT, is_public_host,
 };
+pub use basic_auth::BasicAuthSpec;
 pub use certificate::CertificateSpec;
 pub use cidr::Cidr;
 pub use conditions::MatchSpec;
 pub use drills::{BlockedWindow, Day, DayTime, DayTimeError, DrillsSpec};
 pub use duration::HumanDuration;
 pub use dynamic::{DYNAMIC_ADDRESSES_MAX, ResolvedAddresses};
+pub use error_page::ErrorPageSpec;
 pub use files::{FileCondition, FileEncoding, FilesSpec};
 pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
 pub use headers::{HeaderEdits, HeaderName, HeaderNameError, HeaderReplacement};
@@ -68,7 +72,7 @@ pub use status::{StatusPattern, StatusPatternError};
 pub use template::{Part, Template, TemplateError, Variable};
 pub use timing::TimingOverrides;
 pub use topology::{AnnounceMode, NodeKind, NodeSpec, SiteSpec};
-pub use upstream::{UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec};
+pub use upstream::{ProxyProtocol, UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec, unix_socket};
 
 use crate::format::Format;
 use crate::ids::{ClusterName, FloatingIpName, NodeId, NodeName, SiteName, UpstreamName};
@@ -160,7 +164,9 @@ impl ClusterSpec {
 
     /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
-        if self.floating_ips.iter().any(FloatingIpSpec::is_of_format_14) {
+        if self.is_of_format_15() {
+            Format::GATEWAY
+        } else if self.floating_ips.iter().any(FloatingIpSpec::is_of_format_14) {
             Format::FOUNDING
         } else if self.nodes.len() > NODES_BEFORE_SCALE {
             Format::SCALE
@@ -189,6 +195,13 @@ impl ClusterSpec {
         } else {
             Format::FIRST
         }
+    }
+
+    /// Whether it uses a setting of [`Format::GATEWAY`].
+    fn is_of_format_15(&self) -> bool {
+        self.routes.iter().any(|route| route.basic_auth.is_some() || !route.error_pages.is_empty())
+            || self.upstreams.iter().any(UpstreamSpec::is_of_format_15)
+            || upstream::address_holders(&self.upstreams).count() < self.upstreams.len()
     }
 
     /// Whether it uses a setting of [`Format::WEB`].

@@ -1,5 +1,6 @@
 //! Regular expressions in routes.
 
+use regex_syntax::ast::{Ast, parse::Parser};
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of an expression, in bytes.
@@ -10,7 +11,11 @@ const COMPILED_BYTES_MAX: usize = 64 * 1_024;
 /// A compiled regular expression in RE2's syntax, without Unicode classes. Matching takes linear time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct RegexPattern(regex_lite::Regex);
+pub struct RegexPattern {
+    compiled: regex_lite::Regex,
+    /// Texts that every match contains.
+    literals: Box<[String]>,
+}
 
 /// Error for an invalid regular expression.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -20,13 +25,31 @@ pub struct RegexError(String);
 impl RegexPattern {
     /// Returns the compiled expression.
     pub const fn compiled(&self) -> &regex_lite::Regex {
-        &self.0
+        &self.compiled
     }
+
+    /// Whether a text has the fixed parts of the expression. This is much faster than a search.
+    pub fn may_match(&self, text: &str) -> bool {
+        self.literals.iter().all(|literal| text.contains(literal))
+    }
+}
+
+/// Returns the runs of fixed characters outside all groups. Flags change their meaning, so they end the search.
+fn literals(written: &str) -> Box<[String]> {
+    let Ok(Ast::Concat(sequence)) = &Parser::new().parse(written) else { return Box::default() };
+    let parts = sequence.asts.iter().take_while(|part| !matches!(part, Ast::Flags(_)));
+    let fixed: Vec<_> =
+        parts.map(|part| if let Ast::Literal(it) = part { Some(it.c) } else { None }).collect();
+    fixed
+        .split(Option::is_none)
+        .filter(|run| !run.is_empty())
+        .map(|run| run.iter().flatten().collect())
+        .collect()
 }
 
 impl PartialEq for RegexPattern {
     fn eq(&self, other: &Self) -> bool {
-        self.0.as_str() == other.0.as_str()
+        self.compiled.as_str() == other.compiled.as_str()
     }
 }
 
@@ -40,12 +63,30 @@ impl TryFrom<String> for RegexPattern {
             return Err(RegexError(format!("it is longer than {BYTES_MAX} bytes")));
         }
         let compiled = regex_lite::RegexBuilder::new(&written).size_limit(COMPILED_BYTES_MAX).build();
-        compiled.map(Self).map_err(|error| RegexError(error.to_string()))
+        let compiled = compiled.map_err(|error| RegexError(error.to_string()))?;
+        Ok(Self { compiled, literals: literals(&written) })
     }
 }
 
 impl From<RegexPattern> for String {
     fn from(pattern: RegexPattern) -> Self {
-        pattern.0.as_str().to_owned()
+        pattern.compiled.as_str().to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn the_quick_test_rejects_no_match(
+            written in r"(a|b|\\\.|\\x61|\\b|\[ab\]|\(a\|b\)|\(\?i\)|\(\?x\)|\{0\}|[ ?*+|^$.]){1,6}",
+            texts in proptest::collection::vec("[abA. ]{0,5}", 20),
+        ) {
+            if let Ok(regex) = RegexPattern::try_from(written) {
+                assert!(texts.iter().all(|text| regex.may_match(text) || !regex.compiled().is_match(text)));
+            }
+        }
     }
 }

@@ -1,7 +1,9 @@
 //! Routes: request matching, upstream selection, and changes to requests and responses.
 
+use super::basic_auth::BasicAuthSpec;
 use super::conditions::MatchSpec;
 use super::duration::HumanDuration;
+use super::error_page::ErrorPageSpec;
 use super::files::FilesSpec;
 use super::headers::HeaderEdits;
 use super::rewrite::RewriteSpec;
@@ -58,6 +60,9 @@ pub struct RouteSpec {
     /// Further conditions that a request must meet.
     #[serde(default, rename = "match", skip_serializing_if = "MatchSpec::is_any")]
     pub matches: MatchSpec,
+    /// Requires a user name and a password. The route then closes its paths for later routes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basic_auth: Option<BasicAuthSpec>,
     /// A prefix to remove from the path, as in `/api`. `/api/users` then becomes `/users`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strip_prefix: Option<String>,
@@ -73,6 +78,9 @@ pub struct RouteSpec {
     /// Sends a fixed response instead of forwarding the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub respond: Option<RespondSpec>,
+    /// Pages for the proxy's own errors, and for a `respond` with an error status and no body. The first match applies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub error_pages: Vec<ErrorPageSpec>,
     /// The upstreams, by name. Empty: all of them.
     #[serde(default)]
     pub upstreams: Vec<UpstreamName>,
@@ -120,6 +128,7 @@ pub struct RouteSpec {
     #[serde(default = "duration_ms::<60_000>")]
     pub response_timeout: HumanDuration,
     /// Idle timeout within a body. It also applies to a client that stops reading a response.
+    /// At its default it does not end a quiet event stream or gRPC stream.
     #[serde(default = "duration_ms::<60_000>")]
     pub body_idle_timeout: HumanDuration,
     /// Idle timeout of a WebSocket. Traffic in either direction resets it.
@@ -193,6 +202,8 @@ impl RouteSpec {
             files: None,
             redirect: None,
             respond: None,
+            basic_auth: None,
+            error_pages: Vec::new(),
             upstreams: Vec::new(),
             balance: Balance::default(),
             hash_key: None,

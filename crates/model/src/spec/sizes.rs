@@ -9,6 +9,8 @@ pub const REGEXES_MAX: usize = 2_000;
 pub const LIST_ENTRIES_MAX: usize = 10_000;
 /// Maximum length of a text without a lower limit of its own, in bytes.
 pub const TEXT_BYTES_MAX: usize = 16 * 1_024;
+/// Maximum length of a pattern in `hide`, in bytes.
+const PATTERN_BYTES_MAX: usize = 1_024;
 
 /// Checks the number of regular expressions. `routes` is not typed yet, because that would compile them.
 pub(super) fn too_many_regexes(routes: &Value) -> Option<Finding> {
@@ -36,9 +38,10 @@ fn count_regexes(value: &Value) -> usize {
 /// Returns the first list or text that is too long. `key` is the path of `value`.
 pub(super) fn oversized(key: &str, value: &Value) -> Option<Finding> {
     let finding = |problem, remedy| Some(Finding { key: key.to_owned(), problem, remedy });
+    let text_max = if key.contains(".files.hide[") { PATTERN_BYTES_MAX } else { TEXT_BYTES_MAX };
     match value {
-        Value::String(text) if text.len() > TEXT_BYTES_MAX => {
-            finding(format!("it has {} bytes", text.len()), format!("write at most {TEXT_BYTES_MAX}"))
+        Value::String(text) if text.len() > text_max => {
+            finding(format!("it has {} bytes", text.len()), format!("write at most {text_max}"))
         }
         Value::Array(items) if items.len() > LIST_ENTRIES_MAX => {
             finding(format!("there are {}", items.len()), format!("write at most {LIST_ENTRIES_MAX} entries"))

@@ -1,11 +1,12 @@
 //! Upstreams: addresses, protocols and weights.
 
-use super::{PortRange, ProbeOverrides};
+use super::{HumanDuration, PortRange, ProbeOverrides};
 use crate::format::Format;
 use crate::ids::{SiteName, UpstreamName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 /// One instance of the meeting server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -17,6 +18,7 @@ pub struct UpstreamSpec {
     pub site: SiteName,
     /// `host:port`. Hashing uses this exact string, so it should not change while rooms are in use. A host
     /// name is resolved again every few seconds, and its last good addresses are kept for an hour.
+    /// `unix:/PATH` names a socket, which each serving node opens on its own host.
     pub address: String,
     /// Whether each address of the host name is an upstream of its own, with its own verdict and rooms. A node at
     /// the upstream's site resolves the name.
@@ -31,6 +33,15 @@ pub struct UpstreamSpec {
     /// Relative share of requests within the site. Weight 2 gets twice as much as weight 1.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub weight: u32,
+    /// Maximum number of concurrent requests and tunnels from each node. Further requests wait. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connections_max: Option<u32>,
+    /// How long an idle HTTP/1.1 connection is reused. The upstream's `Keep-Alive` header can shorten it. Default: 4 s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_alive_timeout: Option<HumanDuration>,
+    /// Begins each connection with a PROXY header that names the client. Connections are then not reused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_protocol: Option<ProxyProtocol>,
     /// The ports on which the instance receives media, which no other instance uses. Default: a share of `media.ports`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub media_ports: Option<PortRange>,
@@ -59,6 +70,16 @@ impl UpstreamProtocol {
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
+}
+
+/// A version of the PROXY protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ProxyProtocol {
+    /// The text form.
+    V1,
+    /// The binary form.
+    V2,
 }
 
 /// Verification of an upstream's certificate.
@@ -103,9 +124,20 @@ impl UpstreamSpec {
             protocol,
             tls,
             weight: 1,
+            connections_max: None,
+            keep_alive_timeout: None,
+            proxy_protocol: None,
             media_ports: None,
             health: ProbeOverrides::default(),
         }
+    }
+
+    /// Whether it uses a setting of [`Format::GATEWAY`].
+    pub(super) fn is_of_format_15(&self) -> bool {
+        self.connections_max.is_some()
+            || self.keep_alive_timeout.is_some()
+            || self.proxy_protocol.is_some()
+            || unix_socket(&self.address).is_some()
     }
 
     /// Returns the oldest format that supports the protocol, TLS and weight settings.
@@ -113,6 +145,22 @@ impl UpstreamSpec {
         let is_of_format_6 = !self.protocol.is_default() || !self.tls.is_default() || self.weight != 1;
         if is_of_format_6 { Format::EDGE } else { Format::FIRST }
     }
+}
+
+/// Returns the path of an address of the form `unix:/PATH`.
+pub fn unix_socket(address: &str) -> Option<&Path> {
+    address.strip_prefix("unix:").filter(|path| path.starts_with('/')).map(Path::new)
+}
+
+/// Returns the upstreams whose addresses must differ, with their indices.
+///
+/// One `h2c` upstream may share the address of an `http` upstream, because some servers take gRPC and REST at one port.
+pub(super) fn address_holders(all: &[UpstreamSpec]) -> impl Iterator<Item = (usize, &UpstreamSpec)> {
+    let plain = all.iter().filter(|it| it.protocol == UpstreamProtocol::Http && !it.dynamic);
+    let mut unshared: BTreeSet<_> = plain.map(|it| it.address.as_str()).collect();
+    all.iter().enumerate().filter(move |(_, it)| {
+        it.protocol != UpstreamProtocol::H2c || it.dynamic || !unshared.remove(it.address.as_str())
+    })
 }
 
 const fn one() -> u32 {

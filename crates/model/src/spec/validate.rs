@@ -1,8 +1,10 @@
 //! Validation of a specification. Every finding names the key and the remedy.
 
 mod acme;
+mod basic_auth;
 mod certificates;
 mod conditions;
+mod error_pages;
 mod floating_ips;
 mod media;
 mod nodes;
@@ -207,7 +209,7 @@ fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
             |port| (SocketAddr::new(ip.address, port), key("floating_ip", index, &ip.name, "ports"));
         all.extend(ip.ports.iter().copied().map(address));
     }
-    for (index, upstream) in spec.upstreams.iter().enumerate() {
+    for (index, upstream) in super::upstream::address_holders(&spec.upstreams) {
         let address = upstream.address.parse().ok();
         all.extend(address.map(|at: SocketAddr| (at, key("upstream", index, &upstream.name, "address"))));
     }

@@ -26,6 +26,9 @@ pub(super) const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::NodeDegraded { kind: FaultKind::Probes, .. } => {
             "Some users may be blocked too, and the cluster may miss a fault."
         }
+        Alarm::NodeDegraded { kind: FaultKind::Overload, .. } => {
+            "The clients that use the most are rejected first."
+        }
         Alarm::NodeDegraded { .. } => {
             "That node may fail some clients, and is the last choice in a failover."
         }

@@ -65,8 +65,15 @@ fn assigned(state: &State, shared: &NodeShared) -> BTreeMap<UpstreamName, String
 /// Commits the addresses of an upstream, if a lookup has changed them.
 async fn update(shared: &NodeShared, upstream: UpstreamName, found: BTreeSet<IpAddr>, misses: &mut Misses) {
     let agreed = shared.raft.state().resolved.get(&upstream).cloned().unwrap_or_default();
+    let count = found.len();
     let addresses = merge(&agreed, found, misses);
     if addresses != agreed {
+        if count > DYNAMIC_ADDRESSES_MAX {
+            let state = shared.raft.state();
+            let host =
+                state.spec_as_written().and_then(|spec| spec.upstream(&upstream)).map(|it| &*it.address);
+            tracing::warn!(%upstream, host, count, "only {DYNAMIC_ADDRESSES_MAX} addresses get traffic; spread them over several names");
+        }
         let command = Command::SetUpstreamAddresses { upstream, addresses };
         // The next lookup repeats a lost command with fresh addresses.
         drop(tokio::time::timeout(LOOKUP_INTERVAL, proposer::commit(shared, command)).await);

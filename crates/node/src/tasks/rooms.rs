@@ -189,12 +189,13 @@ impl RoomDirectory for ProxyRooms {
 
     fn place<'a>(
         &'a self,
+        client: std::net::IpAddr,
         room: RoomKey,
         proposal: UpstreamName,
         replace: Option<UpstreamName>,
     ) -> Pinned<Box<dyn Future<Output = Result<UpstreamName, RoomPlacementError>> + Send + 'a>> {
         Box::pin(async move {
-            let placed = self.sessions.place(room, proposal, replace).await;
+            let placed = self.sessions.place_for(Some(client), room, proposal, replace).await;
             placed.map(|placed| placed.upstream).map_err(|refused| match refused {
                 PlacementError::QuorumUnknown => RoomPlacementError::QuorumUnknown,
                 PlacementError::TooManyNewRooms => RoomPlacementError::TooManyNew,

@@ -194,6 +194,7 @@ fn start_proxy(
         own: loaded.me.http.clone(),
         own_tls: loaded.me.https.clone(),
         access_log: loaded.node.access_log.clone(),
+        private_paths: loaded.node.private_paths(),
         key_directory: KeyStore::new(&loaded.node.data).directory().to_owned(),
         dial: loaded.node.dial.clone(),
     };

@@ -24,6 +24,7 @@ pub(super) async fn run(shared: Arc<NodeShared>, proxy: Proxy, stop: Cancellatio
     let (mut shortages, mut short_until) = (0, Instant::now());
     while stop.run_until_cancelled(reviews.tick()).await.is_some() {
         shared.faults.set(FaultKind::Requests, proxy.review_requests());
+        shared.faults.set(FaultKind::Overload, proxy.overload());
         shared.probes.show_ejected(proxy.ejected());
         // Probes find the shortage on a standby too.
         let count = proxy.port_shortages() + shared.probes.port_shortages();

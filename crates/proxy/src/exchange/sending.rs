@@ -5,6 +5,7 @@ use crate::body::UpstreamBody;
 use crate::headers;
 use crate::http1::{self, HeadLimits, Http1Connection, ProtocolViolation, UpstreamError};
 use crate::pool::Http2Sender;
+use crate::streams::{DEFAULT_TIMEOUT, is_grpc};
 use crate::table::{Route, Upstream};
 use crate::upload::RequestBody;
 use http::uri::{Authority, Parts, Scheme};
@@ -22,6 +23,7 @@ impl Exchange {
         upstream: &Upstream,
         asked_at: Instant,
     ) -> Result<UpstreamResponse, UpstreamError> {
+        connection.idle_max = upstream.idle_max;
         let body = self.request.body.take();
         let UpstreamRequest { method, target, headers, .. } = &self.request;
         let head = http1::RequestHead { method, target, headers };
@@ -53,10 +55,27 @@ impl Exchange {
         upstream: &Upstream,
     ) -> Result<UpstreamResponse, UpstreamError> {
         let Http2Sender { mut sender, stream } = shared;
-        let request = self.for_http2();
+        let mut request = self.for_http2();
+        let is_grpc = is_grpc(request.headers());
+        if is_grpc {
+            request.body_mut().make_stream();
+        }
         let upload = request.body().upload();
         let unanswered = async {
             let begun = Instant::now();
+            // A gRPC server sends its head with the first message, and a call has its own deadline.
+            if is_grpc && route.response_timeout == DEFAULT_TIMEOUT {
+                if route.failure_rule.as_ref().is_some_and(|rule| rule.latency.is_some()) {
+                    upload.response_timeout(begun, route.overdue_after).await;
+                    self.record_overdue(route, upstream);
+                }
+                loop {
+                    tokio::time::sleep(crate::streams::CHECK_AFTER).await;
+                    if upstream.load.is_lost() {
+                        return;
+                    }
+                }
+            }
             if route.overdue_after < route.response_timeout {
                 upload.response_timeout(begun, route.overdue_after).await;
                 self.record_overdue(route, upstream);

@@ -3,6 +3,7 @@
 use super::{Exchange, UpstreamRequest};
 use crate::outcomes::{ABANDONED_AFTER, Outcome};
 use crate::room_name::parameter;
+use crate::streams::DEFAULT_TIMEOUT;
 use crate::table::{Route, Upstream};
 use http::header;
 use std::time::Duration;
@@ -10,8 +11,6 @@ use tokio::time::Instant;
 
 /// Wait after which a request without a response head counts as unanswered, although its client stays.
 const UNANSWERED_AFTER: Duration = Duration::from_secs(10);
-/// The default of `response_timeout`.
-const USUAL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Counts its request as abandoned if it is dropped before the exchange has ended.
 pub(super) struct AbandonGuard<'a> {
@@ -29,7 +28,7 @@ impl Drop for AbandonGuard<'_> {
 
 /// Stretches a wait for a route with a long `response_timeout`, because its operator expects slow responses.
 fn stretched(wait: Duration, response_timeout: Duration) -> Duration {
-    wait.mul_f64(response_timeout.div_duration_f64(USUAL_TIMEOUT).max(1.0))
+    wait.mul_f64(response_timeout.div_duration_f64(DEFAULT_TIMEOUT).max(1.0))
 }
 
 /// Returns the wait after which a route's request is overdue.

@@ -3,22 +3,47 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The permission bit that lets all users read a file.
 const READ_BY_ALL: u32 = 0o004;
+/// The permission bit that lets all users enter a directory.
+const ENTERED_BY_ALL: u32 = 0o001;
 
 /// A regular file or a directory, by its path without symbolic links.
 pub(super) struct Entry {
     pub(super) path: PathBuf,
     pub(super) is_directory: bool,
+    pub(super) length: u64,
+    /// Whether an HTTP date can express its time, which must be in the years 1970 to 9999.
+    pub(super) has_http_date: bool,
+}
+
+impl Entry {
+    /// Denies the node's own files: those at or below a private path, and copies such as `access.log.1`.
+    pub(super) fn unless_private(self, private: &[PathBuf]) -> io::Result<Self> {
+        let covers =
+            |own: &PathBuf| match self.path.as_os_str().as_bytes().strip_prefix(own.as_os_str().as_bytes()) {
+                Some([] | [b'/', ..]) => true,
+                Some([b'.' | b'-' | b'~', rest @ ..]) => !self.is_directory && !rest.contains(&b'/'),
+                _ => false,
+            };
+        if private.iter().any(covers) { Err(io::ErrorKind::PermissionDenied.into()) } else { Ok(self) }
+    }
+}
+
+/// Resolves the symbolic links in paths, whose last part need not exist yet.
+pub(crate) fn real_paths(paths: &[PathBuf]) -> Vec<PathBuf> {
+    let future = |path: &Path| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    paths.iter().filter_map(|path| path.canonicalize().ok().or_else(|| future(path))).collect()
 }
 
 /// Finds a decoded path below a root that has no symbolic link. It blocks.
 ///
 /// A link that leads out of the root counts as absent. So does a device or a pipe, which could block indefinitely.
-/// A file that not all users may read is denied. Otherwise a route could publish the node's keys and credentials.
+/// A file that not all users may reach from the root and read is denied. Otherwise a route could publish the node's keys and credentials.
 pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     let path = real_root.join(path.trim_start_matches('/')).canonicalize()?;
     let metadata = path.metadata()?;
@@ -29,7 +54,15 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     if kind.is_file() && metadata.mode() & READ_BY_ALL == 0 {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
-    Ok(Entry { path, is_directory: kind.is_dir() })
+    for directory in
+        path.ancestors().skip(usize::from(kind.is_file())).take_while(|it| it.starts_with(real_root))
+    {
+        if directory.metadata()?.mode() & ENTERED_BY_ALL == 0 {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+    }
+    let has_http_date = (0..253_402_300_800).contains(&metadata.mtime());
+    Ok(Entry { path, is_directory: kind.is_dir(), length: metadata.len(), has_http_date })
 }
 
 /// A root, and a decoded path below it.

@@ -8,6 +8,7 @@ use http::{Response, StatusCode, Version};
 use httparse::{ParserConfig, Status};
 use hyper::ext::ReasonPhrase;
 use std::mem::MaybeUninit;
+use std::time::Duration;
 
 /// Number of headers that are parsed without an allocation.
 const HEADERS_USUAL: usize = 100;
@@ -21,6 +22,8 @@ pub(super) struct Head {
     pub(super) framing: Framing,
     /// Whether another request may follow on the connection.
     pub(super) keeps_alive: bool,
+    /// How long the connection is safe to reuse, if the upstream tells.
+    pub(super) idle_max: Option<Duration>,
 }
 
 /// Parses a complete head and returns it with its length; `None` if it is incomplete.
@@ -85,7 +88,7 @@ fn parse<'a>(
     {
         response.extensions_mut().insert(reason);
     }
-    Ok(Some((length, Head { response, framing, keeps_alive })))
+    Ok(Some((length, Head { response, framing, keeps_alive, idle_max: framing_headers.idle_max })))
 }
 
 /// The framing and connection information in a head.
@@ -97,6 +100,7 @@ struct FramingHeaders {
     is_unclear: bool,
     closes: bool,
     keeps_alive: bool,
+    idle_max: Option<Duration>,
     /// Further hop-by-hop headers that `Connection` lists.
     named: Vec<HeaderName>,
 }
@@ -122,6 +126,7 @@ impl FramingHeaders {
                 self.keeps_alive |= says("keep-alive");
                 self.named.extend(named_in(value));
             }
+            "keep-alive" => self.idle_max = idle_max(value),
             // hyper sends only the trailers that this header announces.
             "trailer" => return true,
             "x-twinsite-node" | "x-twinsite-token" => {}
@@ -154,6 +159,15 @@ impl FramingHeaders {
     fn keeps_alive(&self, version: Version) -> bool {
         !self.closes && !self.is_unclear && (version == Version::HTTP_11 || self.keeps_alive)
     }
+}
+
+/// Returns the `timeout` of a `Keep-Alive` header, less a margin for the travel times.
+fn idle_max(value: &HeaderValue) -> Option<Duration> {
+    let (_, seconds) = tokens(value)
+        .filter_map(|it| it.split_once('='))
+        .find(|(name, _)| name.eq_ignore_ascii_case("timeout"))?;
+    let timeout = Duration::from_secs(seconds.parse().ok()?);
+    Some(timeout.saturating_sub(Duration::from_secs(1)).max(timeout / 2))
 }
 
 /// Parses a length that consists only of digits.

@@ -1,7 +1,7 @@
 //! One HTTP/2 stream: handles its request, and sends interim responses, head and body.
 
 use super::stall_timeout::current_stream;
-use super::stream_limit::{AdmittedBody, refusal};
+use crate::body::ResponseBody;
 use crate::client_body::ClientBody;
 use crate::context::{Context, Core};
 use crate::forward::answer;
@@ -15,8 +15,13 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Poll, ready};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
+
+/// Time between the refusal of an upload and the reset of its stream. Some clients discard a response that comes with a reset.
+const LINGER: Duration = Duration::from_secs(1);
+/// A request body up to this size is sent before any response can arrive.
+const SMALL_BODY_BYTES: u64 = 16 * 1024;
 
 /// Serves one stream. It must run inside `with_stall_timeout`.
 #[allow(clippy::manual_async_fn, reason = "the future must not store its arguments twice")]
@@ -28,17 +33,13 @@ pub(super) fn respond(
 ) -> impl Future<Output = Option<()>> {
     async move {
         let (state, is_head) = (current_stream()?, request.method() == Method::HEAD);
-        let (mut body, mut stream) = {
-            let mut permit = core.admission.stream();
-            let mut answer =
-                pin!(permit.is_some().then(|| answer(&core, &context, ClientBody::wrap_http2(request))));
+        let request = ClientBody::wrap_http2(request);
+        let is_upload = !request.body().is_end_stream()
+            && request.body().size_hint().exact().is_none_or(|length| length > SMALL_BODY_BYTES);
+        let (mut body, mut stream, is_refused) = {
+            let mut answer = pin!(answer(&core, &context, request));
             let answered = poll_fn(|cx| {
-                let polled = match answer.as_mut().as_pin_mut() {
-                    Some(answer) => {
-                        answer.poll(cx).map_ok(|it| it.map(|body| AdmittedBody::new(body, permit.take())))
-                    }
-                    None => Poll::Ready(refusal(&core, &context)),
-                };
+                let polled = answer.as_mut().poll(cx);
                 for mut interim in state.take_interim() {
                     remove_connection_headers(interim.headers_mut());
                     drop(reply.send_informational(interim)); // the final response reports a broken stream
@@ -48,16 +49,23 @@ pub(super) fn respond(
                     Poll::Pending => reply.poll_reset(cx).map(|_| None),
                 }
             });
-            let sent = answered.await.and_then(|response| send_head(&mut reply, response, is_head));
-            let Some((body, stream)) = sent else {
+            let response = answered.await;
+            let is_refused = response.as_ref().is_some_and(|response| response.status().as_u16() >= 300);
+            let Some((body, stream)) = response.and_then(|response| send_head(&mut reply, response, is_head))
+            else {
                 reply.send_reset(Reason::INTERNAL_ERROR);
                 return None;
             };
-            (body?, stream)
+            (body, stream, is_refused)
         };
-        if send_body(&mut body, &mut stream).await.is_err() {
+        if let Some(body) = &mut body
+            && send_body(body, &mut stream).await.is_err()
+        {
             state.start();
             Box::pin(reset_after_data(&mut stream)).await;
+        } else if is_upload && is_refused {
+            drop(body);
+            drop(Box::pin(tokio::time::timeout(LINGER, poll_fn(|cx| stream.poll_reset(cx)))).await);
         }
         Some(())
     }
@@ -66,9 +74,9 @@ pub(super) fn respond(
 /// Sends the head. Returns the body, if one follows, and the stream for it.
 fn send_head(
     reply: &mut SendResponse<Bytes>,
-    response: Response<AdmittedBody>,
+    response: Response<ResponseBody>,
     is_head: bool,
-) -> Option<(Option<AdmittedBody>, SendStream<Bytes>)> {
+) -> Option<(Option<ResponseBody>, SendStream<Bytes>)> {
     let (mut head, body) = response.into_parts();
     remove_connection_headers(&mut head.headers);
     head.headers.entry(header::DATE).or_insert_with(date);
@@ -120,7 +128,7 @@ impl From<h2::Error> for StreamBroken {
 
 /// Sends the body as fast as the client's window allows.
 fn send_body(
-    body: &mut AdmittedBody,
+    body: &mut ResponseBody,
     stream: &mut SendStream<Bytes>,
 ) -> impl Future<Output = Result<(), StreamBroken>> {
     let mut waiting: Option<Bytes> = None;

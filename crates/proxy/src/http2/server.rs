@@ -6,6 +6,7 @@ use super::flood::{FloodGuard, TrafficReport};
 use super::keep_alive::{KeepAlive, KeepAliveAction};
 use super::response::respond;
 use super::stall_timeout::with_stall_timeout;
+use super::stream_limit::admit;
 use super::{RESETS_MAX, STREAMS_MAX};
 use crate::client_stream::ClientStream;
 use crate::context::{Context, Core};
@@ -86,9 +87,19 @@ impl Http2Server {
                 (KeepAliveAction::Close, _) => connection.abrupt_shutdown(Reason::NO_ERROR),
             }
         }
-        while let Some((request, reply)) = ready!(connection.poll_accept(cx)).transpose()? {
+        while let Some((request, mut reply)) = ready!(connection.poll_accept(cx)).transpose()? {
+            let Some(permit) = admit(&self.core, &self.context, request.headers(), &mut reply) else {
+                continue;
+            };
             let stream = respond(Rc::clone(&self.core), Rc::clone(&self.context), request, reply);
-            drop(tokio::task::spawn_local(with_stall_timeout(stream)));
+            let stream = with_stall_timeout(stream);
+            drop(tokio::task::spawn_local(async move {
+                tokio::select! {
+                    biased;
+                    () = stream => {}
+                    () = permit.revoked() => {}
+                }
+            }));
         }
         Poll::Ready(Ok(()))
     }

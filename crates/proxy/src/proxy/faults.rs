@@ -11,6 +11,11 @@ impl Proxy {
         self.inner.outcomes.review(&self.inner.table.load())
     }
 
+    /// Returns one line with cause and remedy while the node rejects clients at one of its limits.
+    pub fn overload(&self) -> Option<String> {
+        self.inner.admission.overload.describe()
+    }
+
     /// Returns the number of connections to upstreams that have found no free port on this host.
     pub fn port_shortages(&self) -> u64 {
         self.inner.outcomes.port_shortages()

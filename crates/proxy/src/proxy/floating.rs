@@ -19,16 +19,16 @@ impl Proxy {
     /// Serves a connection to a floating IP for as long as the lease is held.
     pub fn accept_floating(&self, stream: TcpStream, authority: Arc<dyn LeaseCheck>) {
         let table = self.inner.table.load();
-        let max = table.limits.connections_max;
         let Some(core) = self.inner.cores.least_busy() else { return };
         let port = stream.local_addr().ok().map(|at| at.port());
         let scheme = port.map_or(Scheme::Http, |port| table.scheme_at(authority.ip(), port));
-        drop(table);
         if let (Some(port), Ok(client)) = (port, stream.peer_addr()) {
             self.inner.clients.note(authority.ip(), port, client.ip());
         }
         let is_clear = scheme == Scheme::Http;
-        let Some(seat) = self.inner.admission.acquire(&core.taken, &stream, max, is_clear) else { return };
+        let Some(seat) = self.inner.admission.acquire(&core.taken, &stream, &table.limits, is_clear) else {
+            return;
+        };
         let group = self.group_of(authority);
         let counted = group.count(CounterKind::Connection);
         let open = self.inner.connections.track(&stream, &group);

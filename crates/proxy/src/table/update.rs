@@ -6,6 +6,7 @@ use crate::request_stats::StatsRegistry;
 use crate::tls::{CertificateSources, Challenges};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 use twinsite_connector::ConnectTarget;
 use twinsite_model::shared_map::changed_keys;
 use twinsite_model::spec::{RouteSpec, UpstreamSpec};
@@ -96,6 +97,13 @@ impl RoutingTable {
             id: rendezvous::score(of.name.as_str(), spec.cluster.as_str().as_bytes()),
             target: Arc::new(ConnectTarget::of(of)),
             weight: of.weight,
+            idle_max: of.keep_alive_timeout.map_or(crate::pool::IDLE_MAX, |timeout| timeout.0),
+            slots: of.connections_max.map(|max| {
+                let known = self.upstream(&of.name).and_then(|known| known.slots.clone());
+                known
+                    .filter(|known| known.0 == max)
+                    .unwrap_or_else(|| (max, Arc::new(Semaphore::new(max as usize))))
+            }),
             sets: Vec::new(),
             load: self.upstream(&of.name).map(|known| Arc::clone(&known.load)).unwrap_or_default(),
             tally: stats.upstreams.of(of.name.as_str(), stats.cores),

@@ -50,6 +50,7 @@ impl RoomDirectory for FakeRoomStore {
 
     fn place<'a>(
         &'a self,
+        _client: std::net::IpAddr,
         room: RoomKey,
         proposal: UpstreamName,
         replace: Option<UpstreamName>,
@@ -181,7 +182,7 @@ pub(crate) struct TestProxy {
     pub(crate) authority: Arc<FakeLease>,
     pub(crate) book: Arc<FakeRoomStore>,
     state: State,
-    log: tempfile::NamedTempFile,
+    pub(crate) log: tempfile::NamedTempFile,
 }
 
 impl TestProxy {
@@ -197,7 +198,11 @@ impl TestProxy {
         let free = reserved_address();
         let book = Arc::new(FakeRoomStore::default());
         let log = tempfile::NamedTempFile::new().unwrap();
-        let options = ProxyOptions { access_log: Some(log.path().to_owned()), ..options(free) };
+        let options = ProxyOptions {
+            access_log: Some(log.path().to_owned()),
+            private_paths: vec![log.path().to_owned()],
+            ..options(free)
+        };
         let proxy = Proxy::start(options, Arc::clone(&book) as Arc<dyn RoomDirectory>).unwrap();
         let mut spec = spec::from_toml(&toml(upstreams)).unwrap();
         change(&mut spec);
@@ -279,6 +284,7 @@ pub(crate) fn options(own: SocketAddr) -> ProxyOptions {
         own: vec![own],
         own_tls: Vec::new(),
         access_log: None,
+        private_paths: Vec::new(),
         key_directory: std::path::PathBuf::new(),
         dial: DialMap::default(),
     }

@@ -223,3 +223,56 @@ async fn a_file_that_not_all_users_may_read_is_not_served() {
         }
     }
 }
+
+#[tokio::test]
+async fn closed_directories_and_other_names_of_hidden_files_are_not_served() {
+    let (proxy, folder) = serving("{ name = 'a', files = { root = ROOT, hide = ['*.js', '.git'] } }").await;
+    let site = folder.path().join("site");
+    fs::set_permissions(site.join("private"), fs::Permissions::from_mode(0o700)).unwrap();
+    for (link, target) in [("git", ".git"), ("loop", "loop"), ("a.txt", "private/a.txt")] {
+        symlink(target, site.join(link)).unwrap();
+    }
+    for (path, status) in [
+        ("/private/a.txt", "403"),
+        ("/a.txt", "403"),
+        ("/app.js.gz", "404"),
+        ("/git/config", "404"),
+        ("/loop", "404"),
+    ] {
+        assert_eq!(status_and_body(&ask(proxy.own, &get(path)).await).0, status, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn the_access_log_and_its_copies_are_never_served() {
+    let (proxy, _folder) =
+        serving(&format!("{{ name = 'a', files.root = '{}' }}", std::env::temp_dir().display())).await;
+    let copy =
+        tempfile::NamedTempFile::with_prefix(format!("{}.", proxy.log.path().file_name().unwrap().display()))
+            .unwrap();
+    for (file, status) in
+        [(&proxy.log, "403"), (&copy, "403"), (&tempfile::NamedTempFile::new().unwrap(), "200")]
+    {
+        fs::set_permissions(file, fs::Permissions::from_mode(0o644)).unwrap();
+        let path = format!("/{}", file.path().file_name().unwrap().display());
+        assert_eq!(status_and_body(&ask(proxy.own, &get(&path)).await).0, status);
+    }
+}
+
+#[tokio::test]
+async fn odd_times_and_ranges_get_the_whole_file() {
+    let (proxy, folder) = plain().await;
+    let site = folder.path().join("site");
+    fs::write(site.join("empty"), "").unwrap();
+    fs::File::open(site.join("app.js")).unwrap().set_modified(std::time::UNIX_EPOCH - SOON).unwrap();
+    for (path, range, wanted) in [
+        ("/app.js", "0-0", ("200", "plain")),
+        ("/digits.txt", "-999", ("206", "0123456789")),
+        ("/empty", "0-0", ("200", "")),
+    ] {
+        assert_eq!(
+            status_and_body(&with_header(&proxy, path, &format!("Range: bytes={range}")).await),
+            wanted
+        );
+    }
+}

@@ -199,3 +199,56 @@ async fn a_compressed_response_is_streamed() {
     decoder.write_all(&rest).unwrap();
     assert_eq!(decoder.finish().unwrap(), b"first second");
 }
+
+#[tokio::test]
+async fn a_value_stays_in_its_part_of_a_redirect() {
+    for (to, path, wanted) in [
+        ("{original_path}/", "//evil.example", "/evil.example/"),
+        ("{uri}", "/old/\\evil.example", "/%5Cevil.example"),
+        ("/login?l={query.a}", "/?a=de%26admin=1%23", "/login?l=de%26admin%3D1%23"),
+        ("/login?l={query.a}", "/?a=%C3%A9", "/login?l=%C3%A9"),
+        ("/{query.a}", "/?a=/evil.example", "/evil.example"),
+        ("{query.a}/b", "/?a=https://evil.example", "https%3A//evil.example/b"),
+        ("https://a.org{query.a}", "/?a=@evil.example", "https://a.org/@evil.example"),
+        ("https://{query.a}.a.org/", "/?a=evil.example/", "https://evil.example%2F.a.org/"),
+        ("//a.org{uri}", "/a%20b?c=d&e", "//a.org/a%20b?c=d&e"),
+    ] {
+        let route = format!("{{ name = 'a', strip_prefix = '/old', redirect.to = '{to}' }}");
+        let proxy = with_routes(&[("one", upstream("one").await)], &route).await;
+        assert_eq!(header(&ask(proxy.own, &get(path)).await, "location"), [wanted], "{to}");
+    }
+}
+
+#[tokio::test]
+async fn the_work_for_a_long_target_is_limited() {
+    let route = |n| {
+        format!(
+            "{{ name = 'a{n}', match.path_regex = '/old/(.*)x{n}?$', respond.status = 403 }}, {{ name = 'b{n}', match.query.a = '{n}' }}, "
+        )
+    };
+    let routes =
+        (0..9).cycle().take(100).map(route).collect::<String>() + "{ name = 'rest', respond.status = 204 }";
+    let proxy = with_routes(&[("one", upstream("one").await)], &routes).await;
+    for (start, length, status) in [
+        ("/", 8_191, "204"),
+        ("/", 8_192, "414"),
+        ("/?a=", 60_000, "204"),
+        ("/old/x", 500, "204"),
+        ("/old/x", 8_000, "414"),
+    ] {
+        assert_eq!(
+            &ask(proxy.own, &get(&format!("{start}{}", "a".repeat(length)))).await[9..12],
+            status,
+            "{start}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_response_for_shared_caches_has_no_affinity_cookie() {
+    let route = "{ name = 'a', sticky = 'cookie', response_headers.set.Cache-Control = '{query}' }";
+    let proxy = with_routes(&[("one", upstream("one").await)], route).await;
+    for (path, cookies) in [("/?private", 1), ("/?max-age=9,public", 0)] {
+        assert_eq!(header(&ask(proxy.own, &get(path)).await, "set-cookie").len(), cookies);
+    }
+}

@@ -34,8 +34,6 @@ fn options() {
     assert_error("{\norder encode first\n}", "2:1", "order of directives");
     assert_error("{\nnonsense\n}", "2:1", "option `nonsense`");
     assert_error("{\nauto_https maybe\n}", "2:12", "value `maybe`");
-    assert_error("{\nservers :443 {\n}\n}", "2:1", "one listener");
-    assert_error("{\nservers {\ntimeouts {\n}\n}\n}", "3:1", "option `timeouts`");
     assert_error("{\nservers {\ntrusted_proxies cloudflare\n}\n}", "3:17", "source `cloudflare`");
     assert_error("{\nservers {\ntrusted_proxies static x\n}\n}", "3:24", "not a range");
     assert_error("{\nservers {\nclient_ip_headers X-Client\n}\n}", "3:19", "`X-Client`");
@@ -44,7 +42,7 @@ fn options() {
 
 #[test]
 fn unsupported_directives() {
-    for name in ["basic_auth", "php_fastcgi", "abort", "bind", "vars", "nonsense", "handle_errors"] {
+    for name in ["forward_auth", "php_fastcgi", "abort", "bind", "vars", "nonsense", "intercept"] {
         in_site(&format!(" {name} x"), "2:2", &format!("directive `{name}` is not supported"));
     }
     in_site("handle {\ntls /a /b\n}", "3:1", "directive `tls`");
@@ -137,7 +135,7 @@ fn answers() {
 #[test]
 fn upstreams() {
     in_site("reverse_proxy", "2:1", "has no upstreams");
-    in_site("reverse_proxy unix//run/a.sock", "2:15", "only TCP");
+    in_site("reverse_proxy udp/a:1", "2:15", "only TCP");
     in_site("reverse_proxy ftp://a", "2:15", "scheme is not supported");
     in_site("reverse_proxy {env.A}:1", "2:15", "placeholder");
     in_site("reverse_proxy a:0", "2:15", "port is not a number");
@@ -185,7 +183,7 @@ fn transports() {
     in_transport("compression on", "4:13", "only if the client does");
     in_transport("keepalive_idle_conns 20000", "4:1", "out of bounds");
     in_transport("resolvers 1.1.1.1", "4:1", "option `resolvers`");
-    in_transport("max_conns_per_host 5", "4:1", "option `max_conns_per_host`");
+    in_transport("max_response_header 5", "4:1", "option `max_response_header`");
     in_site("reverse_proxy http://a:1 {\ntransport http {\ntls\n}\n}", "2:15", "protocol of `transport`");
 }
 

@@ -95,7 +95,9 @@ fn by_directives(items: &[Item<'_>], request: &Request) -> Outcome {
     let what = match run_block(items, &mut request, &mut changes) {
         None => "200 ".to_owned(),
         Some(Handler::Redirect(redirect)) => format!("{} {}", redirect.status, redirect.to),
-        Some(Handler::Respond(respond)) => format!("{} {}", respond.status, respond.body),
+        Some(Handler::Respond(respond) | Handler::Error(respond)) => {
+            format!("{} {}", respond.status, respond.body)
+        }
         Some(Handler::Proxy(_) | Handler::Files(_)) => request.path,
     };
     let edits =

@@ -167,7 +167,7 @@ fn ignored_settings() {
         ("stream_timeout 24h", "however old"),
         ("stream_close_delay 5m", "removed upstreams"),
         ("lb_policy random", "one upstream after the other"),
-        ("transport http {\nkeepalive 30s\n}", "closes idle connections"),
+        ("transport http {\nkeepalive_interval 30s\n}", "closes idle connections"),
         ("transport http {\nread_timeout 24h\n}", "at most an hour"),
     ] {
         let text = site(&format!("reverse_proxy a:1 {{\n{line}\n}}"));

@@ -240,6 +240,15 @@ fn host_and_port(url: &str) -> Option<String> {
 }
 
 async fn connect(address: &str) -> PortState {
+    if let Some(path) = twinsite_model::spec::unix_socket(address) {
+        return match tokio::net::UnixStream::connect(path).await {
+            Ok(_) => PortState::Open,
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                PortState::Closed(error.to_string())
+            }
+            Err(_) => PortState::Refused,
+        };
+    }
     let addresses = match twinsite_connector::resolve(address, LOOKUP_TIMEOUT).await {
         Ok(addresses) => addresses,
         Err(error) => return PortState::Closed(error),

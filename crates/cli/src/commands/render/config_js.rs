@@ -53,12 +53,14 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
         ("%RTC_MIN%", json!(ports.media().first())),
         ("%RTC_MAX%", json!(ports.media().last())),
     ];
-    let mut text =
-        TEMPLATE.replace("%HTTP_ONLY_WHY%", http_only_why).replace("%NAME%", upstream.name.as_str());
-    for (place, value) in values {
-        text = text.replace(place, &value.to_string());
-    }
-    Ok(Fragment { path: Path::new("config.js").to_owned(), text })
+    let text = TEMPLATE.replace("%HTTP_ONLY_WHY%", http_only_why).replace("%NAME%", upstream.name.as_str());
+    Ok(Fragment { path: Path::new("config.js").to_owned(), text: fill(&text, &values) })
+}
+
+/// Replaces the placeholders of a template, but none within a value.
+fn fill(template: &str, values: &[(&str, Value)]) -> String {
+    let Some(((place, value), rest)) = values.split_first() else { return template.to_owned() };
+    template.split(place).map(|part| fill(part, rest)).collect::<Vec<_>>().join(&value.to_string())
 }
 
 fn endpoint(known: &RenderInput) -> Value {
@@ -96,5 +98,15 @@ fn redis(known: &RenderInput) -> Value {
         json!({ "host": host, "port": port, "tls": true })
     } else {
         json!({ "host": host, "port": port })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_placeholder_within_a_value_stays() {
+        assert_eq!(fill("%A% %B%", &[("%A%", json!("%B%")), ("%B%", json!(1))]), "\"%B%\" 1");
     }
 }

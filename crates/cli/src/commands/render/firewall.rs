@@ -118,6 +118,7 @@ fn open_at_upstream(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Vec<
     let ports = known.plan()?.ports(&upstream.name);
     let media =
         ports.map(|ports| format!("input:   meta l4proto {{ tcp, udp }} th dport {} accept", ports.all()));
-    let http = upstream.address.rsplit_once(':').map(|(_, port)| format!("input:   tcp dport {port} accept"));
+    let port = upstream.address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    let http = port.map(|port| format!("input:   tcp dport {port} accept"));
     Ok(http.into_iter().chain(media).collect())
 }

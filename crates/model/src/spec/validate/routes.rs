@@ -58,6 +58,10 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
     check_path_handling(&key, route, findings);
     check_forwarding(&key, route, findings);
     check_variables(&key, route, findings);
+    if let Some(auth) = &route.basic_auth {
+        super::basic_auth::check(&key("basic_auth"), auth, findings);
+    }
+    super::error_pages::check(&key("error_pages"), &route.error_pages, findings);
     check_direct_response(&key, route, findings);
     for (field, edits) in
         [("request_headers", &route.request_headers), ("response_headers", &route.response_headers)]

@@ -1,6 +1,7 @@
 //! Upstreams.
 
-use super::{Findings, UPSTREAMS_MAX, key, unique};
+use super::{Findings, HOUR, MS, UPSTREAMS_MAX, key, unique};
+use crate::spec::upstream::{address_holders, unix_socket};
 use crate::spec::{
     AnnounceMode, ClusterSpec, HumanDuration, PROBES_PER_SECOND_MAX, UpstreamProtocol, UpstreamSpec,
 };
@@ -8,6 +9,8 @@ use std::net::{IpAddr, Ipv6Addr};
 
 /// Maximum number of dynamic upstreams. Each can stand for 64 others.
 const DYNAMIC_MAX: usize = 100;
+/// Maximum length of the path of a socket (`unix(7)`).
+const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("upstream", spec.upstreams.len(), 0..=UPSTREAMS_MAX);
@@ -23,7 +26,8 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings,
     );
     // Numeric addresses are checked elsewhere, against all other socket addresses.
-    let named = upstreams().filter(|(_, upstream)| upstream.address.parse::<std::net::SocketAddr>().is_err());
+    let named = address_holders(&spec.upstreams)
+        .filter(|(_, upstream)| upstream.address.parse::<std::net::SocketAddr>().is_err());
     unique(
         named.map(|(index, upstream)| (&upstream.address, key("upstream", index, &upstream.name, "address"))),
         "give each upstream its own address",
@@ -49,7 +53,15 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
         ),
         Some(_) => {}
     }
-    if let Err(problem) = host_and_port(&upstream.address) {
+    if let Some(max) = upstream.connections_max {
+        findings.number(key("connections_max"), max.into(), 1..=1_000_000);
+    }
+    if let Some(timeout) = upstream.keep_alive_timeout {
+        findings.duration(key("keep_alive_timeout"), timeout, MS..=HOUR);
+    }
+    if let Some(path) = unix_socket(&upstream.address) {
+        check_socket(spec, upstream, path.as_os_str().len(), &key("address"), findings);
+    } else if let Err(problem) = host_and_port(&upstream.address) {
         findings.add(
             key("address"),
             format!("`{}`: {problem}", upstream.address),
@@ -91,6 +103,25 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
     }
 }
 
+fn check_socket(
+    spec: &ClusterSpec,
+    upstream: &UpstreamSpec,
+    length: usize,
+    key: &str,
+    findings: &mut Findings,
+) {
+    if length > SOCKET_PATH_BYTES_MAX || !upstream.address.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let remedy = format!("write at most {SOCKET_PATH_BYTES_MAX} ASCII characters without spaces");
+        findings.add(key, "this path cannot name a socket", remedy);
+    }
+    if upstream.dynamic || spec.health.probe_with(&upstream.health).port.is_some() {
+        findings.add(key, "a socket has no host name and no port", "remove `dynamic` and `health.port`");
+    }
+    if upstream.protocol == UpstreamProtocol::Https && upstream.tls.name.is_none() {
+        findings.add(key, "a socket has no name for its certificate", "write `tls.name`");
+    }
+}
+
 fn check_dynamic(spec: &ClusterSpec, upstream: &UpstreamSpec, key: String, findings: &mut Findings) {
     let floats = spec.site(&upstream.site).is_some_and(|site| site.announce == AnnounceMode::Floating);
     if upstream.address.parse::<std::net::SocketAddr>().is_ok() {
@@ -114,7 +145,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "write a longer interval",
         );
     }
-    let addresses = spec.upstreams.iter().enumerate().map(|(index, upstream)| {
+    let addresses = address_holders(&spec.upstreams).map(|(index, upstream)| {
         (upstream.address.to_ascii_lowercase(), key("upstream", index, &upstream.name, "address"))
     });
     unique(addresses, "host names ignore case, so give each upstream its own address", findings);

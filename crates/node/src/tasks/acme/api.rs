@@ -103,8 +103,9 @@ impl NodeBackend {
     ) -> Result<Revision, ApiError> {
         self.require_leader()?;
         let (ordered, now) = (ordered(&self.shared.raft.state())?, TokioRuntime::wall_now());
-        let key = PrivateKey::from_pem(key).map_err(|problem| invalid(format!("key: {problem}")))?;
-        let (hosts, certificate) = read_chain(chain, &key, now).map_err(invalid)?;
+        let tidy = |pem: &str| twinsite_text::tidy_pem(pem).map_err(|problem| invalid(problem.to_owned()));
+        let key = PrivateKey::from_pem(tidy(&key)?).map_err(|problem| invalid(format!("key: {problem}")))?;
+        let (hosts, certificate) = read_chain(&tidy(chain)?, &key, now).map_err(invalid)?;
         if certificate.begins > now {
             return Err(invalid(format!(
                 "the certificate is not valid until {}: import it then",

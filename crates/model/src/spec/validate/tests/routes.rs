@@ -126,3 +126,35 @@ fn a_route_with_conditions_shadows_no_other() {
     assert!(hidden(false) > 0);
     assert_eq!(hidden(true), 0);
 }
+
+#[test]
+fn each_setting_of_format_15_is_checked_and_requires_that_format() {
+    use crate::spec::{ClusterSpec, UpstreamProtocol, from_toml, to_toml};
+    let read = |spec: &ClusterSpec| from_toml(&to_toml(spec).unwrap()).map(|spec| spec.required_format());
+    let mut spec = crate::samples::spec();
+    spec.floating_ips.truncate(1);
+    let with_route = |keys: &str| {
+        let routes = vec![toml::from_str(&format!("name = 'a'\n{keys}")).unwrap()];
+        read(&ClusterSpec { routes, ..spec.clone() })
+    };
+    let user = |cost: u8| format!("basic_auth.users.anna = '$2y${cost}${}'", "a".repeat(53));
+    for keys in [&user(16), "error_pages = [{}]"] {
+        assert_eq!(with_route(keys).unwrap(), crate::Format::GATEWAY);
+    }
+    for (keys, problem) in [
+        (&*user(17), "no bcrypt hash"),
+        ("basic_auth.users.anna = 'secret'", "no bcrypt hash"),
+        ("error_pages = [{ on = ['3xx'] }]", "no error"),
+        ("error_pages = [{ file = 'a.html' }]", "relative"),
+        (&format!("files = {{ root = '/srv', hide = ['{}'] }}", "a".repeat(1_025)), "at most 1024"),
+    ] {
+        let error = format!("{:?}", with_route(keys));
+        assert!(error.contains(problem) && !error.contains("secret"), "{error}");
+    }
+    spec.upstreams[1].address = spec.upstreams[0].address.clone();
+    assert!(read(&spec).is_err());
+    spec.upstreams[1].protocol = UpstreamProtocol::H2c;
+    assert_eq!(read(&spec).unwrap(), crate::Format::GATEWAY);
+    spec.upstreams[1].address = "unix:/run/a.sock".to_owned();
+    assert_eq!(read(&spec).unwrap(), crate::Format::GATEWAY);
+}

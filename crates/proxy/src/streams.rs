@@ -1,0 +1,54 @@
+//! Streams that may be quiet for any time: gRPC and server-sent events. TCP keep-alive detects a peer that has vanished.
+
+use http::{HeaderMap, header};
+use socket2::{SockRef, TcpKeepalive};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use twinsite_connector::{HttpVersion, Socket, Stream};
+
+/// The default of `response_timeout` and `body_idle_timeout`. Only another value applies to a quiet stream.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
+/// Silence after which a stream ends if its upstream is lost, and after which the kernel probes an upstream's host.
+pub(crate) const CHECK_AFTER: Duration = Duration::from_secs(5);
+
+fn has_type(headers: &HeaderMap, start: &[u8]) -> bool {
+    let found = headers.get(header::CONTENT_TYPE).and_then(|value| value.as_bytes().get(..start.len()));
+    found.is_some_and(|found| found.eq_ignore_ascii_case(start))
+}
+
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    has_type(headers, b"application/grpc")
+}
+
+/// Whether the body of a response with these headers may be quiet.
+pub(crate) fn may_be_quiet(headers: &HeaderMap) -> bool {
+    is_grpc(headers) || has_type(headers, b"text/event-stream")
+}
+
+/// Makes the kernel end the connection of a client that has vanished.
+pub(crate) fn watch_client(stream: &TcpStream) {
+    // This fails only if the socket is already broken.
+    drop(SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(5 * DEFAULT_TIMEOUT)));
+}
+
+/// Makes the kernel end a connection to a host that has vanished. gRPC servers would close it after a few pings.
+pub(crate) fn watch_upstream(stream: &Stream, version: HttpVersion) {
+    let socket = match stream {
+        Stream::Left(socket) => socket,
+        Stream::Right(tls) => tls.get_ref().0,
+    };
+    let Socket::Left(socket) = socket else { return };
+    let socket = SockRef::from(socket);
+    // These calls fail only if the socket is already broken.
+    if version == HttpVersion::Http2 {
+        // New requests would keep choosing a dead connection, so it must end soon.
+        drop(
+            socket.set_tcp_keepalive(
+                &TcpKeepalive::new().with_time(CHECK_AFTER).with_interval(CHECK_AFTER / 5),
+            ),
+        );
+        drop(socket.set_tcp_user_timeout(Some(2 * CHECK_AFTER)));
+    } else {
+        drop(socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(DEFAULT_TIMEOUT)));
+    }
+}
