@@ -72,6 +72,7 @@ pub(crate) async fn respond(
         head.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         ResponseBody::own(fill(&page.body).into(), attached)
     };
+    head.headers.remove(header::CACHE_CONTROL); // that of the built-in page
     head.status = page.status.and_then(|status| StatusCode::from_u16(status).ok()).unwrap_or(status);
     for (name, value) in &page.headers {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name.to_string()), HeaderValue::try_from(value))
