@@ -103,7 +103,9 @@ impl ProbeHistory {
         if self.successes >= STEADY_AFTER {
             self.interruptions = 0;
         }
-        if self.interruptions >= INTERRUPTIONS_MIN && !quality.is_bad() {
+        if self.recent == [ProbeOutcome::Connected; WINDOW] {
+            PathQuality::BlackHole
+        } else if self.interruptions >= INTERRUPTIONS_MIN && !quality.is_bad() {
             PathQuality::Unsteady
         } else {
             quality
@@ -161,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_black_hole_is_loss_from_the_start() {
-        assert_eq!(qualities("ccccc"), "uuull");
+        assert_eq!(qualities("ccccccccc"), "uuullllbb");
     }
 
     #[test]

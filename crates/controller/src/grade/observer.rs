@@ -101,7 +101,7 @@ impl<'a> Observer<'a> {
     pub(super) fn fails(&self, probe: Probe) -> bool {
         match probe {
             Probe::Port(_) => matches!(self.at_address(probe), PathQuality::Silent | PathQuality::Unreached),
-            Probe::Large => self.at_address(probe) == PathQuality::Lossy,
+            Probe::Large => self.at_address(probe).is_lossy(),
         }
     }
 

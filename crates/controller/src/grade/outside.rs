@@ -142,7 +142,9 @@ impl<'a> Outside<'a> {
         let is_contradicted = self.reached_from(probe).is_some();
         let is_doubtful = !differs && (is_contradicted || observer.fails_everywhere(probe));
         let is_suspect = if probe == Probe::Large {
-            is_doubtful || (is_contradicted && self.has_traffic(probe, TRAFFIC_CONFIRMS))
+            // Small packets of clients pass a black hole too.
+            let is_black_hole = observer.results.quality == PathQuality::BlackHole && !is_contradicted;
+            is_doubtful || (!is_black_hole && self.has_traffic(probe, TRAFFIC_CONFIRMS))
         } else {
             let since = observer.silent_since.unwrap_or(self.view.now - GRACE);
             // Owner and observer count on different clocks, and their reports take different times.
@@ -174,7 +176,7 @@ impl<'a> Outside<'a> {
                 PathQuality::Unreached => it.reaches_a_host(probe),
                 quality => quality.is_bad() && (it.reaches_a_host(probe) || self.judge(probe).is_some()),
             })?;
-            let is_lossy = observer.at_host(node, probe) == PathQuality::Lossy;
+            let is_lossy = observer.at_host(node, probe).is_lossy();
             let port = if let Probe::Port(port) = probe { format!(" at port {port}") } else { String::new() };
             let name = &observer.node.name;
             let why = format!("probes of its own public address fail{port} from {name}; check its uplink, gateway and firewall");

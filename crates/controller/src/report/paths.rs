@@ -93,16 +93,30 @@ pub enum PathQuality {
     Unreached,
     /// Probes fail again and again, but too few for a loss.
     Unsteady,
+    /// A loss in which every connection opens, and no large probe completes.
+    BlackHole,
 }
 
 impl PathQuality {
     /// All values.
-    pub const ALL: [Self; 6] =
-        [Self::Unknown, Self::Good, Self::Lossy, Self::Silent, Self::Unreached, Self::Unsteady];
+    pub const ALL: [Self; 7] = [
+        Self::Unknown,
+        Self::Good,
+        Self::Lossy,
+        Self::Silent,
+        Self::Unreached,
+        Self::Unsteady,
+        Self::BlackHole,
+    ];
 
     /// Whether the path worked before, and now fails in whole or in part.
     pub const fn is_bad(self) -> bool {
-        matches!(self, Self::Lossy | Self::Silent)
+        self.is_lossy() || matches!(self, Self::Silent)
+    }
+
+    /// Whether many large probes fail, although connections can be opened.
+    pub const fn is_lossy(self) -> bool {
+        matches!(self, Self::Lossy | Self::BlackHole)
     }
 
     /// Returns the name in messages between nodes.
@@ -114,6 +128,7 @@ impl PathQuality {
             Self::Silent => "silent",
             Self::Unreached => "unreached",
             Self::Unsteady => "unsteady",
+            Self::BlackHole => "black-hole",
         }
     }
 }

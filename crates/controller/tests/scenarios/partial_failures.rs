@@ -259,6 +259,17 @@ fn a_routed_address_moves_after_three_leases_on_a_difference() {
 }
 
 #[test]
+fn traffic_outweighs_the_loss_that_the_only_observer_sees() {
+    let mut cluster = routed();
+    cluster.network.lossy.insert(GRA_1);
+    cluster.network.traffic_until = Some(Duration::MAX);
+    assert_stays(&mut cluster);
+    assert_eq!(headline(&cluster), Headline::Problems(1));
+    cluster.network.traffic_until = None;
+    assert!(time_to_move(&mut cluster) < 3 * SECOND);
+}
+
+#[test]
 fn a_hidden_fault_of_a_standby_is_shown_and_needs_an_override() {
     let breaks: [fn(&mut Cluster); 3] = [
         |cluster| cluster.network.faults.extend([(GRA_2, PathFault::NoRoute)]),

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use twinsite_api::v1;
 use twinsite_controller::report::redis_impairments;
 use twinsite_controller::{
-    MediaView, NodeReport, OutsideView, PathQuality, ProbeEvidence, ProviderView, RedisRole, RedisServerView,
-    Summary,
+    MediaView, NodeReport, OutsideView, ProbeEvidence, ProviderView, RedisRole, RedisServerView, Summary,
 };
 use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 
@@ -104,8 +103,7 @@ pub(super) fn truths(
         });
         let outside = views().filter_map(|(report, view)| {
             let asked_by = api_convert::node_name(state, report.node);
-            let (beyond_router, lossy) =
-                (view.observer.beyond_router, view.observer.quality == PathQuality::Lossy);
+            let (beyond_router, lossy) = (view.observer.beyond_router, view.observer.quality.is_lossy());
             let probe = v1::OutsideProbe { asked_by, beyond_router, lossy, ..v1::OutsideProbe::default() };
             Some(match view.outside.as_ref()? {
                 OutsideView::Answered { node, token } => v1::OutsideProbe {
