@@ -126,8 +126,14 @@ const steps = {
     await inspect(page, "plan");
     assert.equal(owner(), from, "the plan moved the address");
     const moving = await whenShown(page, /is moving to[^]*now: drain/);
+    // An unfinished upload keeps the drain running.
+    const upload = http.request(`http://${setup.floating}/upload`, { method: "POST", headers: { expect: "100-continue" } });
+    await once(upload, "continue");
+    upload.write("first part");
     await confirmButton(page, "Switch over").click();
     await moving();
+    const [uploaded] = await once(upload.end(), "response");
+    assert.equal(uploaded.resume().statusCode, 200);
     await page.screenshot({ path: `${setup.pictures}/moving-wide-light.png`, fullPage: true });
     await moved(page, from);
   },

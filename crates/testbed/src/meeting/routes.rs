@@ -10,7 +10,7 @@ use http::header::{
     SEC_WEBSOCKET_VERSION, SET_COOKIE, UPGRADE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
-use http_body_util::Full as FullBody;
+use http_body_util::{BodyExt, Full as FullBody};
 use hyper::body::Incoming;
 use serde_json::json;
 use std::convert::Infallible;
@@ -84,6 +84,11 @@ async fn route(
             Response::new(FullBody::new(Bytes::from_static(&LARGE_BODY))),
             "application/octet-stream",
         ),
+        "/upload" => {
+            let mut body = request.into_body();
+            while let Some(Ok(_)) = body.frame().await {}
+            json_answer(&json!({"status": "ok"}))
+        }
         "/auth/login" => log_in(instance, &request, session).await,
         "/auth/callback" => {
             match parameter(&request, "peerId").filter(|peer| instance.rooms.has_peer(peer)) {
