@@ -303,6 +303,22 @@ async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_switchover_without_redis_needs_an_override() {
+    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
+    lab.redis_pair();
+    let servers = ["gra-1", "sbg-1"].map(|node| ProcessName::ManagedRedis(node.parse().unwrap()));
+    lab.cluster.kill_all(&servers).await.unwrap();
+    let warning = "every participant who reconnects would be thrown out";
+    wait_until("the plan objects", SOON, || lab.ask(&["switchover", "--plan"]).out.contains(warning));
+    let refused = lab.ask(&["switchover"]);
+    assert!(refused.code == 1 && refused.err.contains(warning), "{}: {}", refused.code, refused.err);
+    let forced = ["switchover", "--override", "target-reaches-store", "--plan"];
+    let plan = lab.ask(&forced).assert_success().out;
+    assert!(plan.lines().any(|line| line.contains("OVERRIDDEN") && line.contains(warning)), "{plan}");
+    lab.ask(&forced[..3]).assert_success();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn applied_settings_reach_a_running_redis_endpoint() {
     let Some(mut lab) = TestCluster::start_with_managed_redis_and(profile()).await else { return };
     lab.redis_pair();

@@ -100,13 +100,18 @@ pub(crate) fn alarms(view: &View<'_>) -> Vec<Alarm> {
     }
 }
 
-/// Whether the logins cannot be read, because their primary is gone and no endpoint keeps a copy.
+/// Whether the logins cannot be read, because their server is gone and no endpoint keeps a copy.
 pub(crate) fn logins_are_unavailable(view: &View<'_>) -> bool {
     let is_gone =
         |primary: &RedisPrimary| server(view, primary.node).is_none_or(|server| server.life != primary.life);
-    is_managed(view)
-        && view.spec.redis.serve_stale.is_none()
-        && view.state.redis.primary.as_ref().is_some_and(is_gone)
+    let is_down = if is_managed(view) {
+        // A waiting endpoint proves less here: a move to the primary's site may be the remedy.
+        view.state.redis.primary.as_ref().is_some_and(is_gone)
+    } else {
+        let mut reports = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+        reports.any(|report| report.redis.endpoint_waits)
+    };
+    is_down && view.spec.redis.serve_stale.is_none()
 }
 
 /// Returns the alarm about a missing primary or replica, if any.

@@ -47,7 +47,7 @@ pub(crate) fn evaluate(
     SafetyRule::ALL.into_iter().map(result).collect()
 }
 
-const NO_LOGINS: &str = "the Redis of the logins has no primary, so every participant who reconnects would be thrown out; repair Redis first";
+const NO_LOGINS: &str = "the Redis of the logins does not respond, so every participant who reconnects would be thrown out; repair Redis first";
 /// Suffix for a finding that does not block the move, because the address is unserved.
 const BETTER_THAN_NOBODY: &str = "; allowed because the address is currently unserved";
 

@@ -382,7 +382,7 @@ impl Cluster {
                 seen.outside = Some(OutsideView::Answered { node: owner.node, token: owner.token });
             }
         }
-        if spec.node(node).unwrap().kind.serves() && !spec.redis.servers.is_empty() {
+        if spec.node(node).unwrap().kind.serves() && !spec.redis.is_default() {
             report.redis = self.redis.as_seen(node, &self.core.state, self.now);
         }
         self.network.observe(&self.core.state, self.now, &mut report);

@@ -3,7 +3,7 @@
 mod copies;
 mod impaired;
 
-use crate::cluster::{Cluster, GRA_1, SBG_1, move_request};
+use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, move_request};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_controller::report::{RedisAccess, RedisAccessFailure, RedisCondition, RedisProgress};
@@ -11,7 +11,7 @@ use twinsite_controller::{
     Alarm, EndpointView, NoMoveReason, Notice, OperatorAction, OperatorAnswer, RedisRole, RedisServerView,
     RedisView,
 };
-use twinsite_model::spec::RedisServerSpec;
+use twinsite_model::spec::{Failback, HumanDuration, RedisServerSpec};
 use twinsite_model::{
     Command, MoveKind, MoveTarget, NodeId, RedisCommand, RedisIncarnation, RedisMode, State, Token,
 };
@@ -30,6 +30,8 @@ pub(crate) struct Servers {
     full_disks: BTreeSet<NodeId>,
     /// Hosts, each with the node of a server that it does not reach.
     unreached: BTreeSet<(NodeId, NodeId)>,
+    /// Hosts whose endpoint does not reach an external server.
+    without_external: BTreeSet<NodeId>,
     /// Whether endpoints have no commands, and so do not notice a broken path.
     idle_endpoints: bool,
     /// Time of the last report of each server that was a linked replica.
@@ -68,6 +70,7 @@ impl Servers {
         seen.access = self.known.keys().map(access).collect();
         seen.endpoint_waits =
             !self.idle_endpoints && state.redis.usable().is_some_and(|primary| !reaches(primary.node));
+        seen.endpoint_waits |= self.without_external.contains(&node);
         seen
     }
 
@@ -271,6 +274,28 @@ fn a_redis_outage_prevents_a_switchover_and_no_failover() {
     assert!(plan.rules.iter().any(|rule| rule.overridden && rule.detail.contains("every participant")));
     cluster.silent.insert(GRA_1);
     cluster.run_until("a failover", |cluster| cluster.owner_node().is_some_and(|node| node != GRA_1));
+}
+
+#[test]
+fn an_outage_of_an_external_redis_postpones_a_failback() {
+    let minute = Duration::from_mins(1);
+    for (serve_stale, owner_in_outage) in [(None, SBG_1), (Some(HumanDuration(minute)), GRA_1)] {
+        let mut cluster = Cluster::new(|spec| {
+            spec.floating_ips[0].failback = Failback::After(HumanDuration(minute));
+            (spec.redis.url, spec.redis.serve_stale) =
+                (Some("redis://10.3.0.9:6379".to_owned()), serve_stale);
+        });
+        cluster.silent.extend([GRA_1, GRA_2]);
+        cluster
+            .run_until("a failover", |cluster| cluster.owner_node() == Some(SBG_1) && cluster.is_settled());
+        cluster.silent.clear();
+        cluster.redis.without_external.insert(SBG_1);
+        cluster.run(3 * minute);
+        assert_eq!(cluster.owner_node(), Some(owner_in_outage));
+        cluster.redis.without_external.clear();
+        cluster.run(minute);
+        assert_eq!(cluster.owner_node(), Some(GRA_1));
+    }
 }
 
 #[test]
