@@ -13,6 +13,7 @@ mod certificates;
 mod commands;
 mod connections;
 mod drills;
+mod exec_provider;
 mod founding;
 mod hosts;
 mod https;

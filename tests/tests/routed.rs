@@ -1,12 +1,10 @@
 //! A routed address end to end. The routing table of the lab's clients locates the address, and an operator's
 //! program changes it slowly, like a provider.
 
+use crate::exec_provider::ExecProvider;
 use serde_json::Value;
-use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,59 +23,6 @@ fn wait_for_address(lab: &PersistentLab, what: &str, wanted: impl Fn(&Value) -> 
         status["floating_ips"].as_array()?.iter().find(|ip| ip["name"] == "routed" && wanted(ip)).cloned()
     };
     find(&lab.wait(what, |status| find(status).is_some())).unwrap()
-}
-
-/// A fake provider: a script accepts calls, and a thread applies them a second later in the clients' namespace.
-struct Provider {
-    program: PathBuf,
-    over: Arc<AtomicBool>,
-    works: Option<JoinHandle<()>>,
-}
-
-impl Provider {
-    fn start(lab: &PersistentLab) -> Self {
-        let program = lab.directory().join("provider");
-        let text = r#"#!/bin/sh
-read -r question
-case "$question" in
-*'"action":"routing"'*)
-    to=null; [ -e "$0.at" ] && to="\"$(cat "$0.at")\""
-    busy=false; [ -e "$0.wanted" ] && busy=true
-    echo "{\"version\":1,\"routed_to\":$to,\"busy\":$busy}";;
-*'"action":"route"'*)
-    echo "$question" | sed 's/.*"to":{"node":"[^"]*","server":"\([^"]*\)"}.*/\1/' > "$0.new" && mv "$0.new" "$0.wanted"
-    echo '{"version":1,"accepted":true}';;
-*) echo '{"version":1,"findings":[]}';;
-esac
-"#;
-        fs::write(&program, text).unwrap();
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-        let over = Arc::new(AtomicBool::new(false));
-        let (wanted, at) = (program.with_extension("wanted"), program.with_extension("at"));
-        let (clients, ends) = (lab.namespace("clients"), Arc::clone(&over));
-        let works = std::thread::spawn(move || {
-            while !ends.load(Ordering::Relaxed) {
-                if let Ok(to) = fs::read_to_string(&wanted) {
-                    sleep(Duration::from_secs(1));
-                    let route = ["-n", &clients, "route", "replace", ADDRESS, "via", to.trim()];
-                    assert!(Command::new("ip").args(route).status().unwrap().success());
-                    fs::write(&at, to.trim()).unwrap();
-                    fs::remove_file(&wanted).unwrap();
-                }
-                sleep(Duration::from_millis(20));
-            }
-        });
-        Self { program, over, works: Some(works) }
-    }
-}
-
-impl Drop for Provider {
-    fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
-        if let Some(works) = self.works.take() {
-            drop(works.join());
-        }
-    }
 }
 
 /// Returns the node that responds to a new connection at the address.
@@ -167,11 +112,13 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
         &["--nodes-per-site", "1", "--instances-per-site", "1", "--profile", &profile().to_string()],
         &[],
     );
-    let provider = Provider::start(&lab);
+    let clients = lab.namespace("clients");
+    let provider = ExecProvider::start(&lab.directory(), Duration::from_secs(1), move |to| {
+        let route = ["-n", &clients, "route", "replace", ADDRESS, "via", to];
+        assert!(Command::new("ip").args(route).status().unwrap().success());
+    });
     // The witness makes all provider calls, because no owner has credentials.
-    let file = lab.directory().join("wit-1/node.toml");
-    let credentials = format!("\n[provider.exec]\nprogram = \"{}\"\n", provider.program.display());
-    fs::write(&file, fs::read_to_string(&file).unwrap() + &credentials).unwrap();
+    provider.add_to(&lab.directory().join("wit-1/node.toml"));
     lab.done("kill", &["wit-1"]);
     lab.done("start", &["wit-1"]);
     let spec = add_address(&lab);

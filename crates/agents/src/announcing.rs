@@ -1,5 +1,5 @@
-//! Keeps the `announcedIp` of this site's meeting instances up to date. The value follows the observed
-//! location of an address, never the intended one.
+//! Keeps the `announcedIp` of this site's meeting instances up to date. A site announces a floating IP
+//! only after it has observed the address there. The intention to move it there is not enough.
 
 use crate::floating_ip_supervisor::FloatingIpHandles;
 use crate::machine::NodeRuntime;
@@ -203,8 +203,10 @@ fn observed_location(
     let nowhere = ObservedLocation::Nowhere { expected_here: owner.is_some_and(|owner| is_at(owner.node)) };
     if is_routed {
         // Every candidate has a routed address bound, so holding it or probing it locally proves no location.
-        // Packets go where the provider routes them.
-        return (sight.routed_to)(ip).map_or(nowhere, |node| at(is_at(node)));
+        // Packets go where the provider routes them. A site gives the address up as soon as another site owns it,
+        // because it notices the new route only after its participants have reconnected.
+        let stays = owner.is_none_or(|owner| is_at(owner.node));
+        return (sight.routed_to)(ip).map_or(nowhere, |node| at(is_at(node) && stays));
     }
     match ((sight.held)(ip), sight.outside.get(ip)) {
         (Some(token), _) if is_newest(token) => ObservedLocation::Here,
@@ -394,8 +396,8 @@ mod tests {
         spec.floating_ips[0].interface = None;
         let (here, far) = here_and_far(&spec);
         let (site, ip) = (&spec.node(here).unwrap().site, &spec.floating_ips[0]);
-        let state = owned(&spec, 4, &[(here, 4)]);
-        let of = |to: Option<NodeId>| {
+        let owned_by = |owner: NodeId, to: Option<NodeId>| {
+            let state = owned(&spec, 4, &[(owner, 4)]);
             let held = |_: &FloatingIpName| Some(Token::new(1, 4));
             let routed_to = |_: &FloatingIpName| to;
             let outside = BTreeMap::from([(ip.name.clone(), answered(here, 4))]);
@@ -407,6 +409,8 @@ mod tests {
                 &AddressObservations { held, outside, routed_to, cut_off: false },
             )
         };
+        let of = |to| owned_by(here, to);
+        assert_eq!(owned_by(far, Some(here)), ObservedLocation::Elsewhere, "the provider is moving it");
         assert_eq!(of(Some(here)), ObservedLocation::Here);
         assert_eq!(of(Some(far)), ObservedLocation::Elsewhere, "whoever holds it");
         assert_eq!(of(None), ObservedLocation::Nowhere { expected_here: true });

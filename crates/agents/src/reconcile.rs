@@ -8,7 +8,6 @@ use crate::quorum::QuorumWatch;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{StateChange, SubscriptionEnd};
@@ -37,8 +36,8 @@ pub trait NodeHooks: Send + 'static {
     /// Returns the driver dependencies for an address, or `None` if this machine cannot hold it.
     fn driver_deps(&mut self, ip: &FloatingIpSpec) -> Option<FloatingIpDeps>;
 
-    /// Drains the traffic in flight at an address, within `limit` if possible. Completes when none is left.
-    fn drain(&mut self, ip: &FloatingIpName, limit: Duration) -> BoxFuture<'static, ()>;
+    /// Drains the traffic in flight at an address. Completes when none is left.
+    fn drain(&mut self, ip: &FloatingIpName) -> BoxFuture<'static, ()>;
 
     /// Ends a drain and serves the address normally again.
     fn undrain(&mut self, ip: &FloatingIpName);
@@ -158,13 +157,12 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             }
             goes_on
         });
-        let limit = state.spec.as_ref().map_or(Duration::from_secs(1), |spec| spec.policy.drain_timeout.0);
         for ip in state.floating_ips.keys() {
             let token = token_to_drain(state, ip, me).filter(|_| !self.draining.contains_key(ip));
             let (Some(token), Some(ip_driver)) = (token, ip_driver.of(ip)) else { continue };
             let stop = CancellationToken::new();
             self.draining.insert(ip.clone(), (token, stop.clone()));
-            let empty = self.surroundings.drain(ip, limit);
+            let empty = self.surroundings.drain(ip);
             let report_soon = Arc::clone(&self.node_context.report_soon);
             let drain = drain(ip.clone(), token, ip_driver, empty, report_soon, stop);
             drop(M::spawn(self.node_context.supervisor.transient("a drain", drain)));

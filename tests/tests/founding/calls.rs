@@ -2,11 +2,12 @@
 
 use super::SOON;
 use super::hosts::{DESK, are_possible};
-use super::two_sites::{GRA, ROUTER, SBG, TwoSites, has_alarm};
+use super::two_sites::{GRA, ROUTER, SBG, TwoSites, has_alarm, use_provider};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
+use twinsite_model::ClusterSpec;
 use twinsite_model::spec::AnnounceMode;
 use twinsite_tests::{installed_scripts, is_strict, require, require_file, wait_until};
 
@@ -21,12 +22,13 @@ struct Call {
 }
 
 impl Call {
-    fn start(mode: AnnounceMode, forward: bool) -> Option<Self> {
+    fn start(mode: AnnounceMode, forward: bool, edit: fn(&mut ClusterSpec)) -> Option<Self> {
         let (chromium, scripts) = (require("chromium")?, installed_scripts("media")?);
         require_file(scripts.join("mediasoup-worker").to_str()?).filter(|_| are_possible())?;
         let sites = TwoSites::new(|spec| {
             spec.sites.iter_mut().filter(|site| !site.witness).for_each(|site| site.announce = mode);
             spec.media.forward = forward;
+            edit(spec);
         });
         for (host, name) in [(GRA, "gra-meet-1"), (SBG, "sbg-meet-1")] {
             sites.sh(host, &format!("sysctl -qw net.ipv4.ip_forward={}", u8::from(forward)));
@@ -88,15 +90,24 @@ fn lose_the_site(sites: &TwoSites) {
 
 #[test]
 fn a_call_at_the_floating_ip_outlasts_its_node() {
-    let Some(mut call) = Call::start(AnnounceMode::Floating, false) else { return };
+    let Some(mut call) = Call::start(AnnounceMode::Floating, false, |_| {}) else { return };
     call.hears("join", &[AT_FLOATING]);
     call.survives(kill_the_node, &[AT_GRA]);
     call.outlasts_the_return_of_the_node(&[AT_GRA]);
 }
 
+/// The former site has a routed address on its interface all the time, and notices the new route late.
+#[test]
+fn a_routed_move_reconnects_each_participant_once() {
+    let Some(mut call) = Call::start(AnnounceMode::Floating, false, use_provider) else { return };
+    call.hears("join", &[AT_FLOATING]);
+    call.survives(|sites| sites.switch_to("sbg"), &[AT_GRA]);
+    call.survives(|sites| sites.switch_to("gra"), &[AT_GRA, AT_FLOATING]);
+}
+
 #[allow(clippy::print_stdout, reason = "the manual has these times")]
 fn every_event(mode: AnnounceMode, forward: bool) {
-    let Some(mut call) = Call::start(mode, forward) else { return };
+    let Some(mut call) = Call::start(mode, forward, |_| {}) else { return };
     let floats = mode == AnnounceMode::Floating;
     let away = if forward { &[AT_GRA, AT_FLOATING][..] } else { &[AT_GRA] };
     call.hears("join", &[if floats { AT_FLOATING } else { AT_GRA }]);

@@ -13,6 +13,9 @@ use twinsite_tests::in_namespace;
 const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 
+/// Size of the response to `/large`. It exceeds a client's receive buffer, and fits into the proxy's send buffer.
+pub(super) const LARGE_BYTES: usize = 1_600_000;
+
 pub(super) type Connection = BufReader<TcpStream>;
 
 impl TwoSites {
@@ -102,6 +105,9 @@ fn serve(stream: TcpStream) -> io::Result<()> {
                     sleep(Duration::from_millis(100));
                 }
                 continue;
+            }
+            "/large" => {
+                &format!("200 OK\r\nContent-Length: {LARGE_BYTES}\r\n\r\n{}", ".".repeat(LARGE_BYTES))
             }
             "/events" => "200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: first\n\n",
             "/tunnel" => {

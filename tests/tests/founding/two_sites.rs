@@ -4,12 +4,14 @@
 
 use super::SOON;
 use super::hosts::{DESK, Hosts};
+use crate::exec_provider::ExecProvider;
 use serde_json::Value;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
+use std::time::Duration;
 use twinsite_model::ClusterSpec;
-use twinsite_model::spec::{from_toml, to_toml};
+use twinsite_model::spec::{ProviderKind, ServerName, from_toml, to_toml};
 use twinsite_tests::{CommandOutput, owner, program, retry, run_command};
 
 pub(super) const GRA: &str = "10.1.0.1";
@@ -25,12 +27,15 @@ const PUBLIC: [(&str, &str, &str, &str, u8); 4] = [
     (DESK, "desk", "far", "198.51.100", 9),
 ];
 
-pub(super) struct TwoSites(pub(super) Hosts);
+/// Time that the provider takes for a move.
+const PROVIDER_DELAY: Duration = Duration::from_secs(3);
+
+pub(super) struct TwoSites(pub(super) Hosts, pub(super) Option<ExecProvider>);
 
 impl TwoSites {
     /// Creates the network and the hosts' files.
     pub(super) fn new(edit: impl FnOnce(&mut ClusterSpec)) -> Self {
-        let this = Self(Hosts::new());
+        let mut this = Self(Hosts::new(), None);
         let router = this.0.namespace(ROUTER);
         this.sh(ROUTER, "sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.arp_ignore=1");
         for (_, _, bridge, network, number) in PUBLIC.into_iter().step_by(2) {
@@ -39,7 +44,7 @@ impl TwoSites {
         }
         for (host, port, bridge, network, number) in PUBLIC {
             let connect = format!(
-                "ip route delete 203.0.113.0/24; ip link add eth1 up type veth peer name {port} netns {router}
+                "ip route delete 203.0.113.0/24; ip link add eth1 address 02:00:00:00:01:0{number} up type veth peer name {port} netns {router}
                  ip -n {router} link set {port} master {bridge} up
                  ip address add {network}.{number}/24 dev eth1; ip route add default via {network}.254"
             );
@@ -54,6 +59,10 @@ impl TwoSites {
         let file = this.0.folder.path().join("meet/cluster.toml");
         let mut spec = from_toml(&fs::read_to_string(&file).unwrap()).unwrap();
         edit(&mut spec);
+        if spec.floating_ips[0].provider.is_routed() {
+            let route = move |to: &str| route_behind_source_filter(&router, to);
+            this.1 = Some(ExecProvider::start(this.0.folder.path(), PROVIDER_DELAY, route));
+        }
         fs::write(file, to_toml(&spec).unwrap()).unwrap();
         this.0.run(DESK, "twinsite init --spec meet/cluster.toml");
         for (host, site, ..) in &PUBLIC[..3] {
@@ -61,6 +70,9 @@ impl TwoSites {
                 host,
                 &format!("cp -r meet/hosts/{site}-1/. /etc/twinsite; mkdir /run/twinsite/announced"),
             );
+            if let Some(provider) = &this.1 {
+                provider.add_to(&this.0.of(host).join("etc/twinsite/node.toml"));
+            }
         }
         this
     }
@@ -121,6 +133,28 @@ impl TwoSites {
     pub(super) fn wait(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         retry(what, SOON, || self.ask(&["status", "--json"]).json_if(&wanted))
     }
+}
+
+/// Lets a provider route the floating IP. A server's name is the host's number in the public network.
+pub(super) fn use_provider(spec: &mut ClusterSpec) {
+    let ip = &mut spec.floating_ips[0];
+    (ip.provider, ip.interface) = (ProviderKind::Exec, Some("lo".to_owned().try_into().unwrap()));
+    for (node, number) in spec.nodes.iter_mut().filter(|node| node.kind.may_own()).zip(["1", "2"]) {
+        node.provider_server = Some(ServerName::new(number).unwrap());
+    }
+}
+
+/// Routes the floating IP to one host, and drops the packets that another host sends from that address.
+fn route_behind_source_filter(router: &str, number: &str) {
+    let (address, table) = (FLOATING.ip(), "table ip sources");
+    let rule = format!("iifname near ip saddr {address} ether saddr != 02:00:00:00:01:0{number} drop");
+    let chain = format!("chain rules {{\ntype filter hook prerouting priority 0\n{rule}\n}}");
+    let script = format!(
+        "nft 'add {table}; delete {table}; {table} {{\n{chain}\n}}'; ip route replace {address} via 203.0.113.{number}"
+    );
+    let mut command = Command::new("ip");
+    command.args(["netns", "exec", router, "sh", "-ec", &script]);
+    run_command(command).assert_success();
 }
 
 pub(super) fn has_alarm(status: &Value, name: &str) -> bool {

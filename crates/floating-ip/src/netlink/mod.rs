@@ -53,7 +53,7 @@ pub use firewall_refresher::LIT_AT_MOST;
 pub use forwarding::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
 pub use layers::Layer;
 pub use listeners::{HostListener, HostListeners, Program};
-pub use open_connections::{OpenConnection, abort_connections, open_connections};
+pub use open_connections::{OpenConnection, abort_connections, open_connections, sending_connections};
 pub use placement::TableSharing;
 pub use preflight::{HostFinding, obstacle, preflight_check};
 pub use reply_routes::{ReplyRoute, route_replies};

@@ -1,4 +1,4 @@
-//! The established TCP connections of some local addresses, with the data that their peers have acknowledged.
+//! The TCP connections of some local addresses, with the data that their peers have acknowledged.
 
 use super::socket::{NetlinkSocket, is_errno};
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
@@ -16,7 +16,7 @@ use std::time::Duration;
 const LAST_ACK_RECV_AT: usize = 56;
 const BYTES_ACKED_AT: usize = 120;
 
-/// An established TCP connection.
+/// A TCP connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenConnection {
     /// This host's end.
@@ -25,18 +25,33 @@ pub struct OpenConnection {
     pub peer: SocketAddr,
     /// All bytes that the peer has acknowledged. Only its growth shows that both directions work.
     pub bytes_acked: u64,
+    /// Bytes in the kernel's buffer that the peer has not acknowledged yet.
+    pub bytes_queued: u32,
     /// Time since the last segment with an acknowledgement, which may be a repeated one.
     pub last_ack_age: Duration,
 }
 
-/// Lists the connections with one of these local addresses. It blocks while the kernel reports all connections of the host.
+/// Lists the established connections with one of these local addresses. It blocks while the kernel reports all connections of the host.
 pub fn open_connections(addresses: &BTreeSet<IpAddr>) -> io::Result<Vec<OpenConnection>> {
+    list(addresses, StateFlags::ESTABLISHED)
+}
+
+/// Lists the connections of a local address that have unacknowledged data, also those that their program has closed. It blocks too.
+pub fn sending_connections(address: IpAddr) -> io::Result<Vec<OpenConnection>> {
+    let closed = StateFlags::FIN_WAIT1 | StateFlags::CLOSING | StateFlags::LAST_ACK;
+    let mut found =
+        list(&BTreeSet::from([address]), StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT | closed)?;
+    found.retain(|connection| connection.bytes_queued > 0);
+    Ok(found)
+}
+
+fn list(addresses: &BTreeSet<IpAddr>, states: StateFlags) -> io::Result<Vec<OpenConnection>> {
     let (mut socket, mut found) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, Vec::new());
     for (family, socket_id) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
         if addresses.iter().all(|address| address.is_ipv4() != (family == AF_INET)) {
             continue;
         }
-        let (extensions, states) = (ExtensionFlags::INFO, StateFlags::ESTABLISHED);
+        let (extensions, states) = (ExtensionFlags::INFO, states.clone());
         let request = InetRequest { family, protocol: IPPROTO_TCP, extensions, states, socket_id };
         for response in socket.list(SockDiagMessage::InetRequest(request))? {
             if let SockDiagMessage::InetResponse(response) = response {
@@ -84,6 +99,7 @@ fn connection(response: &InetResponse) -> Option<OpenConnection> {
         local: SocketAddr::new(ends.source_address, ends.source_port),
         peer: SocketAddr::new(ends.destination_address, ends.destination_port),
         bytes_acked: u64::from_ne_bytes(*info.get(BYTES_ACKED_AT..)?.first_chunk()?),
+        bytes_queued: response.header.send_queue,
         last_ack_age: Duration::from_millis(age.into()),
     })
 }

@@ -15,7 +15,7 @@ use twinsite_health::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, stale
 use twinsite_model::spec::{
     AnnounceMode, FloatingIpSpec, MediaPlan, NodeSpec, ProviderKind, SiteSpec, UpstreamSpec,
 };
-use twinsite_model::{ClusterSpec, FloatingIpName, SiteName, State, UpstreamName};
+use twinsite_model::{ClusterSpec, FloatingIpName, SiteName, State, Step, UpstreamName};
 use twinsite_proxy::Proxy;
 
 /// Interval at which this host's forwarding rules are reconciled.
@@ -200,20 +200,39 @@ pub(super) fn announced_gauge(upstream: &UpstreamName, address: IpAddr) -> metri
 /// Reconnects rooms whose instance announces a new address, because participants keep the old address while
 /// they stay connected.
 #[derive(Debug, Default)]
-pub(super) struct RoomReconnector(BTreeMap<UpstreamName, IpAddr>);
+pub(super) struct RoomReconnector {
+    announced: BTreeMap<UpstreamName, IpAddr>,
+    /// The addresses that a provider is moving. Each token is cancelled at the end of that move.
+    moving: BTreeMap<IpAddr, CancellationToken>,
+}
 
 impl RoomReconnector {
     /// Records the current announcements as the baseline. Earlier changes need no action.
     pub(super) fn begin(&mut self, state: &State) {
-        self.0.clear();
+        self.announced.clear();
         for (upstream, record) in &state.announced {
             self.record(upstream, record.address);
         }
     }
 
+    /// Tracks the routed addresses whose new route has not been observed yet.
+    pub(super) fn follow_moves(&mut self, state: &State) {
+        let is_moving = |ip: &&FloatingIpSpec| {
+            let operation = state.floating_ips.get(&ip.name).and_then(|entry| entry.operation.as_ref());
+            ip.provider.is_routed()
+                && operation
+                    .is_some_and(|it| it.step(Step::Observe).is_none_or(|step| step.finished.is_none()))
+        };
+        let mut ended = std::mem::take(&mut self.moving);
+        for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips).filter(is_moving) {
+            self.moving.insert(ip.address, ended.remove(&ip.address).unwrap_or_default());
+        }
+        ended.values().for_each(CancellationToken::cancel);
+    }
+
     /// Records an instance's announced address. Returns the previous address if it differs.
     fn record(&mut self, upstream: &UpstreamName, address: IpAddr) -> Option<IpAddr> {
-        let before = self.0.insert(upstream.clone(), address).filter(|before| *before != address);
+        let before = self.announced.insert(upstream.clone(), address).filter(|before| *before != address);
         if let Some(before) = before {
             announced_gauge(upstream, before).set(0.0);
         }
@@ -240,6 +259,7 @@ impl RoomReconnector {
         address: IpAddr,
         proxy: Option<&Proxy>,
     ) {
+        let move_ended = self.announced.get(upstream).and_then(|before| self.moving.get(before)).cloned();
         let is_stale = self.is_stale(state, upstream, address);
         let Some(proxy) = proxy.filter(|_| is_stale) else { return };
         let mut rooms = proxy.rooms_at(upstream);
@@ -254,6 +274,10 @@ impl RoomReconnector {
         fastrand::shuffle(&mut rooms);
         tokio::spawn(
             async move {
+                // The former address works until the route changes, and that closes its tunnels anyway.
+                if let Some(move_ended) = move_ended {
+                    move_ended.cancelled().await;
+                }
                 // The read-back may come minutes after the change. Only the instance knows who has joined since.
                 if let Some(instance) = instance
                     && let Some(age) = stale_announcement_age(instance).await

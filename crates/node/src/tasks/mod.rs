@@ -46,6 +46,7 @@ mod assembly;
 mod callers;
 mod certificates;
 mod connections;
+mod drain;
 mod drill_coordinator;
 mod drill_follower;
 mod drill_runner;

@@ -3,6 +3,7 @@
 
 use super::announcing::AnnouncementHandle;
 use super::connections::inherited_connections;
+use super::drain::drain_address;
 use super::floating_ip_deps;
 use super::media::{MediaForwarder, RoomReconnector};
 use super::providers::ProviderCallRunners;
@@ -209,6 +210,7 @@ impl NodeHooks for NodeComponents {
             self.shared.published.store(state.revision.0, Ordering::Release);
         }
         super::acme::report(events);
+        self.rejoining.follow_moves(state);
         for event in events {
             match event {
                 Event::VerdictChanged { upstream, to: Verdict::Unhealthy, .. } => {
@@ -262,18 +264,15 @@ impl NodeHooks for NodeComponents {
         Some(floating_ip_deps::leased_deps(ip, interface, proxy, guard, &self.shared.connections))
     }
 
-    fn drain(&mut self, ip: &FloatingIpName, _limit: Duration) -> BoxFuture<'static, ()> {
+    fn drain(&mut self, ip: &FloatingIpName) -> BoxFuture<'static, ()> {
         let Some(proxy) = self.shared.proxy.clone() else { return Box::pin(std::future::pending()) };
         let state = self.shared.raft.state();
-        let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
-        if named.is_some_and(|ip| ip.provider.is_routed()) {
-            // Drained clients would reconnect to this same node until the provider has changed its routes.
-            return Box::pin(std::future::ready(()));
+        // The clients of a routed address would reconnect to this same node until the provider has changed its routes.
+        match state.spec.as_ref().and_then(|spec| spec.floating_ip(ip)).filter(|ip| !ip.provider.is_routed())
+        {
+            Some(ip) => Box::pin(drain_address(proxy, ip)),
+            None => Box::pin(std::future::ready(())),
         }
-        let ip = ip.clone();
-        tracing::debug!(%ip, load = ?proxy.in_flight(&ip), "draining");
-        proxy.drain_floating(&ip);
-        Box::pin(async move { proxy.drained(&ip).await })
     }
 
     fn undrain(&mut self, ip: &FloatingIpName) {

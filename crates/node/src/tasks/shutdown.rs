@@ -1,5 +1,6 @@
 //! Graceful shutdown of a node.
 
+use super::drain::drain_address;
 use super::shared::NodeShared;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -45,10 +46,8 @@ pub(super) async fn shut_down(
 /// Lets the running requests finish under the lease, as a switchover does.
 async fn drain(shared: &NodeShared) {
     let (Some(proxy), Some(spec)) = (&shared.proxy, shared.raft.state().spec.clone()) else { return };
-    let drains = proxy.served().into_iter().map(|(ip, _)| async move {
-        proxy.drain_floating(&ip);
-        proxy.drained(&ip).await;
-    });
+    let served = proxy.served().into_iter().filter_map(|(ip, _)| spec.floating_ip(&ip));
+    let drains = served.map(|ip| drain_address(proxy.clone(), ip));
     let _late = tokio::time::timeout(
         spec.policy.drain_timeout.0.min(DRAIN_MAX),
         futures_util::future::join_all(drains),

@@ -316,7 +316,7 @@ impl NodeHooks for SimNodeHooks {
         Some(tools(&ip.name, kernel, guardian, *incarnation, *pace, *mistake))
     }
 
-    fn drain(&mut self, _: &FloatingIpName, _: Duration) -> BoxFuture<'static, ()> {
+    fn drain(&mut self, _: &FloatingIpName) -> BoxFuture<'static, ()> {
         let takes = Duration::from_nanos(self.random.u64(..=DRAIN_MAX.as_nanos() as u64));
         Box::pin(SimRuntime::sleep(takes))
     }
