@@ -3,6 +3,7 @@
 
 use crate::descriptors::Descriptors;
 use crate::fair_share::{Applicant, ClientKey, FairShare, SharePermit};
+use crate::memory::MemoryLedger;
 use crate::overload::{Limit, OverloadRecord};
 use socket2::SockRef;
 use std::io;
@@ -24,6 +25,7 @@ pub(crate) struct Admission {
     streams: Arc<FairShare>,
     /// The connection limit at the time of the last accepted connection.
     max: AtomicU32,
+    pub(crate) memory: MemoryLedger,
     pub(crate) overload: OverloadRecord,
     full: LogThrottle,
     exhausted: LogThrottle,
@@ -61,6 +63,7 @@ impl Admission {
             goodbyes: Arc::default(),
             streams: Arc::default(),
             max: AtomicU32::new(descriptors.connections_max()),
+            memory: MemoryLedger::default(),
             overload: OverloadRecord::default(),
             full: LogThrottle::new(),
             exhausted: LogThrottle::new(),
@@ -125,6 +128,12 @@ impl Admission {
         let limit = if by_specification { Limit::Connections } else { Limit::Descriptors };
         self.overload.record(limit, || share.dominant());
         share.take_over(applicant, self.descriptors.leaving_max()).inspect(|_| evictions().increment(1))
+    }
+
+    /// Records that a connection is closed because its client holds too much memory.
+    pub(crate) fn record_memory_excess(&self, client: ClientKey) {
+        self.overload.record(Limit::Memory, || Some(client));
+        evictions().increment(1);
     }
 
     /// Whether the node is nearly full. Idle connections are then closed.

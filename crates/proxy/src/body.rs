@@ -6,7 +6,9 @@ use crate::files::FileBody;
 use crate::group::CountGuard;
 use crate::http1::Http1Connection;
 use crate::http2::StreamState;
-use crate::pool::{PoolReturn, StreamGuard};
+use crate::memory::Charge;
+use crate::pool::{PoolReturn, STREAM_WINDOW_BYTES, StreamGuard};
+use crate::read_ahead::READ_BYTES;
 use crate::request_stats::{RequestSample, RequestStats};
 use crate::sticky::SidRecorder;
 use crate::table::UpstreamGuard;
@@ -25,6 +27,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// A source that holds fewer bytes does not count towards its client's memory.
+const BACKLOG_BYTES_MIN: usize = 4 * 1024;
 
 /// The data that is recorded when a request ends.
 pub(crate) struct RequestAccounting {
@@ -111,6 +116,7 @@ struct Encoding {
     encoder: Option<Encoder>,
     /// Trailers to send after the body.
     trailers: Option<Frame<Bytes>>,
+    _charge: Charge,
 }
 
 enum Source {
@@ -120,6 +126,7 @@ enum Source {
         silence: IdleTimeout,
         /// Whether silence ends the body only if its upstream is lost.
         may_be_quiet: bool,
+        backlog: Option<Charge>,
     },
     /// The upstream's body has failed. The error is held back until the earlier data has been written.
     Failed(Option<ResponseBodyError>),
@@ -141,6 +148,25 @@ impl UpstreamBody {
             Self::File(file) => file.poll_frame(cx).map_err(Into::into),
             Self::Http1(Some((connection, _))) => connection.poll_frame(cx).map_err(Into::into),
             Self::Http2(inner, _) => Pin::new(inner).poll_frame(cx).map_err(Into::into),
+        }
+    }
+
+    /// Counts the bytes that can collect here until the next poll.
+    #[inline]
+    fn charge_backlog(&self, backlog: &mut Option<Charge>, attached: &ResponseGuards) {
+        let within = |left: u64, max: usize| usize::try_from(left).map_or(max, |left| left.min(max));
+        let bytes = match self {
+            Self::Http1(held) => held.as_ref().map_or(0, |(connection, _)| connection.buffered()),
+            Self::Http2(inner, _) => {
+                within(inner.size_hint().upper().unwrap_or(u64::MAX), STREAM_WINDOW_BYTES as usize)
+            }
+            Self::File(file) => 2 * within(file.left, READ_BYTES),
+        };
+        match backlog {
+            Some(charge) if matches!(self, Self::File(_)) => charge.raise(bytes),
+            Some(charge) => charge.set(bytes),
+            None if bytes >= BACKLOG_BYTES_MIN => *backlog = Some(attached.waiting.memory.charge(bytes)),
+            None => {}
         }
     }
 
@@ -182,8 +208,13 @@ impl ResponseBody {
     /// Wraps an upstream's body. `silence` is its idle timeout.
     pub(crate) fn upstream(mut from: UpstreamBody, silence: Duration, attached: ResponseGuards) -> Self {
         from.give_back_at_end();
-        let silence = IdleTimeout::new(silence);
-        Self { source: Source::Upstream { from, silence, may_be_quiet: false }, encoding: None, attached }
+        let (silence, mut backlog) = (IdleTimeout::new(silence), None);
+        from.charge_backlog(&mut backlog, &attached);
+        Self {
+            source: Source::Upstream { from, silence, may_be_quiet: false, backlog },
+            encoding: None,
+            attached,
+        }
     }
 
     /// Lets the body be quiet for as long as its upstream lives.
@@ -211,17 +242,19 @@ impl ResponseBody {
 
     /// Compresses this body with `encoder`.
     pub(crate) fn with_encoder(mut self, encoder: Encoder) -> Self {
-        self.encoding = Some(Box::new(Encoding { encoder: Some(encoder), trailers: None }));
+        let charge = self.attached.waiting.memory.charge(encoder.memory_bytes(self.size_hint().exact()));
+        self.encoding = Some(Box::new(Encoding { encoder: Some(encoder), trailers: None, _charge: charge }));
         self
     }
 
     fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         match &mut self.source {
             Source::Own(full) => Pin::new(full).poll_frame(cx).map_err(|never| match never {}),
-            Source::Upstream { from, silence, may_be_quiet } => {
+            Source::Upstream { from, silence, may_be_quiet, backlog } => {
                 let frame = if let Poll::Ready(frame) = from.poll_frame(cx) {
                     frame
                 } else {
+                    *backlog = None;
                     ready!(silence.poll_expired(cx));
                     while *may_be_quiet
                         && self.attached.upstream.as_ref().is_some_and(|it| !it.load.is_lost())
@@ -240,6 +273,7 @@ impl ResponseBody {
                     None => {}
                 }
                 from.give_back_at_end();
+                from.charge_backlog(backlog, &self.attached);
                 Poll::Ready(frame)
             }
             Source::Failed(error) => {

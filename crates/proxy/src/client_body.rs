@@ -1,5 +1,6 @@
 //! A request body as it arrives from a client, by HTTP/1.1 or HTTP/2.
 
+use crate::http2::{SharedUpload, StreamBuffers};
 use crate::upload::BodyError;
 use bytes::Bytes;
 use h2::RecvStream;
@@ -16,18 +17,26 @@ use std::task::{Context, Poll, ready};
 pub(crate) enum ClientBody {
     Http1(Incoming),
     Http2 {
-        stream: RecvStream,
+        stream: SharedUpload,
         /// Number of bytes still to come, if the request states its length. h2 enforces it.
         left: Option<u64>,
     },
+    /// An HTTP/2 request that ends with its head.
+    Empty,
 }
 
 impl ClientBody {
     /// Wraps the body of an HTTP/2 request.
-    pub(crate) fn wrap_http2(request: Request<RecvStream>) -> Request<Self> {
+    pub(crate) fn wrap_http2(request: Request<RecvStream>, buffers: &StreamBuffers) -> Request<Self> {
         let length = request.headers().get(header::CONTENT_LENGTH);
         let left = length.and_then(|length| length.to_str().ok()?.parse().ok());
-        request.map(|stream| Self::Http2 { stream, left })
+        request.map(|stream| {
+            if stream.is_end_stream() {
+                Self::Empty
+            } else {
+                Self::Http2 { stream: buffers.upload(stream), left }
+            }
+        })
     }
 }
 
@@ -50,21 +59,20 @@ impl Body for ClientBody {
         let (stream, left) = match self.get_mut() {
             Self::Http1(body) => return Pin::new(body).poll_frame(cx).map_err(classify),
             Self::Http2 { stream, left } => (stream, left),
+            Self::Empty => return Poll::Ready(None),
         };
-        let broken = |error: h2::Error| BodyError::Broken(Box::new(error));
-        let Some(data) = ready!(stream.poll_data(cx)).transpose().map_err(broken)? else {
-            let trailers = ready!(stream.poll_trailers(cx)).map_err(broken)?;
-            return Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))));
-        };
-        drop(stream.flow_control().release_capacity(data.len())); // the next poll reports a broken stream
-        *left = left.map(|left| left.saturating_sub(data.len() as u64));
-        Poll::Ready(Some(Ok(Frame::data(data))))
+        let frame = ready!(stream.borrow_mut().poll_frame(cx));
+        if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
+            *left = left.map(|left| left.saturating_sub(data.len() as u64));
+        }
+        Poll::Ready(frame).map_err(|error| BodyError::Broken(Box::new(error)))
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Http1(body) => body.is_end_stream(),
-            Self::Http2 { stream, .. } => stream.is_end_stream(),
+            Self::Http2 { stream, .. } => stream.borrow().is_end_stream(),
+            Self::Empty => true,
         }
     }
 
@@ -72,6 +80,7 @@ impl Body for ClientBody {
         match self {
             Self::Http1(body) => body.size_hint(),
             Self::Http2 { left, .. } => left.map_or_else(SizeHint::default, SizeHint::with_exact),
+            Self::Empty => SizeHint::with_exact(0),
         }
     }
 }

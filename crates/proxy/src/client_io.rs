@@ -2,7 +2,8 @@
 
 use crate::group::{CloseMode, Group, Phase};
 use crate::http1_client_io::Outbox;
-use crate::read_ahead::read_some;
+use crate::memory::{Charge, MemoryAccount};
+use crate::read_ahead::{READ_BYTES, read_some};
 use bytes::Bytes;
 use std::future::poll_fn;
 use std::io;
@@ -38,10 +39,13 @@ pub(crate) struct ClientTimeouts {
     stall_min: Duration,
     /// Output that bypasses hyper. It is kept here, so that a connection needs only one shared allocation.
     pub(crate) outbox: Outbox,
+    pub(crate) memory: Arc<MemoryAccount>,
 }
 
 /// Vectored writes up to this size are coalesced, because one buffer is cheaper for the kernel than several.
 const SMALL: usize = 1024;
+/// Output that waits above a socket whose writes block: up to two reads from an upstream, and the buffer of TLS.
+const STALLED_BYTES: usize = 3 * READ_BYTES;
 
 const KIND_HEAD: u64 = 0;
 const KIND_IDLE: u64 = 1;
@@ -62,6 +66,7 @@ impl ClientTimeouts {
             stall: AtomicU64::new(idle.as_millis() as u64),
             stall_min,
             outbox: Outbox::default(),
+            memory: Arc::default(),
         }
     }
 
@@ -124,7 +129,8 @@ impl ClientTimeouts {
         }
     }
 
-    fn is_stalled(&self) -> bool {
+    /// Whether the last write has blocked.
+    pub(crate) fn is_stalled(&self) -> bool {
         self.stalled_since.load(Ordering::Relaxed) != FLOWING
     }
 
@@ -166,6 +172,7 @@ pub(crate) struct ClientIo {
     unread: Bytes,
     group: Arc<Group>,
     pub(crate) waiting: Arc<ClientTimeouts>,
+    output: Charge,
 }
 
 impl ClientIo {
@@ -177,12 +184,8 @@ impl ClientIo {
         idle: Duration,
         stall_min: Duration,
     ) -> Self {
-        Self {
-            stream,
-            unread: Bytes::new(),
-            group,
-            waiting: Arc::new(ClientTimeouts::new(head, idle, stall_min)),
-        }
+        let waiting = Arc::new(ClientTimeouts::new(head, idle, stall_min));
+        Self { stream, unread: Bytes::new(), group, output: waiting.memory.charge(0), waiting }
     }
 
     /// Whether the input begins with these bytes. It consumes none.
@@ -193,6 +196,11 @@ impl ClientIo {
             }
         }
         Ok(self.unread.starts_with(start))
+    }
+
+    fn wrote(&mut self, stalls: bool) {
+        self.waiting.wrote(stalls);
+        self.output.set(if stalls { STALLED_BYTES } else { 0 });
     }
 
     fn check(&self) -> io::Result<()> {
@@ -238,7 +246,7 @@ impl AsyncWrite for ClientIo {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.check()?;
         let written = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.waiting.wrote(written.is_pending());
+        self.wrote(written.is_pending());
         written
     }
 
@@ -265,7 +273,7 @@ impl AsyncWrite for ClientIo {
             } else {
                 self.check()?;
                 let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-                self.waiting.wrote(written.is_pending());
+                self.wrote(written.is_pending());
                 return written;
             }
         }

@@ -30,6 +30,11 @@ impl EncodingPreference {
         Self { encoding: accepted(headers, offered), is_head: method == Method::HEAD }
     }
 
+    /// Returns the preference for a response that must stay uncompressed.
+    pub(crate) const fn declined(self) -> Self {
+        Self { encoding: None, ..self }
+    }
+
     /// Adjusts the head for a compressed response and returns the encoder; `None` if the body stays uncompressed.
     pub(crate) fn apply(self, head: &mut Parts, length: Option<u64>) -> io::Result<Option<Encoder>> {
         if !may_be_compressed(head, length) {
@@ -178,6 +183,15 @@ impl Encoder {
             }
         };
         Ok(Self { kind, holds: false })
+    }
+
+    /// Returns an estimate of the memory that a body of this length needs. zstd's window fills with the body.
+    pub(crate) fn memory_bytes(&self, length: Option<u64>) -> usize {
+        const WINDOW_BYTES: u64 = 2_304 * 1024;
+        match self.kind {
+            Kind::Gzip(_) => 512 * 1024,
+            Kind::Zstd(_) => 1_536 * 1024 + length.map_or(WINDOW_BYTES, |it| it.min(WINDOW_BYTES)) as usize,
+        }
     }
 
     /// Compresses bytes, and returns the output once a full chunk is ready.

@@ -19,6 +19,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use socket2::SockRef;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -31,6 +32,9 @@ use twinsite_model::spec::Scheme;
 
 /// Idle timeout while the node is nearly full.
 const IDLE_WHEN_CROWDED: Duration = Duration::from_secs(1);
+/// Unsent bytes that the kernel keeps for a client. By default it keeps 4 MiB, and a few hundred clients that stop
+/// reading would use up the TCP memory of the host. All its connections would then lose packets.
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// Serves a connection until it ends or becomes a tunnel.
 pub(crate) async fn serve(
@@ -59,6 +63,7 @@ async fn serve_http(
 ) {
     let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
     drop(stream.set_nodelay(true)); // affects only latency
+    drop(SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)); // fails only if the socket is broken
     crate::streams::watch_client(&stream);
     let table = core.table();
     let (limits, stall_min) = (table.limits.clone(), table.silence_min);
@@ -89,6 +94,7 @@ async fn serve_http(
     if client != peer {
         place.seat.share.assign(ClientKey::of(client.ip()));
     }
+    waiting.memory.assign(&core.admission, ClientKey::of(client.ip()), &limits);
     let token = group.authority.as_ref().map(|authority| authority.token().to_string());
     let context = Rc::new(Context {
         client,
@@ -118,11 +124,13 @@ async fn serve_http(
     } else {
         let service =
             service_fn(|request: Request<Incoming>| answer(&core, &context, request.map(ClientBody::Http1)));
+        let buffer_bytes = (limits.head_bytes_max as usize).max(8 * 1024);
+        let io = Http1ClientIo::new(edge, Arc::clone(&waiting), buffer_bytes);
         let connection = http1::Builder::new()
             // The watchdog distinguishes a slow head from an idle connection, and needs no timer per request.
             .header_read_timeout(None)
-            .max_buf_size((limits.head_bytes_max as usize).max(8 * 1024))
-            .serve_connection(TokioIo::new(Http1ClientIo::new(edge, Arc::clone(&waiting))), service)
+            .max_buf_size(buffer_bytes)
+            .serve_connection(TokioIo::new(io), service)
             .with_upgrades();
         let ended = drive(
             connection,
@@ -155,7 +163,7 @@ enum Event {
     Phase(Phase),
     /// The timeouts are due to be checked.
     Look,
-    /// The connection must give way to another client.
+    /// The connection must give way to another client, or its client holds too much memory.
     Revoked,
 }
 
@@ -178,6 +186,7 @@ async fn drive<C: Future>(
                     biased;
                     Ok(()) = phases.changed() => Event::Phase(*phases.borrow_and_update()),
                     () = permit.revoked() => Event::Revoked,
+                    () = waiting.memory.exceeded() => Event::Revoked,
                     () = sleep_until(waiting.next_check()) => Event::Look,
                 }
             });

@@ -25,9 +25,7 @@ pub(crate) enum RequestError {
     NoRoute,
     #[error("the request head is too large")]
     HeadTooLarge,
-    #[error("the path is longer than 8192 bytes")]
-    PathTooLong,
-    #[error("the target or a header is too long for the conditions of the routes")]
+    #[error("the target or a header is too long for the conditions or rewrites of the routes")]
     TooCostly,
     #[error("too many passwords wait for their check; try again soon")]
     TooManyPasswords,
@@ -73,7 +71,7 @@ impl RequestError {
             Self::Method => StatusCode::METHOD_NOT_ALLOWED,
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::HeadTooLarge => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-            Self::PathTooLong | Self::TooCostly => StatusCode::URI_TOO_LONG,
+            Self::TooCostly => StatusCode::URI_TOO_LONG,
             Self::TooManyPasswords => StatusCode::TOO_MANY_REQUESTS,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Unfinished => StatusCode::REQUEST_TIMEOUT,

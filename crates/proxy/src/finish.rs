@@ -87,7 +87,8 @@ impl ResponseFinalizer {
                 crate::sticky::withhold_if_public(response.headers_mut());
             }
             if let Some(preference) = self.encoding_preference {
-                response = compressed(response, preference);
+                let has_room = self.context.waiting.memory.has_room();
+                response = compressed(response, if has_room { preference } else { preference.declined() });
             }
         }
         self.core.count(status);
@@ -107,10 +108,7 @@ impl ResponseFinalizer {
     }
 }
 
-pub(crate) fn compressed(
-    response: Response<ResponseBody>,
-    preference: EncodingPreference,
-) -> Response<ResponseBody> {
+fn compressed(response: Response<ResponseBody>, preference: EncodingPreference) -> Response<ResponseBody> {
     let (mut head, body) = response.into_parts();
     let body = match preference.apply(&mut head, body.size_hint().exact()) {
         Ok(Some(encoder)) => body.with_encoder(encoder),

@@ -191,7 +191,9 @@ impl Router<'_> {
         let Context { port, scheme, .. } = *self.context;
         let origin = Origin::of(connection, port, scheme, request.headers(), trusted);
         if origin.is_trusted && request.version() != Version::HTTP_2 {
-            self.context.place.seat.share.assign(ClientKey::of(origin.client));
+            let client = ClientKey::of(origin.client);
+            self.context.place.seat.share.assign(client);
+            self.context.waiting.memory.assign(&self.core.admission, client, &self.table.limits);
         }
         memo.searched_bytes.set(0);
         let host = checked.map_err(|problem| self.log_unrouted(&request, origin, problem))?;

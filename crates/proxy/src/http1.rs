@@ -221,6 +221,11 @@ impl Http1Connection {
         self.framing.left()
     }
 
+    /// Returns the number of bytes that were received and not yet passed on.
+    pub(crate) const fn buffered(&self) -> usize {
+        self.read.len()
+    }
+
     /// Whether another request can be sent.
     pub(crate) fn is_reusable(&self) -> bool {
         self.keeps_alive && self.framing == Framing::Ended && self.read.is_empty() && self.sending.is_done()

@@ -3,6 +3,7 @@
 
 use crate::client_io::ClientTimeouts;
 use crate::client_stream::ClientStream;
+use crate::memory::Charge;
 use crate::read_ahead::read_and;
 use crate::target_encoder::TargetEncoder;
 use bytes::{Buf, Bytes};
@@ -18,6 +19,8 @@ use tokio::time::{Sleep, sleep};
 
 /// Time for which the rest of a refused upload is discarded.
 const LINGER: Duration = Duration::from_secs(5);
+/// Number of copies of its input that a connection can hold: hyper's buffer, and those on the way to an upstream.
+const INPUT_COPIES: usize = 4;
 
 /// Bytes that a request sends past hyper, after all that hyper has buffered.
 ///
@@ -64,12 +67,19 @@ pub(crate) struct Http1ClientIo {
     /// Output from the outbox that has not been written yet.
     unwritten: Bytes,
     linger: Option<Pin<Box<Sleep>>>,
+    /// Bytes of the current request, up to the size of hyper's buffer.
+    received: usize,
+    buffer_bytes: usize,
+    input: Charge,
 }
 
 impl Http1ClientIo {
-    pub(crate) fn new(stream: ClientStream, shared: Arc<ClientTimeouts>) -> Self {
+    pub(crate) fn new(stream: ClientStream, shared: Arc<ClientTimeouts>, buffer_bytes: usize) -> Self {
         Self {
             stream,
+            received: 0,
+            buffer_bytes,
+            input: shared.memory.charge(0),
             shared,
             encoder: TargetEncoder::default(),
             unread: Bytes::new(),
@@ -97,17 +107,22 @@ impl Http1ClientIo {
 
 impl AsyncRead for Http1ClientIo {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        if this.unread.is_empty() {
-            let before = buf.filled().len();
-            ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
-            let Some(encoded) = this.encoder.encode(&buf.filled()[before..]) else {
-                return Poll::Ready(Ok(()));
-            };
-            this.unread = encoded.into();
-            buf.set_filled(before);
+        let (this, before) = (self.get_mut(), buf.filled().len());
+        if this.shared.is_idle() {
+            this.received = 0;
         }
-        buf.put_slice(&this.unread.split_to(this.unread.len().min(buf.remaining())));
+        if this.unread.is_empty() {
+            ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
+            if let Some(encoded) = this.encoder.encode(&buf.filled()[before..]) {
+                this.unread = encoded.into();
+                buf.set_filled(before);
+            }
+        }
+        if !this.unread.is_empty() {
+            buf.put_slice(&this.unread.split_to(this.unread.len().min(buf.remaining())));
+        }
+        this.received = (this.received + buf.filled().len() - before).min(this.buffer_bytes);
+        this.input.raise(INPUT_COPIES * this.received);
         Poll::Ready(Ok(()))
     }
 }

@@ -1,13 +1,16 @@
 //! HTTP/2 (RFC 9113): per-connection limits, and protection against clients that cause work at no cost to themselves.
 
+mod buffers;
 mod flood;
 mod keep_alive;
+mod request_stream;
 mod resets;
 mod response;
 mod server;
 mod stall_timeout;
 mod stream_limit;
 
+pub(crate) use buffers::{SharedUpload, StreamBuffers};
 pub(crate) use server::Http2Server;
 pub(crate) use stall_timeout::{StreamState, current_stream};
 

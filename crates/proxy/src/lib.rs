@@ -47,6 +47,7 @@ mod listeners;
 mod live_rooms;
 mod loss;
 mod match_input;
+mod memory;
 mod options;
 mod outcomes;
 mod outlier_detection;

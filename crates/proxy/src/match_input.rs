@@ -16,6 +16,8 @@ use twinsite_model::spec::{Scheme, Template, Variable, fold_case, normalize_path
 const FREE_BYTES: usize = 512;
 /// Maximum number of further bytes that the conditions of all routes search for one request.
 const SEARCHED_BYTES_MAX: usize = 128 * 1024;
+/// Maximum length of a path that a regular expression rewrites.
+const REPLACED_BYTES_MAX: usize = 8 * 1024;
 
 /// A request before any header edits.
 pub(crate) struct MatchInput<'a> {
@@ -51,6 +53,11 @@ impl RequestMemo {
     pub(crate) fn may_search(&self, bytes: usize) -> bool {
         self.searched_bytes.set(self.searched_bytes.get() + bytes.saturating_sub(FREE_BYTES));
         !self.is_too_costly()
+    }
+
+    /// Returns whether a regular expression may replace its matches in a path. That work can grow with the square of the length.
+    pub(crate) fn may_replace(&self, path: &str) -> bool {
+        path.len() <= REPLACED_BYTES_MAX || self.may_search(2 * SEARCHED_BYTES_MAX)
     }
 
     /// Whether a search was omitted, so that no route's result can be trusted.

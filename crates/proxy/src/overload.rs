@@ -13,6 +13,7 @@ const HOLD: Duration = Duration::from_secs(15);
 pub(crate) enum Limit {
     Connections,
     Descriptors,
+    Memory,
     NewRooms,
 }
 
@@ -45,6 +46,7 @@ impl OverloadRecord {
         let (what, remedy) = match limit {
             Limit::Connections => ("connections", "raise proxy.connections_max"),
             Limit::Descriptors => ("open files", "raise LimitNOFILE of the node's unit"),
+            Limit::Memory => ("memory for one client", "raise proxy.connections_max"),
             Limit::NewRooms => ("new rooms", "let it create rooms more slowly"),
         };
         Some(match client {

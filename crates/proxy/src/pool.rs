@@ -27,6 +27,11 @@ const BURST_FACTOR: usize = 4;
 /// Number of requests on one HTTP/2 connection before another is opened. Servers allow 100 or more (RFC 9113
 /// section 6.5.2).
 const STREAMS_MAX: u32 = 100;
+/// Receive window of each of these requests. The connection's window is their sum, so that a client that stops reading
+/// blocks no response for another.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+/// Bytes of a request body that may wait for an HTTP/2 upstream.
+const SEND_BUFFER_BYTES: usize = 32 * 1024;
 /// How long an HTTP/2 connection without requests is kept.
 const LINE_IDLE_MAX: Duration = Duration::from_secs(60);
 
@@ -185,7 +190,11 @@ impl Pool {
             HttpVersion::Http1 => Sender::Http1(Http1Connection::new(stream)),
             HttpVersion::Http2 => {
                 let mut builder = http2::Builder::new(LocalExecutor);
-                builder.max_header_list_size(head_bytes_max);
+                builder
+                    .max_header_list_size(head_bytes_max)
+                    .initial_stream_window_size(STREAM_WINDOW_BYTES)
+                    .initial_connection_window_size(STREAMS_MAX * STREAM_WINDOW_BYTES)
+                    .max_send_buf_size(SEND_BUFFER_BYTES);
                 let shaken = builder.handshake(TokioIo::new(stream)).await;
                 let (sender, connection) = shaken.inspect_err(|_| self.connector.invalidate(target))?;
                 tokio::task::spawn_local(async move { drop(connection.await) });

@@ -42,7 +42,8 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
         let capacity = expected.and_then(|expected| usize::try_from(expected).ok()).unwrap_or(READ_BYTES);
         let mut own = BytesMut::with_capacity(capacity.min(READ_BYTES));
         let count = ready!(poll_read_buf(Pin::new(reader), cx, &mut own))?;
-        *read = own.freeze();
+        // A short read must not keep the whole buffer while it waits for a slow client.
+        *read = if 2 * count < own.capacity() { Bytes::copy_from_slice(&own) } else { own.freeze() };
         return Poll::Ready(Ok(count));
     }
     read_and(cx, reader, |_, came| {

@@ -6,16 +6,10 @@ use crate::host::Host;
 use crate::path_readings::has_segment;
 use http::{HeaderMap, Method, Request, Uri, Version, header};
 
-/// Maximum length of a path, as in nginx and Apache. A query may be longer, because routes read it only once.
-const PATH_BYTES_MAX: usize = 8_192;
-
 /// Checks a request before it is routed, and returns its host. An empty path becomes `/`.
 pub(crate) fn check<B>(request: &mut Request<B>, head_bytes_max: u32) -> Result<Host, RequestError> {
     if headers::size(request.headers()) > head_bytes_max as usize {
         return Err(RequestError::HeadTooLarge);
-    }
-    if request.uri().path().len() > PATH_BYTES_MAX {
-        return Err(RequestError::PathTooLong);
     }
     let host = Host::of(request).ok_or(RequestError::NoHost)?;
     if request.method() == Method::CONNECT {

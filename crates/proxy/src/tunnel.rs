@@ -9,9 +9,10 @@ use crate::group::{CloseMode, CountGuard, CounterKind, Phase, cut_off};
 use crate::http1::Http1Connection;
 use crate::http1_client_io::Http1ClientIo;
 use crate::live_rooms::{CloseReason, CloseSignal, LiveRoom};
+use crate::memory::{Charge, MemoryAccount};
 use crate::outcomes::TunnelClient;
 use crate::poll_on_wake::poll_on_wake;
-use crate::read_ahead::read_and;
+use crate::read_ahead::{READ_BYTES, read_and};
 use crate::table::{Upstream, UpstreamGuard, UpstreamLoad};
 use crate::timers::coarse_now;
 use crate::upgrade::UpgradeKind;
@@ -53,7 +54,7 @@ enum EndReason {
     Moved,
     /// The lease is lost.
     Lost,
-    /// The node is full, and this client has the most connections.
+    /// The node is full, and this client has the most connections. Or the client holds too much memory.
     Evicted,
     /// The upstream is given up.
     UpstreamLost,
@@ -101,6 +102,7 @@ pub(crate) struct Tunnel {
     phases: watch::Receiver<Phase>,
     given_up: watch::Receiver<bool>,
     place: Rc<ConnectionGuard>,
+    memory: Arc<MemoryAccount>,
     _as_open: CountGuard,
     _as_served: Option<TunnelClient>,
     /// Whether the tunnel opened during a drain.
@@ -123,6 +125,7 @@ impl Tunnel {
             phases: context.group.phases(),
             given_up: upstream.load.given_up.subscribe(),
             place: Rc::clone(&context.place),
+            memory: Arc::clone(&context.waiting.memory),
             is_late: context.group.is_leaving(),
             _as_open: context.group.count(CounterKind::Tunnel),
             _as_served: outcome_key.map(|key| core.outcomes.open_tunnel(key.client)),
@@ -171,6 +174,7 @@ impl Tunnel {
             upstream,
             to_upstream: Direction::new(from_client),
             to_client: Direction::new(from_upstream),
+            unsent: self.memory.charge(0),
             boundary: (self.kind == UpgradeKind::WebSocket).then(FrameBoundary::default),
             active: coarse_now(),
             holding_back: false,
@@ -216,6 +220,7 @@ impl Tunnel {
                         Ok(()) = self.given_up.changed() => Event::Ended(EndReason::UpstreamLost),
                         why = close_requested(self.live.as_ref()) => Event::Ended(EndReason::Left(why)),
                         () = self.place.seat.share.revoked() => Event::Ended(EndReason::Evicted),
+                        () = self.memory.exceeded() => Event::Ended(EndReason::Evicted),
                         () = sleep_until(wake_at) => Event::Look,
                     }
                 });
@@ -274,6 +279,8 @@ struct Relay {
     upstream: Stream,
     to_upstream: Direction,
     to_client: Direction,
+    /// Counts what the upstream has not read. The client's stream counts the other direction.
+    unsent: Charge,
     /// The client's position in the frame stream; `None` for other protocols than WebSocket.
     boundary: Option<FrameBoundary>,
     /// Time of the last data from either side, by [`coarse_now`].
@@ -298,6 +305,8 @@ impl Relay {
             let down = self.poll_down(cx, &mut received);
             (self.poll_up(cx, &mut sent), down)
         };
+        let is_blocked = !self.to_upstream.is_empty() || self.to_upstream.unflushed;
+        self.unsent.set(if is_blocked { 2 * READ_BYTES } else { 0 });
         if sent || received {
             self.active = coarse_now();
         }
@@ -398,7 +407,9 @@ impl Direction {
             if !self.is_empty() {
                 let count = ready!(write(cx, writer, &self.rest))?;
                 (*moved, self.unflushed) = (true, true);
-                let taken = self.rest.split_to(count);
+                // An empty rest would keep its buffer.
+                let is_all = count == self.rest.len();
+                let taken = if is_all { std::mem::take(&mut self.rest) } else { self.rest.split_to(count) };
                 if !wrote(&taken) && self.is_empty() {
                     return Poll::Pending; // the caller requested the pause and checks the state itself
                 }

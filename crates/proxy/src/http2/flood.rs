@@ -38,6 +38,27 @@ const BYTES_PER_CREDIT: usize = 1_024;
 #[error("the client sent too many control frames")]
 pub(crate) struct TooManyFrames;
 
+/// The header blocks that a client has sent.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct HeadProgress {
+    pub(super) is_unfinished: bool,
+    /// Number of blocks that opened no stream.
+    pub(super) trailers: usize,
+    last_stream: u32,
+}
+
+impl HeadProgress {
+    fn follow(&mut self, [.., kind, flags, s0, s1, s2, s3]: [u8; HEAD_BYTES]) {
+        // The payload of the last frame of a block is still to come, so a fragmented block counts until the next frame.
+        self.is_unfinished = kind == CONTINUATION || (kind == HEADERS && flags & END_HEADERS == 0);
+        if kind == HEADERS {
+            let stream = u32::from_be_bytes([s0 & 0x7f, s1, s2, s3]);
+            self.trailers += usize::from(stream <= self.last_stream);
+            self.last_stream = self.last_stream.max(stream);
+        }
+    }
+}
+
 /// Follows a client's frame headers and charges them to its budget.
 #[derive(Debug)]
 struct FrameBudget {
@@ -46,6 +67,7 @@ struct FrameBudget {
     payload_left: u32,
     credit: u32,
     refilled: Instant,
+    heads: HeadProgress,
 }
 
 impl FrameBudget {
@@ -56,6 +78,7 @@ impl FrameBudget {
             payload_left: PREFACE_BYTES,
             credit: CREDIT_MAX,
             refilled: Instant::now(),
+            heads: HeadProgress::default(),
         }
     }
 
@@ -75,6 +98,7 @@ impl FrameBudget {
             if self.head_read == HEAD_BYTES {
                 self.head_read = 0;
                 self.payload_left = u32::from_be_bytes([0, self.head[0], self.head[1], self.head[2]]);
+                self.heads.follow(self.head);
                 self.pay(cost(self.head[3], self.head[4], self.payload_left))?;
             }
         }
@@ -113,13 +137,15 @@ const fn cost(kind: u8, flags: u8, length: u32) -> u32 {
     }
 }
 
-/// Events in a connection's traffic. The reader of a field clears it.
+/// Events in a connection's traffic. The reader of a flag or a count clears it.
 #[derive(Debug, Default)]
 pub(super) struct TrafficReport {
     /// Whether the client has sent a byte.
     pub(super) has_read: Cell<bool>,
     /// Number of streams that h2 has reset as malformed.
     pub(super) rejections: Cell<u32>,
+    pub(super) read_bytes: Cell<usize>,
+    pub(super) heads: Cell<HeadProgress>,
 }
 
 /// A connection with flood protection.
@@ -150,6 +176,8 @@ impl<T: AsyncRead + Unpin> AsyncRead for FloodGuard<T> {
             metrics::counter!("twinsite_proxy_floods_total").increment(1);
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, error)));
         }
+        this.report.read_bytes.set(this.report.read_bytes.get() + buf.filled().len() - before);
+        this.report.heads.set(this.follower.heads);
         Poll::Ready(Ok(()))
     }
 }

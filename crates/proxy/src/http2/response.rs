@@ -1,5 +1,6 @@
 //! One HTTP/2 stream: handles its request, and sends interim responses, head and body.
 
+use super::StreamBuffers;
 use super::stall_timeout::current_stream;
 use crate::body::ResponseBody;
 use crate::client_body::ClientBody;
@@ -7,7 +8,7 @@ use crate::context::{Context, Core};
 use crate::forward::answer;
 use bytes::Bytes;
 use h2::server::SendResponse;
-use h2::{Reason, RecvStream, SendStream};
+use h2::{Reason, SendStream};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use http_body::Body;
 use std::cell::RefCell;
@@ -28,12 +29,13 @@ const SMALL_BODY_BYTES: u64 = 16 * 1024;
 pub(super) fn respond(
     core: Rc<Core>,
     context: Rc<Context>,
-    request: Request<RecvStream>,
+    buffers: Rc<StreamBuffers>,
+    request: Request<ClientBody>,
     mut reply: SendResponse<Bytes>,
 ) -> impl Future<Output = Option<()>> {
     async move {
         let (state, is_head) = (current_stream()?, request.method() == Method::HEAD);
-        let request = ClientBody::wrap_http2(request);
+        let _head = buffers.request(&request);
         let is_upload = !request.body().is_end_stream()
             && request.body().size_hint().exact().is_none_or(|length| length > SMALL_BODY_BYTES);
         let (mut body, mut stream, is_refused) = {
@@ -51,7 +53,8 @@ pub(super) fn respond(
             });
             let response = answered.await;
             let is_refused = response.as_ref().is_some_and(|response| response.status().as_u16() >= 300);
-            let Some((body, stream)) = response.and_then(|response| send_head(&mut reply, response, is_head))
+            let Some((body, stream)) =
+                response.and_then(|response| send_head(&mut reply, &buffers, response, is_head))
             else {
                 reply.send_reset(Reason::INTERNAL_ERROR);
                 return None;
@@ -59,7 +62,7 @@ pub(super) fn respond(
             (body, stream, is_refused)
         };
         if let Some(body) = &mut body
-            && send_body(body, &mut stream).await.is_err()
+            && send_body(body, &mut stream, &buffers).await.is_err()
         {
             state.start();
             Box::pin(reset_after_data(&mut stream)).await;
@@ -74,6 +77,7 @@ pub(super) fn respond(
 /// Sends the head. Returns the body, if one follows, and the stream for it.
 fn send_head(
     reply: &mut SendResponse<Bytes>,
+    buffers: &StreamBuffers,
     response: Response<ResponseBody>,
     is_head: bool,
 ) -> Option<(Option<ResponseBody>, SendStream<Bytes>)> {
@@ -84,6 +88,7 @@ fn send_head(
     if !is_empty && let Some(length) = body.size_hint().exact() {
         head.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
     }
+    buffers.response_head(&head.headers);
     let ends = is_empty || is_head;
     let stream = reply.send_response(Response::from_parts(head, ()), ends).ok()?;
     Some(((!ends).then_some(body), stream))
@@ -130,6 +135,7 @@ impl From<h2::Error> for StreamBroken {
 fn send_body(
     body: &mut ResponseBody,
     stream: &mut SendStream<Bytes>,
+    buffers: &StreamBuffers,
 ) -> impl Future<Output = Result<(), StreamBroken>> {
     let mut waiting: Option<Bytes> = None;
     poll_fn(move |cx| {
@@ -154,7 +160,7 @@ fn send_body(
                 Ok(data) => {
                     // A claim without data, or a larger one, would take the connection's window from other streams.
                     stream.reserve_capacity(usize::from(!data.is_empty()));
-                    waiting = Some(data);
+                    waiting = Some(buffers.response_data(data));
                 }
                 Err(frame) => {
                     let trailers = frame.into_trailers().unwrap_or_default();

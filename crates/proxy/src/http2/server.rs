@@ -7,7 +7,8 @@ use super::keep_alive::{KeepAlive, KeepAliveAction};
 use super::response::respond;
 use super::stall_timeout::with_stall_timeout;
 use super::stream_limit::admit;
-use super::{RESETS_MAX, STREAMS_MAX};
+use super::{RESETS_MAX, STREAMS_MAX, StreamBuffers};
+use crate::client_body::ClientBody;
 use crate::client_stream::ClientStream;
 use crate::context::{Context, Core};
 use crate::rejections;
@@ -22,7 +23,7 @@ use std::task::{self, Poll, ready};
 /// Receive window of a stream and of the connection. The protocol's 64 KiB would slow uploads down.
 const WINDOW_BYTES: u32 = 1024 * 1024;
 /// Response bytes that a stream may queue.
-const SEND_BUFFER_BYTES: usize = 400 * 1024;
+const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
 type Transport = FloodGuard<ClientStream>;
 
@@ -32,6 +33,7 @@ pub(crate) struct Http2Server {
     context: Rc<Context>,
     state: ServerState,
     traffic: Rc<TrafficReport>,
+    buffers: Rc<StreamBuffers>,
     /// Whether a graceful shutdown has been requested and has not begun.
     must_leave: bool,
     keep_alive: KeepAlive,
@@ -54,7 +56,8 @@ impl Http2Server {
             .max_header_list_size(head_bytes_max)
             .handshake(FloodGuard::new(io, Rc::clone(&traffic)));
         let state = ServerState::Handshake(Box::new(handshake));
-        Self { core, context, state, traffic, must_leave: false, keep_alive: KeepAlive::new() }
+        let buffers = StreamBuffers::new(&context.waiting.memory, head_bytes_max);
+        Self { core, context, state, traffic, buffers, must_leave: false, keep_alive: KeepAlive::new() }
     }
 
     /// Sends GOAWAY at the next poll. Open streams finish.
@@ -91,7 +94,9 @@ impl Http2Server {
             let Some(permit) = admit(&self.core, &self.context, request.headers(), &mut reply) else {
                 continue;
             };
-            let stream = respond(Rc::clone(&self.core), Rc::clone(&self.context), request, reply);
+            let request = ClientBody::wrap_http2(request, &self.buffers);
+            let buffers = Rc::clone(&self.buffers);
+            let stream = respond(Rc::clone(&self.core), Rc::clone(&self.context), buffers, request, reply);
             let stream = with_stall_timeout(stream);
             drop(tokio::task::spawn_local(async move {
                 tokio::select! {
@@ -110,6 +115,7 @@ impl Future for Http2Server {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<()> {
         let polled = self.poll_streams(cx);
+        self.buffers.settle(&self.traffic, self.context.waiting.is_stalled());
         let is_malformed = matches!(&polled, Poll::Ready(Err(error)) if error.is_library()
             && matches!(error.reason(), Some(Reason::PROTOCOL_ERROR | Reason::COMPRESSION_ERROR)));
         for _ in 0..self.traffic.rejections.take() + u32::from(is_malformed) {

@@ -62,7 +62,8 @@ impl LoadedCertificate {
         };
         let (hosts, [begins, expires]) =
             names_and_times(own).map_err(|problem| content(chain_path, problem))?;
-        let pem = read(key_path)?;
+        let pem = twinsite_connector::read_lenient_pem(key_path)
+            .map_err(|source| CertificateError::Read { path: key_path.to_owned(), source })?;
         let key = PrivateKeyDer::from_pem_slice(&pem)
             .map_err(|error| content(key_path, key_problem(&pem, &error)))?;
         let has_key = |one: &CertificateDer<'static>| {
@@ -251,6 +252,20 @@ pub(super) mod tests {
             fs::write(path, format!("\u{feff}{}", fs::read_to_string(path).unwrap())).unwrap();
         }
         assert_eq!(loaded(&spec).unwrap().hosts, ["a.example"]);
+    }
+
+    #[test]
+    fn a_joined_chain_keeps_its_intermediate_or_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let (own, issuer) =
+            (written(&folder, "own", &["a.example"]), written(&folder, "issuer", &["b.example"]));
+        let [first, second] = [&own.chain, &issuer.chain].map(|path| fs::read_to_string(path).unwrap());
+        for joint in ["", "\n\u{feff}", "\n "] {
+            fs::write(&own.chain, [first.trim_end(), &second].join(joint)).unwrap();
+            assert_eq!(loaded(&own).unwrap().certified.cert.len(), 2, "{joint:?}");
+        }
+        fs::write(&own.chain, first + &second.replace(" CERTIFICATE", " TRUSTED CERTIFICATE")).unwrap();
+        assert!(loaded(&own).unwrap_err().to_string().contains("openssl x509"));
     }
 
     #[test]

@@ -10,11 +10,11 @@ use tokio::net::{TcpSocket, TcpStream};
 use twinsite_model::spec::ProxySpec;
 
 const MAX: u32 = 32;
-const UPGRADE: &str = "GET /rooms/?roomId=r HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
+pub(crate) const UPGRADE: &str = "GET /rooms/?roomId=r HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
                        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 
 /// Connects from `127.0.0.HOST`, and sends a text.
-async fn send(host: u8, to: SocketAddr, text: &str) -> TcpStream {
+pub(crate) async fn send(host: u8, to: SocketAddr, text: &str) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, host], 0).into()).unwrap();
     let mut stream = socket.connect(to).await.unwrap();
@@ -22,7 +22,7 @@ async fn send(host: u8, to: SocketAddr, text: &str) -> TcpStream {
     stream
 }
 
-async fn status(stream: &mut TcpStream) -> String {
+pub(crate) async fn status(stream: &mut TcpStream) -> String {
     String::from_utf8_lossy(&read_until(stream, b"\r\n").await[9..12]).into_owned()
 }
 

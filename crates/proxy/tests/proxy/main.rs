@@ -20,6 +20,7 @@ mod hostile;
 mod hosts;
 mod http2;
 mod limits;
+mod memory;
 mod outcomes;
 mod passwords;
 mod pooling;

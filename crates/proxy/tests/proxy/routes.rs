@@ -226,12 +226,13 @@ async fn the_work_for_a_long_target_is_limited() {
             "{{ name = 'a{n}', match.path_regex = '/old/(.*)x{n}?$', respond.status = 403 }}, {{ name = 'b{n}', match.query.a = '{n}' }}, "
         )
     };
-    let routes =
-        (0..9).cycle().take(100).map(route).collect::<String>() + "{ name = 'rest', respond.status = 204 }";
+    let routes = (0..9).cycle().take(100).map(route).collect::<String>()
+        + "{ name = 'rest', rewrite = [{ regex = '/new/(.)', replace = '/' }], respond.status = 204 }";
     let proxy = with_routes(&[("one", upstream("one").await)], &routes).await;
     for (start, length, status) in [
-        ("/", 8_191, "204"),
-        ("/", 8_192, "414"),
+        ("/", 60_000, "204"),
+        ("/new/", 8_187, "204"),
+        ("/new/", 8_188, "414"),
         ("/?a=", 60_000, "204"),
         ("/old/x", 500, "204"),
         ("/old/x", 8_000, "414"),
