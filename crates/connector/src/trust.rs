@@ -1,6 +1,6 @@
 //! Verification of server certificates.
 
-use crate::pem::pem_problem;
+use crate::pem::{pem_problem, read_lenient_pem};
 use crate::target::ConnectTarget;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -100,7 +100,7 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
         return if roots.is_empty() { Err(TlsSetupError::NoAuthorities) } else { Ok(roots) };
     };
     let to_error = |problem: String| TlsSetupError::Authorities { path: path.to_owned(), problem };
-    let pem = twinsite_text::read_pem(path).map_err(|error| to_error(error.to_string()))?;
+    let pem = read_lenient_pem(path).map_err(|error| to_error(error.to_string()))?;
     for certificate in CertificateDer::pem_slice_iter(&pem) {
         let certificate =
             certificate.map_err(|error| to_error(format!("not PEM: {}", pem_problem(&error))))?;
@@ -150,5 +150,18 @@ impl ServerCertVerifier for AcceptAnyCertificate {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_of_another_kind_among_authorities_is_skipped() {
+        let pem = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap().cert.pem();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, pem.replace(" CERTIFICATE", " TRUSTED CERTIFICATE") + &pem).unwrap();
+        assert_eq!(roots(Some(file.path())).unwrap().len(), 1);
     }
 }

@@ -63,7 +63,7 @@ impl TlsCredentials {
     /// Reads the three files.
     pub fn load(tls: &TlsConfig) -> Result<Self, CredentialsError> {
         let read = |path: &Path| {
-            twinsite_text::read_pem(path)
+            twinsite_connector::read_lenient_pem(path)
                 .map_err(|source| CredentialsError::Read { path: path.to_owned(), source })
         };
         Self { ca: read(&tls.ca)?, cert: read(&tls.cert)?, key: read(&tls.key)? }.checked(tls)
