@@ -101,7 +101,11 @@ fn a_call_at_the_floating_ip_outlasts_its_node() {
 fn a_routed_move_reconnects_each_participant_once() {
     let Some(mut call) = Call::start(AnnounceMode::Floating, false, use_provider) else { return };
     call.hears("join", &[AT_FLOATING]);
-    call.survives(|sites| sites.switch_to("sbg"), &[AT_GRA]);
+    let began = Instant::now();
+    call.sites.ask(&["switchover", "--to", "sbg", "--no-wait"]).assert_success();
+    call.sites.wait("the site's address", |status| status["upstreams"][0]["announced"] == "203.0.113.1");
+    assert!(call.sites.1.as_ref().unwrap().route_age() > began.elapsed(), "the route changed first");
+    call.hears("join", &[AT_GRA]);
     call.survives(|sites| sites.switch_to("gra"), &[AT_GRA, AT_FLOATING]);
 }
 

@@ -70,7 +70,8 @@ impl TwoSites {
                 host,
                 &format!("cp -r meet/hosts/{site}-1/. /etc/twinsite; mkdir /run/twinsite/announced"),
             );
-            if let Some(provider) = &this.1 {
+            // The former owner learns of a new route from the others, and so later than they do.
+            if let Some(provider) = this.1.as_ref().filter(|_| *host == WITNESS) {
                 provider.add_to(&this.0.of(host).join("etc/twinsite/node.toml"));
             }
         }
