@@ -8,8 +8,7 @@ use crate::memory::{Charge, MemoryAccount};
 use bytes::Bytes;
 use h2::RecvStream;
 use http::{HeaderMap, Request};
-use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -23,9 +22,10 @@ const DECODING_FACTOR: usize = 6;
 pub(crate) struct StreamBuffers {
     account: Arc<MemoryAccount>,
     uploads: RefCell<Vec<Weak<RefCell<RequestStream>>>>,
-    /// Response heads that may be unwritten. They outlive the tasks of their streams.
-    heads: RefCell<VecDeque<Charge>>,
-    input: RefCell<Charge>,
+    /// Number and largest size of the response heads that may be unwritten. They outlive the tasks of their streams.
+    heads: Cell<(usize, usize)>,
+    /// Counts those heads, and the unread input.
+    queued: RefCell<Charge>,
     head_bytes_max: usize,
 }
 
@@ -49,8 +49,8 @@ impl StreamBuffers {
         Rc::new(Self {
             account: Arc::clone(account),
             uploads: RefCell::default(),
-            heads: RefCell::default(),
-            input: RefCell::new(account.charge(0)),
+            heads: Cell::default(),
+            queued: RefCell::new(account.charge(0)),
             head_bytes_max: head_bytes_max as usize,
         })
     }
@@ -71,11 +71,9 @@ impl StreamBuffers {
     }
 
     pub(super) fn response_head(&self, headers: &HeaderMap) {
-        let mut heads = self.heads.borrow_mut();
-        if heads.len() == STREAMS_MAX as usize {
-            heads.pop_front();
-        }
-        heads.push_back(self.account.charge(headers::size(headers) + HEADER_BYTES * headers.len()));
+        let (count, largest) = self.heads.get();
+        let bytes = headers::size(headers) + HEADER_BYTES * headers.len();
+        self.heads.set((count + usize::from(count < STREAMS_MAX as usize), largest.max(bytes)));
     }
 
     pub(super) fn response_data(&self, data: Bytes) -> Bytes {
@@ -87,20 +85,25 @@ impl StreamBuffers {
     /// h2 does not show the size of an unfinished head or of unread trailers, so they count with their limit.
     pub(super) fn settle(&self, traffic: &TrafficReport, is_stalled: bool) {
         if !is_stalled {
-            self.heads.borrow_mut().clear();
+            self.heads.set((0, 0));
         }
-        let (mut uploads, mut bytes) = (self.uploads.borrow_mut(), 0);
-        uploads.retain(|upload| {
-            let Some(upload) = upload.upgrade() else { return false };
-            // The factor allows for spare room in buffers.
-            bytes += 2 * upload.borrow_mut().compact();
-            true
-        });
-        // Frames that have just arrived keep the buffers of these reads.
-        let read = traffic.read_bytes.take();
-        bytes += if bytes > 0 { read } else { 0 };
-        let heads = traffic.heads.get();
-        let heads = usize::from(heads.is_unfinished) + heads.trailers.min(uploads.len());
-        self.input.borrow_mut().set(bytes + heads * DECODING_FACTOR * self.head_bytes_max);
+        let ((count, largest), read, sent) =
+            (self.heads.get(), traffic.read_bytes.replace(0), traffic.heads.get());
+        let head_bytes = DECODING_FACTOR * self.head_bytes_max;
+        let mut bytes = count * largest + usize::from(sent.is_unfinished) * head_bytes;
+        let uploads = &mut *self.uploads.borrow_mut();
+        if !uploads.is_empty() {
+            let unread = compact(uploads);
+            // Buffers have spare room, and frames that have just arrived keep the buffers of these reads.
+            bytes += if unread > 0 { 2 * unread + read } else { 0 };
+            bytes += sent.trailers.min(uploads.len()) * head_bytes;
+        }
+        self.queued.borrow_mut().set(bytes);
     }
+}
+
+/// Forgets the bodies that have ended, and compacts the others. Returns their unread bytes.
+fn compact(uploads: &mut Vec<Weak<RefCell<RequestStream>>>) -> usize {
+    uploads.retain(|upload| upload.strong_count() > 0);
+    uploads.iter().filter_map(Weak::upgrade).map(|upload| upload.borrow_mut().compact()).sum()
 }

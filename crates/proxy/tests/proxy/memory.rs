@@ -38,6 +38,7 @@ async fn proxy() -> TestProxy {
             (route.upstreams, route.compress) = (vec!["one".parse().unwrap()], vec![Compression::Zstd]);
         }
         for route in [
+            &format!("name = 'many'\npath = '/many'\nrespond.body = '{}'", "{query}".repeat(560)),
             "name = 'body'\npath = '/body'\nrespond.body = '{query}'",
             "name = 'wait'\npath = '/wait'\nupstreams = ['full']",
         ] {
@@ -78,8 +79,8 @@ async fn assert_limited<T>(kib: usize, misuse: impl AsyncFn(SocketAddr) -> T) {
 
 #[tokio::test]
 async fn finished_but_unread_http2_responses_are_limited() {
-    let path = format!("/body?{}", "a".repeat(60_000));
-    assert_limited(6_000, async |to| {
+    let path = format!("/many?{}", "a".repeat(100));
+    assert_limited(5_500, async |to| {
         let (mut client, mut open) = (http2(to, 1).await, Vec::new());
         for _ in 0..100 {
             let Ok((response, _)) = client.send_request(request(&path), true) else { break };
