@@ -146,6 +146,20 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         name: "deferred headers on an error",
         covers: |it| it.is("x-robots-tag", None, Some("noindex")) && it.has_statuses("404", "404"),
     },
+    // Validators and ranges describe the requested resource, which the page is not.
+    Difference {
+        name: "an error page from a file",
+        covers: |it| {
+            matches!(it.field, "accept-ranges" | "etag" | "last-modified")
+                && !it.twinsite.contains_key(it.field)
+                && (it.has_statuses("404", "404") || it.has_statuses("502", "502"))
+        },
+    },
+    // The upstream is usually back, or replaced, within seconds.
+    Difference {
+        name: "an unreachable upstream",
+        covers: |it| it.is("retry-after", None, Some("1")) && it.has_statuses("502", "502"),
+    },
     // An empty 200 hides a mistake.
     Difference {
         name: "a host without a site",

@@ -35,6 +35,8 @@ pub(super) fn write_site(folder: &Path) {
         ("assets/logo.svg", "<svg/>"),
         ("docs/index.html", "<h1>Docs</h1>"),
         ("docs/guide.txt", "guide"),
+        ("errors/404.html", "<h1>Not here</h1>"),
+        ("errors/down.html", "<h1>Back soon</h1>"),
         ("private/notes.txt", "notes"),
         (".git/config", "config"),
     ] {
