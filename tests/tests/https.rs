@@ -114,8 +114,12 @@ async fn earlier_specifications_are_listed_and_can_be_restored() {
     assert!(lab.ask(&["apply", &name]).out.contains("nothing changes"), "{agreed:?}");
     assert_eq!(lab.ask(&["spec", "rollback"]).code, 2, "there is nothing to go back to");
 
-    fs::write(&file, agreed.out.replacen("fall = ", "fall = 1", 1)).unwrap();
+    let routes = "[[route]]\nname = 'odd'\npath = '/odd'\nrespond.body = 'a\u{202e}b'\n[[route]]";
+    fs::write(&file, agreed.out.replacen("fall = ", "fall = 1", 1).replacen("[[route]]", routes, 1)).unwrap();
     lab.ask(&["apply", &name]).assert_success();
+    for shown in [lab.ask(&["spec", "show"]), lab.ask(&["spec", "show", "--json"])] {
+        assert!(shown.out.contains(r"a\u202eb"), "a control character is not escaped: {shown:?}");
+    }
     let history = lab.ask(&["spec", "history", "--json"]).json();
     assert_eq!(history["earlier"].as_array().unwrap().len(), 1, "{history}");
     assert!(lab.ask(&["spec", "history"]).out.contains("health.fall"));

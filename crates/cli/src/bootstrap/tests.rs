@@ -61,6 +61,8 @@ fn regenerating_keeps_keys_and_manual_edits() {
     fs::write(home.path().join("authority/ca.key"), "nonsense").unwrap();
     let spec = spec::from_toml(SPEC).unwrap();
     assert!(matches!(folder.authority(&spec), Err(ClusterFolderError::Authority { .. })));
+    fs::write(home.path().join("authority/ca.key"), "-----BEGIN ENCRYPTED PRIVATE KEY-----").unwrap();
+    assert!(matches!(folder.authority(&spec), Err(ClusterFolderError::EncryptedKey(_))));
 }
 
 #[test]

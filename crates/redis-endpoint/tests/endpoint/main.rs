@@ -410,6 +410,27 @@ fn answers_keep_the_order_of_the_commands() {
     writing.join().unwrap();
 }
 
+#[test]
+fn a_reply_just_beyond_the_limit_is_refused() {
+    let Some(redis) = Redis::start() else { return };
+    let endpoint = Endpoint::before(&redis);
+    let mut client = endpoint.client();
+    // The length line comes on top of these 64 MiB.
+    assert_eq!(client.ask(&["SETRANGE", "a", "67108863", "x"]), ":67108864");
+    assert!(client.ask(&["GET", "a"]).starts_with("-ERR twinsite: the answer is too large"));
+}
+
+#[test]
+fn only_a_script_can_run_a_server_command() {
+    let Some(redis) = Redis::start() else { return };
+    let endpoint = Endpoint::before(&redis);
+    let mut client = endpoint.client();
+    for command in [&["FLUSHALL"][..], &["SWAPDB", "0", "1"]] {
+        assert!(client.ask(command).contains("does not go through"));
+    }
+    assert_eq!(client.ask(&["EVAL", "return redis.call('FLUSHALL')", "0"]), "+OK", "as SECURITY.md says");
+}
+
 /// A batch may be half answered when the connection is lost.
 #[test]
 fn pipelined_commands_get_one_reply_each_across_restarts() {
@@ -495,15 +516,16 @@ fn bad_input_does_not_affect_other_clients() {
     }
     // An oversized command is read to its end, and the client can continue.
     let mut client = endpoint.client();
-    let mut writer = client.0.try_clone().unwrap();
-    let writing = std::thread::spawn(move || {
-        let length = 40 * 1024 * 1024;
-        write!(writer, "*3\r\n$3\r\nSET\r\n$1\r\na\r\n${length}\r\n").unwrap();
-        writer.write_all(&vec![b'*'; length]).unwrap();
-        writer.write_all(b"\r\n").unwrap();
-        writer.write_all(&encode(&["GET", "a"])).unwrap();
-    });
-    assert_eq!(client.receive(), "-ERR twinsite: the command is too large");
-    assert_eq!(client.receive(), "1");
-    writing.join().unwrap();
+    for length in [16 * 1024 * 1024, 40 * 1024 * 1024] {
+        let mut writer = client.0.try_clone().unwrap();
+        let writing = std::thread::spawn(move || {
+            write!(writer, "*3\r\n$3\r\nSET\r\n$1\r\na\r\n${length}\r\n").unwrap();
+            writer.write_all(&vec![b'*'; length]).unwrap();
+            writer.write_all(b"\r\n").unwrap();
+            writer.write_all(&encode(&["GET", "a"])).unwrap();
+        });
+        assert_eq!(client.receive(), "-ERR twinsite: the command is too large");
+        assert_eq!(client.receive(), "1");
+        writing.join().unwrap();
+    }
 }
