@@ -1,6 +1,6 @@
 //! Limits the memory that the connections of one client hold in buffers.
 //!
-//! Whatever holds a buffer holds a [`Charge`] with an estimate of its size. A connection whose charges raise its
+//! Each large buffer has a [`Charge`] with an estimate of its size. A connection whose charges raise its
 //! client above the limit is closed.
 
 use crate::admission::Admission;
