@@ -1,10 +1,11 @@
 //! The managed Redis, through the hosts' endpoints, while servers are killed, frozen, switched and cut off.
 //! No command hangs, every lost write is reported, and two servers are never used concurrently.
 
+use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use twinsite_model::spec::HumanDuration;
@@ -72,7 +73,7 @@ impl Clients {
 
     /// Waits for 200 more acknowledged writes.
     fn wait_for_writes(&self) {
-        let written = || self.written.lock().unwrap().len();
+        let written = || self.written.lock().len();
         let wanted = written() + 200;
         wait_until("more writes", SOON, || written() >= wanted);
     }
@@ -89,11 +90,7 @@ impl Clients {
                 let answer = ask(&mut client, &["SET", &key, "{}", "EX", "3600"]);
                 longest = longest.max(began.elapsed());
                 if answer == "+OK" {
-                    written.lock().unwrap().push(AcknowledgedWrite {
-                        key,
-                        began,
-                        acknowledged: Instant::now(),
-                    });
+                    written.lock().push(AcknowledgedWrite { key, began, acknowledged: Instant::now() });
                 } else {
                     assert!(answer.starts_with("-TRYAGAIN"), "{answer}");
                     errors.fetch_add(1, Ordering::Relaxed);
@@ -110,13 +107,13 @@ impl Clients {
         std::thread::spawn(move || {
             let (mut client, mut longest) = (RedisClient::connect(endpoint).unwrap(), Duration::ZERO);
             while !stop.load(Ordering::Relaxed) {
-                let newest = written.lock().unwrap().last().map(|written| written.key.clone());
+                let newest = written.lock().last().map(|written| written.key.clone());
                 if let Some(key) = newest {
                     let requested_at = Instant::now();
                     let answer = ask(&mut client, &["GET", &key]);
                     longest = longest.max(requested_at.elapsed());
                     if answer == "$-1" {
-                        missed.lock().unwrap().push(MissedRead { key, requested_at });
+                        missed.lock().push(MissedRead { key, requested_at });
                     }
                 }
                 std::thread::sleep(pause() * 3 / 5);
@@ -133,7 +130,7 @@ impl Clients {
             let longest = thread.join().unwrap();
             assert!(longest <= time_limit(REDIS_COMMAND_TIMEOUT + ON_TOP), "a command took {longest:?}");
         }
-        let written = self.written.lock().unwrap().clone();
+        let written = self.written.lock().clone();
         let mut client = RedisClient::connect(endpoint).unwrap();
         let (mut lost, mut kept) = (Vec::new(), Vec::new());
         for write in written {
@@ -152,7 +149,7 @@ impl Clients {
         let moves = shown["moves"].as_array().unwrap();
         let admitted = moves.iter().map(|change| admitted(change, late)).sum::<usize>();
         assert!(lost.len() <= admitted, "{} are lost, {admitted} admitted: {lost:?} {shown:#}", lost.len());
-        for missed in self.missed.lock().unwrap().iter() {
+        for missed in self.missed.lock().iter() {
             let was_kept = kept.iter().find(|write| write.key == missed.key);
             assert!(
                 was_kept.is_none_or(|write| write.acknowledged > missed.requested_at),

@@ -7,12 +7,13 @@
     reason = "a test's helpers end the test, and say what was measured"
 )]
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 use twinsite_model::Profile;
@@ -94,7 +95,7 @@ impl Service {
         let event_sink = Arc::clone(&events);
         thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
-                event_sink.lock().unwrap().push(serde_json::from_str::<Event>(&line).unwrap());
+                event_sink.lock().push(serde_json::from_str::<Event>(&line).unwrap());
             }
         });
         Participants { child, events }
@@ -109,7 +110,7 @@ struct Participants {
 
 impl Participants {
     fn events(&self) -> Vec<Event> {
-        self.events.lock().unwrap().clone()
+        self.events.lock().clone()
     }
 
     /// Waits until the events so far meet a condition.

@@ -1,8 +1,9 @@
 //! Unauthorised clients on the nodes' network: no certificate, another cluster's, a user's on the peer port,
 //! a replayed call, and a connection flood. All are rejected, and the cluster keeps working.
 
+use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -103,7 +104,7 @@ async fn recording_relay(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
         let up = async {
             let mut piece = [0; 4_096];
             while let Ok(count @ 1..) = from_client.read(&mut piece).await {
-                into.lock().unwrap().extend(&piece[..count]);
+                into.lock().extend(&piece[..count]);
                 to_server.write_all(&piece[..count]).await.unwrap();
             }
         };
@@ -130,7 +131,7 @@ async fn a_replayed_call_has_no_effect(lab: &TestCluster) {
     let before = lab.wait("it is over", SOON, |status| status["paused_until_ms"].is_null());
 
     let mut again = TcpStream::connect(api).await.unwrap();
-    let words = recording.lock().unwrap().clone();
+    let words = recording.lock().clone();
     assert!(words.len() > 1_000, "{}", words.len());
     drop(again.write_all(&words).await); // the server may close the connection early
     let mut answer = Vec::new();

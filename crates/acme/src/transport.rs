@@ -6,9 +6,10 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use twinsite_connector::{Connector, client_config, send_request, start_tls};
 use twinsite_model::WallTime;
@@ -65,7 +66,7 @@ impl Transport {
 
     /// Returns the response to the last request; `None` if it got none.
     pub(crate) fn last_response(&self) -> Option<RawResponse> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last.lock().clone()
     }
 
     async fn exchange(&self, request: Request<BodyWrapper<Bytes>>) -> Result<RawResponse, String> {
@@ -104,7 +105,7 @@ impl HttpClient for Transport {
             let result = tokio::time::timeout(REQUEST_TIMEOUT, transport.exchange(request)).await;
             let result =
                 result.unwrap_or_else(|_| Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())));
-            *transport.last.lock().unwrap_or_else(PoisonError::into_inner) = result.clone().ok();
+            *transport.last.lock() = result.clone().ok();
             let raw = result.map_err(|error| instant_acme::Error::Other(error.into()))?;
             let (mut parts, ()) = Response::new(()).into_parts();
             (parts.status, parts.headers) = (raw.status, raw.headers);

@@ -6,9 +6,10 @@ use crate::machine::NodeRuntime;
 use crate::provider_calls::ProviderStatusMap;
 use crate::quorum::QuorumWatch;
 use crate::routes::Routes;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -96,8 +97,7 @@ impl<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> AnnouncementTask<M, I
         done: &[ReconcileResult],
         failures: &mut BTreeMap<UpstreamName, String>,
     ) {
-        let before =
-            std::mem::replace(&mut *self.under.lock().unwrap_or_else(PoisonError::into_inner), wanted.token);
+        let before = std::mem::replace(&mut *self.under.lock(), wanted.token);
         // Another node of this site may deliver it first.
         let mut changed = before != wanted.token;
         for outcome in done {

@@ -16,10 +16,11 @@ mod tests;
 
 use crate::machine::NodeRuntime;
 use connection_log::{ConnectionLog, ConnectionReplica, PeerCursor, TooManyConnections};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use twinsite_floating_ip::ConnectionTuple;
@@ -156,7 +157,7 @@ struct PeerReplica {
 
 impl Connections {
     fn lock(&self) -> MutexGuard<'_, ConnectionTables> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns all known connections, on any node, that were open at an address under tokens older than `token`.
@@ -314,12 +315,12 @@ impl<S: OpenConnections, L: SyncTargets, W: ConnectionSync> ConnectionReplicator
             }
         }
         for (node, ips) in of {
-            let is_idle = busy.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
+            let is_idle = busy.lock().insert(node);
             if is_idle {
                 let (connections, way, busy) = (self.connections.clone(), self.way.clone(), Arc::clone(busy));
                 drop(M::spawn(async move {
                     send_updates::<M, W>(&connections, &way, node, &ips).await;
-                    busy.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
+                    busy.lock().remove(&node);
                 }));
             }
         }

@@ -7,8 +7,9 @@ use crate::lease_task::FloatingIpDriver;
 use crate::machine::NodeRuntime;
 use crate::supervise::Supervisor;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use twinsite_controller::LeaseStopReason;
@@ -106,7 +107,7 @@ enum DriverCommand {
 
 impl CommandQueue {
     fn pending(&self) -> MutexGuard<'_, PendingCommands> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     fn hold(&self, token: Token, until: BootTime) {
@@ -210,12 +211,12 @@ impl FloatingIpHandle {
 
     /// Returns the token for which the drain has completed.
     pub fn drained(&self) -> Option<Token> {
-        *self.drained.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.drained.lock()
     }
 
     /// Marks the drain of a token as complete, or clears the mark.
     pub fn set_drained(&self, token: Option<Token>) {
-        *self.drained.lock().unwrap_or_else(PoisonError::into_inner) = token;
+        *self.drained.lock() = token;
     }
 }
 

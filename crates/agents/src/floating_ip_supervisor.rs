@@ -7,9 +7,10 @@ use crate::machine::NodeRuntime;
 use crate::owner_watches::OwnerWatches;
 use crate::peers::PeerRpc;
 use crate::supervise::Supervisor;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::Instrument;
@@ -24,7 +25,7 @@ pub struct FloatingIpHandles(Arc<Mutex<BTreeMap<FloatingIpName, Arc<FloatingIpHa
 impl FloatingIpHandles {
     /// Locks and returns the current map.
     pub fn lock(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, Arc<FloatingIpHandle>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the handle for one address.

@@ -1,8 +1,9 @@
 //! Passes the owner of each floating IP, and the leader, to the lease tasks. A revision then wakes only the task of its address.
 
 use crate::machine::NodeRuntime;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 use twinsite_consensus::{Consensus, SubscriptionEnd};
 use twinsite_model::shared_map::changed_keys;
@@ -30,7 +31,7 @@ pub(crate) struct OwnerWatch {
 
 impl OwnerWatches {
     fn owners(&self) -> MutexGuard<'_, OwnerSenders> {
-        self.owners.lock().unwrap_or_else(PoisonError::into_inner)
+        self.owners.lock()
     }
 
     /// Returns the receivers for an address.

@@ -3,8 +3,9 @@
 use crate::machine::NodeRuntime;
 use crate::peers::PeerRpc;
 use crate::timing::timing;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
@@ -28,7 +29,7 @@ pub async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
             let (peers, heard, node) = (peers.clone(), Arc::clone(&heard), *node);
             drop(M::spawn(async move {
                 let answered = peers.ping(node, every).await.is_ok();
-                let mut heard = heard.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut heard = heard.lock();
                 if answered {
                     heard.insert(node);
                 } else {
@@ -41,7 +42,7 @@ pub async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
             () = stop.cancelled() => return,
             () = M::sleep(every) => {}
         }
-        heard.lock().unwrap_or_else(PoisonError::into_inner).retain(|node| others.contains(node));
+        heard.lock().retain(|node| others.contains(node));
     }
 }
 

@@ -3,8 +3,9 @@
 //! Each certificate has its own share, so that a stolen one cannot block the call that withdraws it.
 
 use crate::error::{ApiError, ErrorReason};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Maximum open calls of one certificate. It is twice the limit of watchers.
 const CALLS_MAX: usize = 4_000;
@@ -27,7 +28,7 @@ pub(crate) struct CallLimiter(Arc<Mutex<HashMap<Vec<u8>, Usage>>>);
 
 impl CallLimiter {
     fn usage(&self) -> MutexGuard<'_, HashMap<Vec<u8>, Usage>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn admit(&self, certificate: &[u8]) -> Result<CallPermit, ApiError> {

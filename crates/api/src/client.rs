@@ -16,10 +16,11 @@ use crate::error::{ApiError, ErrorReason};
 use crate::raw::RawCall;
 use crate::v1::Consistency;
 use attempt::{AttemptChannel, SentChange};
+use parking_lot::Mutex;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
@@ -124,11 +125,11 @@ impl Client {
     }
 
     fn best(&self) -> Option<SocketAddr> {
-        *self.inner.best.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.inner.best.lock()
     }
 
     fn set_best(&self, address: Option<SocketAddr>) {
-        *self.inner.best.lock().unwrap_or_else(PoisonError::into_inner) = address;
+        *self.inner.best.lock() = address;
     }
 
     /// Returns all nodes, starting with the one that answered last.

@@ -9,10 +9,11 @@ use crate::descriptors::is_read;
 use crate::error::{ApiError, ErrorReason};
 use crate::raw::RawCall;
 use http::Response;
+use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::body::Body;
@@ -135,7 +136,7 @@ impl Forwarder {
     /// Returns the connection to the leader; `None` if the cluster does not forward calls yet.
     fn channel(&self, leader: SocketAddr) -> Option<Channel> {
         let options = self.backend.forwarding()?;
-        let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connection = self.connection.lock();
         if !connection.as_ref().is_some_and(|(to, cert, _)| *to == leader && *cert == options.tls.cert) {
             *connection = Some((leader, options.tls.cert.clone(), channel(&options, leader).ok()?));
         }

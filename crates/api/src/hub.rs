@@ -5,8 +5,9 @@ use crate::describe::NodeNames;
 use crate::descriptors::kind_number;
 use crate::error::{ApiError, ErrorReason};
 use crate::v1;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::broadcast;
 use twinsite_model::{Event, Generation, Revision, State, WallTime};
 
@@ -85,7 +86,7 @@ impl WatchHub {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Publishes an applied revision. Revisions must arrive in order; a known one is ignored.

@@ -6,8 +6,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http::Response;
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -62,7 +63,7 @@ impl UnreadBytes {
         if data.len() <= FREE_BYTES {
             return Ok(data);
         }
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if all.get(certificate).is_some_and(|own| *own >= CALLER_BYTES_MAX)
             || all.values().sum::<usize>() >= NODE_BYTES_MAX
         {
@@ -83,7 +84,7 @@ impl AsRef<[u8]> for CountedData {
 
 impl Drop for CountedData {
     fn drop(&mut self) {
-        let mut all = self.all.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.0.lock();
         let Some(own) = all.get_mut(&self.certificate) else { return };
         *own -= self.data.len();
         if *own == 0 {
@@ -107,6 +108,6 @@ mod tests {
         assert_eq!(ApiError::from(respond(1, FREE_BYTES + 1).await.unwrap_err()).reason, ErrorReason::Busy);
         assert!(respond(1, FREE_BYTES).await.is_ok() && respond(2, FREE_BYTES + 1).await.is_ok());
         drop(held);
-        assert!(unread.0.lock().unwrap().is_empty());
+        assert!(unread.0.lock().is_empty());
     }
 }

@@ -3,9 +3,9 @@
 //! An upstream that is configured for it but lacks it would fail every request. Node's `http` server is an
 //! example, although the service's own documentation claims support.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
@@ -42,20 +42,20 @@ pub(crate) struct Http2SupportCache(Mutex<HashMap<String, (Instant, bool)>>);
 
 impl Http2SupportCache {
     pub(crate) fn known(&self, address: &str) -> Option<bool> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.lock();
         let (since, speaks) = known.get(address)?;
         (*speaks || Instant::now() < *since + REMEMBERED).then_some(*speaks)
     }
 
     /// Stores a result and returns whether it is new or changed.
     pub(crate) fn note(&self, address: &str, speaks: bool) -> bool {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let former = known.insert(address.to_owned(), (Instant::now(), speaks));
         former.is_none_or(|(_, former)| former != speaks)
     }
 
     pub(crate) fn forget(&self, address: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(address);
+        self.0.lock().remove(address);
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
             (found.known("a:1"), found.known("b:1"), found.known("c:1")),
             (Some(false), Some(true), None)
         );
-        for (since, _) in found.0.lock().unwrap().values_mut() {
+        for (since, _) in found.0.lock().values_mut() {
             *since = since.checked_sub(REMEMBERED).unwrap();
         }
         assert_eq!((found.known("a:1"), found.known("b:1")), (None, Some(true)));

@@ -2,6 +2,7 @@
 
 use crate::pem::{pem_problem, read_lenient_pem};
 use crate::target::ConnectTarget;
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -9,7 +10,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_model::spec::UpstreamTlsSpec;
@@ -30,7 +31,7 @@ impl TlsConfigCache {
         let host = target.tls.name.as_deref().unwrap_or(target.host());
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| format!("`{host}` is not a valid server name"))?;
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let now = Instant::now();
         if let Some((since, config)) = known.get(&target.tls)
             && now < *since + BELIEVED

@@ -4,8 +4,9 @@ use crate::error::RaftStopReason;
 use crate::status::LogIndex;
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{broadcast, watch};
 use twinsite_model::{Event, NodeId, Revision, State};
 
@@ -126,7 +127,7 @@ impl StateBroadcast {
     }
 
     fn members(&self) -> MutexGuard<'_, (BTreeSet<u64>, BTreeSet<u64>)> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+        self.members.lock()
     }
 
     /// Whether the ID belongs to a node that was removed from the membership or the specification.

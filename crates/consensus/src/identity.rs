@@ -6,9 +6,10 @@ use crate::error::{RaftStartError, RaftStopReason};
 use crate::history::{FoundingId, HistoryRecord, LogHistory};
 use crate::options::RaftOptions;
 use crate::pb;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 use twinsite_model::{ClusterName, DisabledRule, DisabledRules, Format, Generation, NodeId};
 
@@ -119,7 +120,7 @@ impl LocalIdentity {
     }
 
     fn record(&self) -> MutexGuard<'_, HistoryRecord> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+        self.record.lock()
     }
 
     /// The disk writes in order, so the record is durable before any later vote or entry. The next awaited write
@@ -129,7 +130,7 @@ impl LocalIdentity {
     }
 
     pub(crate) fn conflicts(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerConflict>> {
-        self.conflicts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.conflicts.lock()
     }
 
     pub(crate) fn generation(&self) -> Generation {

@@ -8,11 +8,12 @@ use crate::raft_types::{Entry, LogId, Types, Vote};
 use crate::wire::{self, WireError};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{AsyncRuntime, OptionalSend};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Maximum bytes of entries per read for a peer. The rest goes into another message.
 const READ_BYTES: usize = 1 << 20;
@@ -56,7 +57,7 @@ impl LogStore {
 
     fn log(&self) -> MutexGuard<'_, Log> {
         // No code in this module panics while holding the lock.
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 
     async fn write(&self, batch: Vec<DiskWrite>) -> io::Result<()> {

@@ -12,9 +12,10 @@ use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{AsyncRuntime, OptionalSend};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use twinsite_model::{Format, State, encoding};
 
 /// The state machine of one node.
@@ -53,7 +54,7 @@ impl StateMachine {
 
     fn core(&self) -> MutexGuard<'_, Core> {
         // At worst a panic leaves an entry half applied, and openraft then stops the node.
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+        self.core.lock()
     }
 
     fn apply_one(&self, entry: &Entry) -> io::Result<Outcome> {

@@ -3,8 +3,9 @@
 
 use crate::cookies::CookieJar;
 use crate::exchange::{ProbeError, ProbeResponse, get};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -54,7 +55,7 @@ impl AnnouncementPoller {
 
     /// Replaces the instances to poll.
     pub fn configure(&self, targets: Vec<(UpstreamName, ConnectTarget)>) {
-        *self.targets.lock().unwrap_or_else(PoisonError::into_inner) = targets.into_iter().collect();
+        *self.targets.lock() = targets.into_iter().collect();
         self.soon.notify_one();
     }
 
@@ -86,7 +87,7 @@ async fn poll_loop(
             () = sleep(pause) => {}
             () = soon.notified() => hurried = HURRIED,
         }
-        let current_targets = targets.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let current_targets = targets.lock().clone();
         let reads = current_targets.into_iter().map(|instance| {
             let (connector, mut reader) = (&connector, readers.remove(&instance).unwrap_or_default());
             async move {

@@ -8,10 +8,11 @@ use crate::exchange::get;
 use crate::probe_slots::ProbeSlots;
 use futures_util::future::join_all;
 use http::HeaderValue;
+use parking_lot::{Mutex, MutexGuard};
 use ports::PortHistory;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -171,7 +172,7 @@ impl ExternalProber {
                 slots: Arc::clone(&self.slots),
                 history: Mutex::default(),
             });
-            locked(&probe.history).is_local = locked(&self.local).get(&ip) == Some(&true);
+            probe.history.lock().is_local = self.local.lock().get(&ip) == Some(&true);
             let (stop, work) = (CancellationToken::new(), Arc::clone(&probe));
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
                 tokio::join!(work.follow_identity(), work.follow_other_ports());
@@ -187,34 +188,30 @@ impl ExternalProber {
 
     /// Returns the latest results for the ports of an address.
     pub fn ports(&self, ip: &FloatingIpName) -> PortResults {
-        self.running().get(ip).map(|handle| locked(&handle.probe.history).results()).unwrap_or_default()
+        self.running().get(ip).map(|handle| handle.probe.history.lock().results()).unwrap_or_default()
     }
 
     /// Probes this address soon, because it has a new owner. `is_local`: that is this node.
     pub fn owner_changed(&self, ip: &FloatingIpName, is_local: bool) {
-        locked(&self.local).insert(ip.clone(), is_local);
+        self.local.lock().insert(ip.clone(), is_local);
         if let Some(ProbeHandle { probe, .. }) = self.running().get(ip) {
-            locked(&probe.history).is_local = is_local;
+            probe.history.lock().is_local = is_local;
             let ProbePace { move_delay, interval, .. } = probe.config.pace;
-            locked(&self.slots).pause(Instant::now(), move_delay, interval);
+            self.slots.lock().pause(Instant::now(), move_delay, interval);
             probe.soon.notify_one();
         }
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, ProbeHandle>> {
-        locked(&self.running)
+        self.running.lock()
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn wait_for_slot(slots: &Mutex<ProbeSlots>, gap: Duration) {
     loop {
-        let slot = locked(slots).reserve(Instant::now(), gap);
+        let slot = slots.lock().reserve(Instant::now(), gap);
         sleep_until(slot).await;
-        if !locked(slots).is_paused(Instant::now()) {
+        if !slots.lock().is_paused(Instant::now()) {
             return;
         }
     }
@@ -239,7 +236,7 @@ impl AddressProbe {
             let identity = ask(&self.connector, &self.config).await;
             let silent = matches!(identity, ExternalProbeResult::Silent { .. });
             // The results of another owner must not verify a move.
-            let is_new = !silent && locked(&self.history).identity().as_ref() != Some(&identity);
+            let is_new = !silent && self.history.lock().identity().as_ref() != Some(&identity);
             let others = if is_new { self.probe_other_ports().await } else { Vec::new() };
             self.publish(|history| {
                 history.record(others);
@@ -271,9 +268,9 @@ impl AddressProbe {
         }
         loop {
             sleep(OTHER_PORTS_PAUSE.max(self.config.pace.interval)).await;
-            let identity = locked(&self.history).identity();
+            let identity = self.history.lock().identity();
             let results = self.probe_other_ports().await;
-            if locked(&self.history).identity() == identity {
+            if self.history.lock().identity() == identity {
                 self.publish(|history| history.record(results));
             }
         }
@@ -292,7 +289,7 @@ impl AddressProbe {
     }
 
     fn publish(&self, change: impl FnOnce(&mut PortHistory)) {
-        let mut history = locked(&self.history);
+        let mut history = self.history.lock();
         change(&mut history);
         let Some(answer) = history.conclude(Instant::now()) else { return };
         drop(history);

@@ -5,10 +5,11 @@
 //! 1 NONCE NAME`. It is never longer than the request, so that it cannot amplify a flood.
 //! `twinsite-stale 1 NONCE` works alike, and its response ends in a number of milliseconds.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::sync::{Notify, watch};
@@ -82,7 +83,7 @@ impl MediaProbes {
 
     /// Replaces the targets.
     pub fn configure(&self, targets: Vec<MediaTarget>) {
-        let mut known = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.targets.lock();
         if *known != targets {
             *known = targets;
             self.soon.notify_one();
@@ -107,7 +108,7 @@ async fn probe_loop(
     soon: Arc<Notify>,
 ) {
     loop {
-        let current_targets = targets.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let current_targets = targets.lock().clone();
         let mut found = BTreeMap::new();
         for some in current_targets.chunks(AT_ONCE) {
             let mut questions = Vec::new();

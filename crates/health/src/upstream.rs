@@ -2,9 +2,10 @@
 
 use crate::check::{Checker, Failure, FailureKind};
 use crate::rise_fall::RiseFallCounter;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -81,7 +82,7 @@ struct ProberState {
 
 impl ProberState {
     fn ejected(&self) -> MutexGuard<'_, BTreeSet<UpstreamName>> {
-        self.ejected.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ejected.lock()
     }
 }
 
@@ -184,7 +185,7 @@ impl UpstreamProbes {
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<UpstreamName, ProbeHandle>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 }
 

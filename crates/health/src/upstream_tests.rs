@@ -39,7 +39,7 @@ impl Server {
                         let Ok(byte) = stream.read_u8().await else { return };
                         head.push(byte);
                     }
-                    seen.lock().unwrap().push(String::from_utf8(head).unwrap());
+                    seen.lock().push(String::from_utf8(head).unwrap());
                     let answer = answer(number);
                     drop(stream.write_all(&answer).await);
                     if answer.ends_with(b"HANG") {
@@ -52,7 +52,7 @@ impl Server {
     }
 
     fn heads(&self) -> Vec<String> {
-        self.heads.lock().unwrap().clone()
+        self.heads.lock().clone()
     }
 }
 

@@ -7,9 +7,10 @@ mod steal_time;
 pub use cpu_idle::CpuIdleInhibitor;
 pub use priority::{Scheduling, raise_thread_priority};
 
+use parking_lot::Mutex;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use steal_time::StealHistory;
@@ -86,7 +87,7 @@ impl StallMonitor {
     /// longer stall counts in full. Stalls below 20 ms are ignored, unless the kernel's steal time in half a
     /// second adds up to that.
     pub fn most_lost(&self, from: Instant, to: Instant) -> Duration {
-        let stalls = self.stalls.lock().unwrap_or_else(PoisonError::into_inner);
+        let stalls = self.stalls.lock();
         let mut meanwhile: Vec<_> = stalls.iter().filter(|stall| stall.overlaps(from, to)).collect();
         meanwhile.sort_unstable_by_key(|stall| stall.from);
         let lost_from = |first: usize| {
@@ -120,7 +121,7 @@ fn monitor_processor(processor: usize, stalls: &Mutex<Vec<Stall>>, ends: &Atomic
         thread::sleep(EVERY);
         let stall = Stall { processor, from: due, to: Instant::now() };
         if stall.length() >= KEPT {
-            let mut stalls = stalls.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut stalls = stalls.lock();
             if stalls.len() >= KEPT_MAX {
                 stalls.drain(..KEPT_MAX / 2);
             }
@@ -143,7 +144,7 @@ mod tests {
             ends: Arc::default(),
             threads: Vec::new(),
         };
-        *pulse.stalls.lock().unwrap() = stalls.iter().map(stall).collect();
+        *pulse.stalls.lock() = stalls.iter().map(stall).collect();
         pulse.most_lost(at(from), at(to)).as_millis()
     }
 

@@ -4,10 +4,10 @@
 //! Many short pauses do as much harm as a long one, but a thread that wakes periodically misses them.
 
 use crate::{PROCESSORS_MAX, TOGETHER};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ impl StealHistory {
     }
 
     fn note(&self, reading: Reading) {
-        let mut readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readings = self.0.lock();
         if readings.len() >= KEPT_MAX {
             readings.pop_front();
         }
@@ -49,7 +49,7 @@ impl StealHistory {
 
     /// Returns the most steal time of one processor in any half second between `from` and `to`.
     pub(crate) fn most_lost(&self, from: Instant, to: Instant) -> Duration {
-        let readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let readings = self.0.lock();
         let meanwhile: Vec<_> = readings
             .iter()
             .filter(|reading| from <= reading.at + EVERY && reading.at <= to + EVERY)

@@ -8,8 +8,9 @@ use crate::senders::{NotificationSender, SenderChoice};
 use crate::target::secret;
 use crate::web;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -41,11 +42,11 @@ struct TargetQueue {
 impl NotificationDispatcher {
     /// Sets the targets by their [keys](crate::LocalTargets), each with its senders. A new target gets the active alarms.
     pub fn set_targets(&self, targets: BTreeMap<String, Vec<NotificationSender>>) {
-        let DispatcherState { queues, active } = &mut *locked(&self.0);
+        let DispatcherState { queues, active } = &mut *self.0.lock();
         queues.retain(|key, _| targets.contains_key(key));
         for (key, senders) in targets {
             if let Some((queue, _)) = queues.get(&key) {
-                *locked(&queue.senders) = senders;
+                *queue.senders.lock() = senders;
                 continue;
             }
             let queue =
@@ -60,17 +61,17 @@ impl NotificationDispatcher {
 
     /// Whether no target is known.
     pub fn is_idle(&self) -> bool {
-        locked(&self.0).queues.is_empty()
+        self.0.lock().queues.is_empty()
     }
 
     /// Queues the message about an event for every target.
     pub fn send(&self, message: &Message) {
-        locked(&self.0).queues.values().for_each(|(queue, _)| queue.push(None, message));
+        self.0.lock().queues.values().for_each(|(queue, _)| queue.push(None, message));
     }
 
     /// Queues the message about an alarm for every target. It replaces a waiting message with the same subject.
     pub fn send_alarm(&self, subject: &str, message: &Message) {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         state.queues.values().for_each(|(queue, _)| queue.push(Some(subject), message));
         if message.urgency == NotificationUrgency::Over {
             state.active.remove(subject);
@@ -81,20 +82,20 @@ impl NotificationDispatcher {
 
     /// Whether a target still lacks the last message with this subject.
     pub fn is_waiting(&self, subject: &str) -> bool {
-        locked(&self.0).queues.values().any(|(queue, _)| locked(&queue.outbox).contains(subject))
+        self.0.lock().queues.values().any(|(queue, _)| queue.outbox.lock().contains(subject))
     }
 
     /// Drops the waiting messages about alarms, so that none arrives after a newer one from another node.
     pub fn withdraw_alarms(&self) {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         state.active.clear();
-        state.queues.values().for_each(|(queue, _)| locked(&queue.outbox).withdraw_alarms());
+        state.queues.values().for_each(|(queue, _)| queue.outbox.lock().withdraw_alarms());
     }
 }
 
 impl TargetQueue {
     fn push(&self, subject: Option<&str>, message: &Message) {
-        if !locked(&self.outbox).push(subject, message.clone(), Instant::now()) {
+        if !self.outbox.lock().push(subject, message.clone(), Instant::now()) {
             self.count("lost", 1);
         }
         self.pushed.notify_one();
@@ -103,7 +104,7 @@ impl TargetQueue {
     async fn deliver(self: Arc<Self>) {
         let mut choice = SenderChoice::new(NEXT_SENDER_AFTER);
         loop {
-            let next = locked(&self.outbox).next(Instant::now());
+            let next = self.outbox.lock().next(Instant::now());
             match next {
                 Ok(message) => self.attempt(&mut choice, &message).await,
                 Err(Some(due)) => drop(timeout_at(due, self.pushed.notified()).await),
@@ -113,9 +114,9 @@ impl TargetQueue {
     }
 
     async fn attempt(&self, choice: &mut SenderChoice, message: &Arc<Message>) {
-        let senders = locked(&self.senders).clone();
+        let senders = self.senders.lock().clone();
         let error = choice.deliver(&senders, message).await.err();
-        let lost = locked(&self.outbox).complete(message, error.as_ref(), Instant::now());
+        let lost = self.outbox.lock().complete(message, error.as_ref(), Instant::now());
         self.count(if error.is_some() { "failed" } else { "delivered" }, 1);
         if let Some(error) = error {
             tracing::warn!(to = self.key, about = message.about, %error, lost, "notification failed at every node");
@@ -128,10 +129,6 @@ impl TargetQueue {
         metrics::counter!("twinsite_notifications_total", "to" => kind, "outcome" => outcome)
             .increment(number as u64);
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Sends one heartbeat to the external monitor.

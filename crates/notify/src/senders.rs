@@ -61,7 +61,7 @@ impl SenderChoice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     const WAIT: Duration = Duration::from_millis(200);
 
@@ -71,7 +71,7 @@ mod tests {
         let sender = |&kind: &&'static str| -> NotificationSender {
             let started = Arc::clone(&started);
             Arc::new(move |_| {
-                started.lock().unwrap().push(kind);
+                started.lock().push(kind);
                 Box::pin(async move {
                     match kind {
                         "silent" => std::future::pending().await,
@@ -89,7 +89,7 @@ mod tests {
         let mut choice = SenderChoice::new(WAIT);
         choice.deliver(&senders, &message).await.ok();
         let result = choice.deliver(&senders, &message).await;
-        (started.lock().unwrap().clone(), result)
+        (started.lock().clone(), result)
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,8 +9,8 @@ use crate::limit::RateLimiter;
 use crate::schedule::Schedule;
 use crate::world::{ProviderState, Status, TaskId, seeded_rng};
 use crate::{ovh, robot};
+use parking_lot::{Mutex, MutexGuard};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -82,7 +82,7 @@ impl SimulatorContext {
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         // Ignore poisoning: a panic cannot leave the state unusable for the next call.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Wakes the engine after a state change.

@@ -5,9 +5,10 @@
 //! connections are never replicated.
 
 use crate::group::{Group, Phase};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use twinsite_model::{FloatingIpName, Token};
 
 /// A client address, and the port of the floating IP that it connected to.
@@ -68,7 +69,7 @@ impl ConnectionTracker {
     }
 
     fn changes(&self) -> MutexGuard<'_, Changes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

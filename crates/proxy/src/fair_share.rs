@@ -1,9 +1,10 @@
 //! Shares a limited number of permits among clients. At the limit, the largest holder gives way to a smaller one.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio_util::sync::CancellationToken;
 
 /// The first permits, up to this fraction of the limit, belong to no client. An ordinary load therefore takes no lock.
@@ -98,7 +99,7 @@ impl Holders {
 
 impl FairShare {
     fn holders(&self) -> MutexGuard<'_, Holders> {
-        self.holders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holders.lock()
     }
 
     pub(crate) fn open(&self) -> u32 {

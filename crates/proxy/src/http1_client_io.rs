@@ -8,10 +8,11 @@ use crate::read_ahead::read_and;
 use crate::target_encoder::TargetEncoder;
 use bytes::{Buf, Bytes};
 use http::Response;
+use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -34,7 +35,7 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Queues an interim response.
     pub(crate) fn send_interim(&self, cx: &Context<'_>, response: &Response<()>) {
-        let mut bytes = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bytes = self.bytes.lock();
         let status = response.status();
         let reason = status.canonical_reason().unwrap_or_default();
         bytes.extend(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).bytes());
@@ -153,8 +154,7 @@ impl AsyncWrite for Http1ClientIo {
             return Pin::new(&mut this.stream).poll_flush(cx);
         }
         ready!(this.poll_unwritten(cx))?;
-        let queued =
-            std::mem::take(&mut *this.shared.outbox.bytes.lock().unwrap_or_else(PoisonError::into_inner));
+        let queued = std::mem::take(&mut *this.shared.outbox.bytes.lock());
         this.unwritten = queued.into();
         ready!(this.poll_unwritten(cx))?;
         ready!(Pin::new(&mut this.stream).poll_flush(cx))?;

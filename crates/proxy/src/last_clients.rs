@@ -1,8 +1,8 @@
 //! Time of the newest client at each port of a floating IP. Updated per connection, never per request.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use twinsite_model::FloatingIpName;
 use twinsite_model::spec::Cidr;
@@ -74,7 +74,7 @@ impl LastClients {
     }
 
     fn clients(&self) -> MutexGuard<'_, Clients> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Tracks this node's tunnels by room. Requests for a known room on a healthy upstream never touch this table.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tokio::sync::Notify;
 use twinsite_model::{RoomKey, UpstreamName};
@@ -134,7 +135,7 @@ impl LiveRooms {
     }
 
     fn rooms(&self) -> MutexGuard<'_, BTreeMap<RoomKey, BTreeMap<u64, TunnelEntry>>> {
-        self.rooms.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rooms.lock()
     }
 }
 

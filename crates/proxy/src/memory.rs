@@ -5,8 +5,9 @@
 
 use crate::admission::Admission;
 use crate::fair_share::ClientKey;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::Notify;
 use twinsite_model::spec::ProxySpec;
 
@@ -25,7 +26,7 @@ pub(crate) struct MemoryLedger(Mutex<BTreeMap<ClientKey, usize>>);
 impl MemoryLedger {
     /// Replaces one connection's part of a client's bytes, and returns their new sum.
     fn replace(&self, client: ClientKey, old: usize, new: usize) -> usize {
-        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.0.lock();
         let sum = clients.remove(&client).unwrap_or(0) + new - old;
         if sum > 0 {
             clients.insert(client, sum);
@@ -74,7 +75,7 @@ impl std::fmt::Debug for MemoryAccount {
 
 impl MemoryAccount {
     fn balance(&self) -> MutexGuard<'_, Balance> {
-        self.balance.lock().unwrap_or_else(PoisonError::into_inner)
+        self.balance.lock()
     }
 
     /// Counts the connection for this client from now on.

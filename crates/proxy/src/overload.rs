@@ -1,7 +1,7 @@
 //! Remembers the limit at which the node rejects clients, for the alarm.
 
 use crate::fair_share::ClientKey;
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -33,7 +33,7 @@ impl OverloadRecord {
     /// Records a rejection. `client` returns the client that uses much of the limit, if there is one.
     pub(crate) fn record(&self, limit: Limit, client: impl FnOnce() -> Option<ClientKey>) {
         let now = Instant::now();
-        match &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &mut *self.0.lock() {
             Some(known) if now < known.noted_at + HOLD => known.last_at = now,
             known => *known = Some(Overload { limit, client: client(), noted_at: now, last_at: now }),
         }
@@ -41,7 +41,7 @@ impl OverloadRecord {
 
     /// Returns one line with cause and remedy while the overload lasts.
     pub(crate) fn describe(&self) -> Option<String> {
-        let known = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = *self.0.lock();
         let Overload { limit, client, .. } = known.filter(|known| known.last_at.elapsed() < HOLD)?;
         let (what, remedy) = match limit {
             Limit::Connections => ("connections", "raise proxy.connections_max"),

@@ -24,11 +24,12 @@ use crate::table::{RoutingTable, TableStats};
 use crate::tls::{CertificatesState, Tls};
 use crate::worker::{self, WorkerConfig};
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 use publication::ReviewQueue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -160,7 +161,7 @@ impl Proxy {
     }
 
     fn floating(&self) -> MutexGuard<'_, FloatingGroups> {
-        self.inner.floating.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.floating.lock()
     }
 
     /// Returns the room and upstream of every tunnel on this node.

@@ -2,9 +2,10 @@
 //!
 //! A core writes only its own counters, so counting is a plain addition and no cache line moves between cores.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Upper bounds of the duration buckets, in microseconds. One extra bucket holds longer durations.
@@ -106,7 +107,7 @@ impl StatsRegistry {
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<RequestStats>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Renders the Prometheus text format, version 0.0.4. `kind` is `route` or `upstream`.

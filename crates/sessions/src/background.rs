@@ -2,7 +2,7 @@
 
 use crate::pin::{Gossip, PIN_BATCH_MAX, PinUpdate};
 use crate::runtime::IntervalTimer;
-use crate::sessions::{Inner, lock};
+use crate::sessions::Inner;
 use crate::store::{BoxFuture, LoadCursor, StoreDownReason, StoreError, StoreStatus};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -103,7 +103,7 @@ async fn refresh_store(inner: Arc<Inner>, mut lives: Option<watch::Receiver<u64>
         }
         match (written, life) {
             (Ok(()), Some(life)) if refill => {
-                *lock(&inner.kept_since) = inner.now();
+                *inner.kept_since.lock() = inner.now();
                 inner.kept_life.store(life, Ordering::Release);
             }
             (Ok(()), _) => {}
@@ -162,7 +162,7 @@ async fn load(inner: Arc<Inner>) {
 /// Gossips the rooms in use and the connection counts. This also repairs lost messages.
 fn gossip_used_pins(inner: &Inner) {
     let used = inner.table.take_for_gossip();
-    let mut connections = Some(lock(&inner.own_connections).clone());
+    let mut connections = Some(inner.own_connections.lock().clone());
     for pins in used.chunks(PIN_BATCH_MAX) {
         let gossip =
             Gossip { from: inner.options.node, pins: pins.to_vec(), connections: connections.take() };
@@ -204,8 +204,8 @@ async fn write_batch(inner: &Inner, batch: &[PinUpdate], ttl: Duration) -> Resul
 
 async fn write_registry(inner: &Inner) -> Result<(), StoreError> {
     let (token, ttl) = (inner.token(), inner.connections_ttl());
-    let counts = lock(&inner.own_connections).clone();
-    let drains = lock(&inner.drains).clone();
+    let counts = inner.own_connections.lock().clone();
+    let drains = inner.drains.lock().clone();
     let writing = async {
         inner.store.put_connections(counts, token, ttl).await?;
         inner.store.put_drains(drains, token, ttl).await

@@ -6,8 +6,9 @@
 
 use crate::pin::{PinEvent, PinUpdate, RoomPin, VERSION_PROVISIONAL};
 use crate::runtime::{Runtime, RuntimeInstant};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
 use twinsite_model::{RoomKey, Token, UpstreamName};
@@ -124,11 +125,6 @@ pub(crate) struct PinTable {
     events: broadcast::Sender<PinEvent>,
 }
 
-/// Ignores poisoning, because every critical section leaves the table consistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl PinTable {
     pub(crate) fn new(limits: TableLimits, runtime: Arc<dyn Runtime>) -> Self {
         Self {
@@ -147,7 +143,7 @@ impl PinTable {
 
     fn shard(&self, room: RoomKey) -> MutexGuard<'_, Shard> {
         // Room keys are hashes already: any byte spreads them evenly.
-        lock(&self.shards[usize::from(room.0[0]) % SHARDS])
+        self.shards[usize::from(room.0[0]) % SHARDS].lock()
     }
 
     fn emit(&self, event: PinEvent) {
@@ -163,7 +159,7 @@ impl PinTable {
     /// Whether the upstream was lost after the pin was last confirmed. Another node may then have moved the
     /// room without this node knowing.
     fn suspect(&self, entry: &Entry) -> bool {
-        let lost = self.lost.read().unwrap_or_else(PoisonError::into_inner);
+        let lost = self.lost.read();
         lost.get(&entry.pin.upstream).is_some_and(|at| *at >= entry.vouched)
     }
 
@@ -372,10 +368,7 @@ impl PinTable {
 
     /// Marks an upstream as lost. Pins that point to it must be confirmed again before their next use.
     pub(crate) fn upstream_lost(&self, upstream: &UpstreamName) {
-        self.lost
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(upstream.clone(), self.runtime.now());
+        self.lost.write().insert(upstream.clone(), self.runtime.now());
     }
 
     /// Takes all pins that were used since the last call.
@@ -383,7 +376,7 @@ impl PinTable {
         let now = self.runtime.now();
         let mut taken = DirtyPins::default();
         for shard in &self.shards {
-            let mut shard = lock(shard);
+            let mut shard = shard.lock();
             for room in std::mem::take(&mut shard.dirty) {
                 if let Some(entry) = shard.rooms.get(&room).filter(|entry| self.alive(entry, now)) {
                     let list = if entry.proven { &mut taken.proven } else { &mut taken.unproven };
@@ -399,7 +392,7 @@ impl PinTable {
         let now = self.runtime.now();
         let mut taken = Vec::new();
         for shard in &self.shards {
-            let mut shard = lock(shard);
+            let mut shard = shard.lock();
             for room in std::mem::take(&mut shard.unspread) {
                 if let Some(entry) = shard.rooms.get(&room).filter(|entry| self.alive(entry, now)) {
                     taken.push(PinUpdate { room, pin: entry.pin.clone() });
@@ -422,7 +415,7 @@ impl PinTable {
     /// Marks every pin as dirty, because the store may have lost them.
     pub(crate) fn mark_all_dirty(&self) {
         for shard in &self.shards {
-            let Shard { rooms, dirty, .. } = &mut *lock(shard);
+            let Shard { rooms, dirty, .. } = &mut *shard.lock();
             dirty.extend(rooms.keys());
         }
     }
@@ -431,12 +424,9 @@ impl PinTable {
     pub(crate) fn sweep(&self) {
         let now = self.runtime.now();
         // Drop losses older than the TTL: pins last confirmed before then leave memory now.
-        self.lost
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .retain(|_, at| now.since(*at) <= self.limits.ttl);
+        self.lost.write().retain(|_, at| now.since(*at) <= self.limits.ttl);
         for shard in &self.shards {
-            let Shard { rooms, dirty, unspread } = &mut *lock(shard);
+            let Shard { rooms, dirty, unspread } = &mut *shard.lock();
             let over = rooms.iter().filter(|(_, entry)| !self.alive(entry, now)).map(|(room, _)| *room);
             // Emit events in sorted order, because the hash order differs between processes.
             for room in over.collect::<BTreeSet<_>>() {
@@ -453,7 +443,7 @@ impl PinTable {
         let now = self.runtime.now();
         let mut all = Vec::new();
         for shard in &self.shards {
-            let shard = lock(shard);
+            let shard = shard.lock();
             let alive = shard.rooms.iter().filter(|(_, entry)| self.alive(entry, now));
             all.extend(alive.map(|(room, entry)| PinUpdate { room: *room, pin: entry.pin.clone() }));
         }
@@ -463,6 +453,6 @@ impl PinTable {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.shards.iter().map(|shard| lock(shard).rooms.len()).sum()
+        self.shards.iter().map(|shard| shard.lock().rooms.len()).sum()
     }
 }

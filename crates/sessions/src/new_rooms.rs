@@ -5,9 +5,9 @@
 //! rate of new rooms. Existing rooms are never delayed.
 
 use crate::runtime::RuntimeInstant;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// A client may use this multiple of the budget that is still free. The largest user thus stops first, and leaves a rest.
@@ -39,7 +39,7 @@ impl RoomRateLimiter {
 
     /// Acquires a permit to create one room. Returns `None` if the client has used up its share.
     pub(crate) fn admit(&self, client: Option<IpAddr>, now: RuntimeInstant) -> Option<RoomPermit<'_>> {
-        let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut usage = self.usage.lock();
         while usage.next_refill <= now && usage.clients.pop_front().is_some() {
             usage.next_refill.0 += self.each;
         }
@@ -78,7 +78,7 @@ impl RoomPermit<'_> {
 impl Drop for RoomPermit<'_> {
     fn drop(&mut self) {
         if let Some(all) = self.counted_in {
-            let mut usage = all.usage.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut usage = all.usage.lock();
             if let Some(index) = usage.clients.iter().rposition(|client| *client == self.client) {
                 usage.clients.remove(index);
             }

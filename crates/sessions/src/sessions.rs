@@ -11,9 +11,10 @@ use crate::pin::{
 use crate::placement::{PlacementError, PlacementQuery, PlacementResult};
 use crate::runtime::{Runtime, RuntimeInstant, TokioAdapter, timeout};
 use crate::store::{PinStore, StoreError, StoreStatus};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use twinsite_model::{NodeId, RoomKey, Token, UpstreamName, WallTime};
@@ -135,13 +136,9 @@ pub(crate) struct Inner {
     deciding: Mutex<BTreeMap<PlacementQuery, watch::Receiver<Decision>>>,
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Inner {
     pub(crate) fn token(&self) -> Token {
-        self.view.borrow().token.max(*lock(&self.asserted))
+        self.view.borrow().token.max(*self.asserted.lock())
     }
 
     pub(crate) fn now(&self) -> RuntimeInstant {
@@ -167,7 +164,7 @@ impl Inner {
     pub(crate) fn store_may_have_forgotten(&self) -> bool {
         let Some(lives) = &self.lives else { return false };
         *lives.borrow() != self.kept_life.load(Ordering::Acquire)
-            || self.now().since(*lock(&self.kept_since)) < self.options.settle
+            || self.now().since(*self.kept_since.lock()) < self.options.settle
     }
 
     pub(crate) fn queue_gossip(&self, update: PinUpdate) {
@@ -185,7 +182,7 @@ impl Inner {
         proposal: &UpstreamName,
     ) -> Option<watch::Receiver<Decision>> {
         let key = PlacementQuery { client: None, ..query.clone() };
-        let mut deciding = lock(&self.deciding);
+        let mut deciding = self.deciding.lock();
         if let Some(decision) = deciding.get(&key) {
             return Some(decision.clone());
         }
@@ -199,7 +196,7 @@ impl Inner {
         let (inner, query, proposal) = (Arc::clone(self), query.clone(), proposal.clone());
         self.runtime.spawn(Box::pin(async move {
             let result = inner.decide(&query, proposal).await;
-            lock(&inner.deciding).remove(&key);
+            inner.deciding.lock().remove(&key);
             sender.send_replace(Some(result));
         }));
         Some(decision)
@@ -320,7 +317,7 @@ impl Sessions {
     /// waits. An increase of [`ClusterView::token`] has the same effect automatically.
     pub fn assert_token(&self, token: Token) {
         {
-            let mut asserted = lock(&self.inner.asserted);
+            let mut asserted = self.inner.asserted.lock();
             *asserted = token.max(*asserted);
         }
         self.inner.store.assert_token(self.inner.token());
@@ -335,7 +332,7 @@ impl Sessions {
             bound_rooms(&mut counts);
             let expires = self.inner.now() + self.inner.connections_ttl();
             let heard = PeerConnectionCounts { counts, expires };
-            lock(&self.inner.heard).insert(gossip.from, heard);
+            self.inner.heard.lock().insert(gossip.from, heard);
         }
     }
 
@@ -372,23 +369,23 @@ impl Sessions {
     /// Replaces this node's connection counts.
     pub fn put_connections(&self, mut counts: NodeConnections) {
         bound_rooms(&mut counts);
-        *lock(&self.inner.own_connections) = counts;
+        *self.inner.own_connections.lock() = counts;
     }
 
     /// Returns the connection counts of this node and of every peer that reported recently.
     pub fn connections(&self) -> BTreeMap<NodeId, NodeConnections> {
         let now = self.inner.now();
-        let mut heard = lock(&self.inner.heard);
+        let mut heard = self.inner.heard.lock();
         heard.retain(|_, heard| heard.expires > now);
         let mut all: BTreeMap<_, _> =
             heard.iter().map(|(node, heard)| (*node, heard.counts.clone())).collect();
-        all.insert(self.inner.options.node, lock(&self.inner.own_connections).clone());
+        all.insert(self.inner.options.node, self.inner.own_connections.lock().clone());
         all
     }
 
     /// Replaces the set of draining upstreams, which is mirrored in the store.
     pub fn put_drains(&self, drains: BTreeMap<UpstreamName, WallTime>) {
-        *lock(&self.inner.drains) = drains;
+        *self.inner.drains.lock() = drains;
         self.inner.keep_soon.notify_one();
     }
 
@@ -437,7 +434,7 @@ const SLOW_PAUSE: Duration = Duration::from_millis(250);
 
 impl StoreBreaker {
     pub(crate) fn note_timeout(&self, now: RuntimeInstant) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.0 += 1;
         if state.0 >= SLOW_AFTER {
             state.1 = Some(now + SLOW_PAUSE);
@@ -445,10 +442,10 @@ impl StoreBreaker {
     }
 
     pub(crate) fn note_answer(&self) {
-        *lock(&self.state) = (0, None);
+        *self.state.lock() = (0, None);
     }
 
     fn is_slow(&self, now: RuntimeInstant) -> bool {
-        lock(&self.state).1.is_some_and(|until| now < until)
+        self.state.lock().1.is_some_and(|until| now < until)
     }
 }

@@ -2,9 +2,10 @@
 
 use super::hosts::DESK;
 use super::two_sites::{FLOATING, GRA, SBG, TwoSites};
+use parking_lot::Mutex;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 use twinsite_tests::in_namespace;
@@ -37,7 +38,7 @@ impl TwoSites {
         let repeat = move || {
             while let Some(successes) = wanted.upgrade() {
                 if attempt().is_ok() {
-                    successes.lock().unwrap().push(Instant::now());
+                    successes.lock().push(Instant::now());
                 }
                 sleep(Duration::from_millis(50));
             }
@@ -57,7 +58,7 @@ pub(super) struct Client(Arc<Mutex<Vec<Instant>>>);
 
 impl Client {
     pub(super) fn successes(&self, since: Instant) -> Vec<Instant> {
-        self.0.lock().unwrap().iter().copied().filter(|at| *at > since).collect()
+        self.0.lock().iter().copied().filter(|at| *at > since).collect()
     }
 
     pub(super) fn longest_gap(&self, since: Instant) -> Duration {

@@ -7,10 +7,11 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use parking_lot::{Mutex, MutexGuard};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -110,7 +111,7 @@ impl MockAuthority {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, MockState> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 }
 
@@ -124,7 +125,7 @@ async fn serve(
         serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap_or_default();
     let payload = BASE64_URL_SAFE_NO_PAD.decode(signed["payload"].as_str().unwrap_or_default()).unwrap();
     let payload = serde_json::from_slice(&payload).unwrap_or_default();
-    let (status, body) = state.lock().unwrap().respond(origin, &path, &payload);
+    let (status, body) = state.lock().respond(origin, &path, &payload);
     let response = Response::builder().status(status).header("replay-nonce", "nonce");
     let response = response.header("location", format!("{origin}{}", path.replace("/new-", "/")));
     // ZeroSSL sends this with successful responses.

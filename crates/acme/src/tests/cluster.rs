@@ -3,7 +3,8 @@
 use crate::{ClusterLink, CommitRefusal, PrivateKey, TxtChange};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use twinsite_model::acme::{AcmeCommand, KeyId};
 use twinsite_model::spec::DnsProviderKind;
@@ -23,7 +24,7 @@ impl MemoryCluster {
     }
 
     fn apply(&self, command: Command) -> Result<Revision, CommitRefusal> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let index = state.revision.0 + 1;
         let applied = state.apply(index, &Proposal::by_controller(self.now(), command));
         applied.result.map(|_| applied.revision).map_err(|refusal| CommitRefusal(refusal.to_string()))
@@ -40,7 +41,7 @@ impl ClusterLink for MemoryCluster {
     }
 
     fn state(&self) -> Arc<State> {
-        Arc::new(self.state.lock().unwrap().clone())
+        Arc::new(self.state.lock().clone())
     }
 
     fn catch_up(&self) -> BoxFuture<'_, ()> {
@@ -52,12 +53,12 @@ impl ClusterLink for MemoryCluster {
     }
 
     fn share_key<'a>(&'a self, key: &'a PrivateKey) -> BoxFuture<'a, Result<(), String>> {
-        self.keys.lock().unwrap().push(key.clone());
+        self.keys.lock().push(key.clone());
         ready(Ok(())).boxed()
     }
 
     fn find_key<'a>(&'a self, id: &'a KeyId, _: Duration) -> BoxFuture<'a, Option<PrivateKey>> {
-        ready(self.keys.lock().unwrap().iter().find(|key| key.id() == id).cloned()).boxed()
+        ready(self.keys.lock().iter().find(|key| key.id() == id).cloned()).boxed()
     }
 
     fn await_owners(&self, _: Revision) -> BoxFuture<'_, Result<(), String>> {

@@ -258,13 +258,13 @@ struct FakeProxy(Arc<Mutex<Vec<(ConnectionTuple, bool)>>>);
 
 impl FakeProxy {
     fn set(&self, number: u32, is_open: bool) {
-        self.0.lock().unwrap().push((connection(number), is_open));
+        self.0.lock().push((connection(number), is_open));
     }
 }
 
 impl OpenConnections for FakeProxy {
     fn changed(&self) -> Vec<ChangedConnections> {
-        vec![changed(std::mem::take(&mut *self.0.lock().unwrap()))]
+        vec![changed(std::mem::take(&mut *self.0.lock()))]
     }
 
     fn served(&self) -> Vec<(FloatingIpName, Token)> {
@@ -294,7 +294,7 @@ impl ConnectionSync for LossyTransport {
         if number == 0 {
             return Err("lost on its way");
         }
-        let there = self.others[&to].lock().unwrap().clone();
+        let there = self.others[&to].lock().clone();
         let has = there.receive(HOLDER, call, TokioRuntime::boot_now()).map_err(|_| "refused")?;
         if number == 1 { Err("the answer was lost") } else { Ok(has) }
     }
@@ -306,7 +306,7 @@ impl LossyTransport {
         let deadline = Instant::now() + SOON;
         for (node, there) in &*self.others {
             loop {
-                let known = there.lock().unwrap().before(&public(), token(2));
+                let known = there.lock().before(&public(), token(2));
                 if known == wanted {
                     break;
                 }
@@ -336,7 +336,7 @@ async fn replication_survives_message_loss_and_the_owner_stopping() {
     way.wait_for_replicas(&[1, 2, 4, 5, 6]).await;
 
     // One peer restarts while the log is unchanged. The periodic message detects its empty replica.
-    *way.others[&NodeId(2)].lock().unwrap() = Connections::default();
+    *way.others[&NodeId(2)].lock() = Connections::default();
     way.wait_for_replicas(&[1, 2, 4, 5, 6]).await;
     stop.cancel();
     running.await.unwrap();

@@ -3,7 +3,7 @@
 use super::*;
 use crate::single_node::{NoPeers, SingleNode, TIMEOUT, wait_until};
 use crate::supervise::Supervisor;
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_model::{Command, Effect, Fence, OperationKind, Profile, Reason, Refusal};
@@ -25,21 +25,21 @@ impl RecordingDriver {
     }
 
     fn holds(&self, token: Token) -> bool {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).contains(&token)
+        self.held.lock().contains(&token)
     }
 
     fn stopped(&self) -> Vec<(Token, LeaseStopReason)> {
-        self.stopped.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.stopped.lock().clone()
     }
 }
 
 impl FloatingIpDriver for RecordingDriver {
     fn hold(&self, token: Token, _: BootTime) {
-        self.held.lock().unwrap().push(token);
+        self.held.lock().push(token);
     }
 
     fn stop(&self, token: Token, why: LeaseStopReason) -> BoxFuture<'static, ()> {
-        self.stopped.lock().unwrap().push((token, why));
+        self.stopped.lock().push((token, why));
         let mut gone = self.gone.subscribe();
         Box::pin(async move { drop(gone.wait_for(|gone| *gone).await) })
     }

@@ -1,8 +1,9 @@
 //! This node's knowledge of the providers: the newest routing, its own last call, and its problems.
 
 use crate::machine::NodeRuntime;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use twinsite_controller::{ProviderDigest, ProviderView, RoutingView};
 use twinsite_floating_ip::routed::RequestBudgets;
 use twinsite_model::{BootTime, FloatingIpName, ProviderCallId, ProviderCallOutcome, RequestLog};
@@ -64,7 +65,7 @@ impl ProviderStatusMap {
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, ProviderCallStatus>> {
-        self.statuses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.statuses.lock()
     }
 
     /// Returns the status of one address.

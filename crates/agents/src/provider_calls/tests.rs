@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::single_node::{NoPeers, SingleNode, wait_until};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use tokio::sync::watch;
 use twinsite_consensus::TokioRuntime;
@@ -32,7 +32,7 @@ struct FakeProvider {
 
 impl FakeProvider {
     fn calls(&self) -> Vec<ProviderCallId> {
-        self.calls.lock().unwrap().clone()
+        self.calls.lock().clone()
     }
 }
 
@@ -42,7 +42,7 @@ impl RoutedApi for FakeProvider {
         if self.is_limited.load(Ordering::Relaxed) {
             return Box::pin(std::future::ready(Err(RoutedError::Refused("429".to_owned()))));
         }
-        let to = *self.to.lock().unwrap();
+        let to = *self.to.lock();
         Box::pin(std::future::ready(Ok(Routing { to, busy: false })))
     }
 
@@ -53,13 +53,13 @@ impl RoutedApi for FakeProvider {
     ) -> ProviderFuture<'a, Result<(), RoutedError>> {
         Box::pin(async move {
             assert!(TokioRuntime::boot_now() < until, "its time is over");
-            self.calls.lock().unwrap().push(call.id);
+            self.calls.lock().push(call.id);
             let mut hangs = self.hangs.subscribe();
             drop(hangs.wait_for(|hangs| !hangs).await);
             if self.refuses.load(Ordering::Relaxed) {
                 return Err(RoutedError::Refused("no".to_owned()));
             }
-            *self.to.lock().unwrap() = Some(call.to);
+            *self.to.lock() = Some(call.to);
             Ok(())
         })
     }

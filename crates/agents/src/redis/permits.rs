@@ -7,8 +7,9 @@ use crate::machine::NodeRuntime;
 use crate::peers::PeerRpc;
 use crate::quorum::{confirmed_state, wait_for_change};
 use crate::timing::timing;
+use parking_lot::{Mutex, MutexGuard};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
@@ -66,7 +67,7 @@ impl PermitIssuer {
     }
 
     fn stopped_tokens(&self) -> MutexGuard<'_, StoppedTokens> {
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.known.lock()
     }
 
     /// Subscribes to the instructions for the endpoint.

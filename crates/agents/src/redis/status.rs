@@ -3,8 +3,9 @@
 use super::condition::ConditionTracker;
 use super::server::RedisObservation;
 use crate::machine::NodeRuntime;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use twinsite_controller::report::{RedisAccess, RedisAccessFailure};
 use twinsite_controller::{RedisServerView, RedisView};
 use twinsite_model::{BootTime, NodeId, Token};
@@ -38,7 +39,7 @@ struct RedisObservations {
 
 impl LocalRedisStatus {
     fn known(&self) -> MutexGuard<'_, RedisObservations> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the status from the last inspection.

@@ -1,7 +1,8 @@
 //! Progress display for a running drill.
 
 use crate::progress::ProgressLine;
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
 use twinsite_drill::engine::DrillProgress;
@@ -35,7 +36,7 @@ impl ProgressDisplay {
         let ticking = tokio::spawn(async move {
             loop {
                 tokio::time::sleep(EVERY).await;
-                let at = now.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let at = now.lock().clone();
                 if let Some(at) = at {
                     progress.show(&with_clients(&scenario, &at));
                 }
@@ -52,7 +53,7 @@ impl ProgressDisplay {
         } else {
             self.progress.show(&format!("{:>6.1} s  {line}", self.began.elapsed().as_secs_f64()));
         }
-        *self.now.lock().unwrap_or_else(PoisonError::into_inner) = Some(at);
+        *self.now.lock() = Some(at);
     }
 }
 

@@ -32,7 +32,7 @@ impl Fixture {
         };
         let now = Arc::new(Mutex::new(Instant::now()));
         let clock = Arc::clone(&now);
-        let cache = DnsCache::new(Box::new(resolver), Box::new(move || *clock.lock().unwrap()));
+        let cache = DnsCache::new(Box::new(resolver), Box::new(move || *clock.lock()));
         Self { cache, now, queries }
     }
 
@@ -45,7 +45,7 @@ impl Fixture {
     }
 
     fn advance(&self, time: Duration) {
-        *self.now.lock().unwrap() += time;
+        *self.now.lock() += time;
     }
 
     /// Completes the next lookup, and waits until its result is stored.

@@ -1,8 +1,9 @@
 //! An in-memory disk, for tests and as the reference model for simulated disks.
 
 use super::{Disk, DiskContents, DiskError, DiskWrite, WriteCallback, WritePriority};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use twinsite_model::Generation;
 
 /// A disk in memory. Clones share the content, so a node can be "restarted" on it.
@@ -30,7 +31,7 @@ impl MemoryDisk {
 
     fn stored<R>(&self, work: impl FnOnce(&mut MemoryContents) -> R) -> R {
         // A panic while holding the lock leaves whole batches only: `apply` does not panic.
-        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.0.lock())
     }
 }
 

@@ -9,6 +9,7 @@ use super::checksum::{seal, unseal};
 use super::watermark::Watermark;
 use super::{Disk, DiskContents, DiskError, DiskIdentity, DiskWrite, FORMAT, WriteCallback, WritePriority};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use redb::{
     Builder, Database, Durability, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend,
     TableDefinition,
@@ -19,7 +20,6 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use twinsite_model::{Generation, NodeId};
@@ -137,12 +137,12 @@ impl RedbDisk {
 
 impl Disk for RedbDisk {
     fn load(&self) -> Result<DiskContents, DiskError> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner).take().ok_or(DiskError::Closed)
+        self.contents.lock().take().ok_or(DiskError::Closed)
     }
 
     fn submit(&self, batch: Vec<DiskWrite>, urgency: WritePriority, done: WriteCallback) {
         let job = Job { batch, urgency, done };
-        let refused = match self.writer.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
+        let refused = match self.writer.lock().as_ref() {
             Some(writer) => writer.jobs.send(job).err().map(|refused| refused.0),
             None => Some(job),
         };
@@ -152,7 +152,7 @@ impl Disk for RedbDisk {
     }
 
     fn close(&self) {
-        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let writer = self.writer.lock().take();
         if let Some(Writer { jobs, thread }) = writer {
             drop(jobs); // The thread exits after writing all pending batches.
             if thread.join().is_err() {

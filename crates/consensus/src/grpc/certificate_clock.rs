@@ -5,9 +5,9 @@
 //! the cluster anyway.
 #![allow(clippy::disallowed_methods, reason = "the real transport: real sockets have real time")]
 
+use parking_lot::Mutex;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The majority's time since the Unix epoch, and the moment of that reading. Like the clock, it is one for the process.
@@ -20,13 +20,12 @@ pub struct CertificateClock;
 impl CertificateClock {
     /// Sets the majority's current time since the Unix epoch. `None` returns to the host's clock.
     pub fn set_majority_time(time: Option<Duration>) {
-        *MAJORITY_TIME.lock().unwrap_or_else(PoisonError::into_inner) =
-            time.map(|time| (time, Instant::now()));
+        *MAJORITY_TIME.lock() = time.map(|time| (time, Instant::now()));
     }
 
     /// Returns the current time.
     pub fn now() -> UnixTime {
-        let majority = *MAJORITY_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        let majority = *MAJORITY_TIME.lock();
         majority.map_or_else(UnixTime::now, |(time, at)| {
             UnixTime::since_unix_epoch(time.saturating_add(at.elapsed()))
         })

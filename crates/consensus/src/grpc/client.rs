@@ -7,8 +7,9 @@ use super::tls::PeerTls;
 use super::{GENERATION, MESSAGE_BYTES_MAX, PIECE_BYTES_MAX};
 use crate::pb::{self, install_snapshot_request::Part, raft_service_client::RaftServiceClient};
 use crate::transport::{RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -76,7 +77,7 @@ impl GrpcTransport {
         lane: RaftTrafficClass,
         work: impl FnOnce(&mut Connection) -> R,
     ) -> R {
-        let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connections = self.connections.lock();
         work(connections.entry((to.clone(), lane)).or_default())
     }
 

@@ -1,10 +1,10 @@
 //! Peer identities in certificates.
 
+use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use std::collections::VecDeque;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Mutex, PoisonError};
 use twinsite_model::{ClusterName, NodeId};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
@@ -74,7 +74,7 @@ impl PeerIdentityCache {
         certificates: Option<&[CertificateDer<'_>]>,
     ) -> Result<PeerIdentity, PeerIdentityError> {
         let own = certificates.and_then(<[_]>::first).ok_or(PeerIdentityError::Missing)?;
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if let Some((_, identity)) = known.iter().find(|(certificate, _)| **certificate == **own) {
             return Ok(identity.clone());
         }
@@ -140,7 +140,7 @@ mod tests {
             parameters.self_signed(&key).unwrap().der().clone()
         };
         let known = PeerIdentityCache::new();
-        let count = || known.0.lock().unwrap().len();
+        let count = || known.0.lock().len();
         for node in 0..KNOWN_MAX + 3 {
             let certificate = [named(&format!("twinsite://demo/node/{node}"))];
             for _ in 0..2 {

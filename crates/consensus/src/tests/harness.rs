@@ -6,8 +6,9 @@ use crate::{
     Consensus, InboundHandler, ProposeError, RaftDestination, RaftOptions, RaftTrafficClass,
     SnapshotTransfer, TokioRuntime, Transport, TransportError,
 };
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_model::{
@@ -81,16 +82,16 @@ impl Net {
     }
 
     pub(crate) fn attach(&self, node: &Node) {
-        self.nodes.lock().unwrap().insert(node.node().0, node.inbound());
+        self.nodes.lock().insert(node.node().0, node.inbound());
     }
 
     pub(crate) fn detach(&self, node: u64) {
-        self.nodes.lock().unwrap().remove(&node);
+        self.nodes.lock().remove(&node);
     }
 
     /// Cuts or restores both directions between a node and the given others.
     pub(crate) fn cut(&self, node: u64, others: &[u64], cut: bool) {
-        let mut links = self.links.lock().unwrap();
+        let mut links = self.links.lock();
         for other in others {
             for link in [(node, *other), (*other, node)] {
                 if cut {
@@ -104,7 +105,7 @@ impl Net {
 
     /// Sets whether a node's messages are those of a program that knows no histories.
     pub(crate) fn set_older(&self, node: u64, is_older: bool) {
-        let older = &mut self.links.lock().unwrap().older;
+        let older = &mut self.links.lock().older;
         if is_older {
             older.insert(node)
         } else {
@@ -113,7 +114,7 @@ impl Net {
     }
 
     fn translate(&self, header: &mut Option<pb::Header>) {
-        let older = &self.links.lock().unwrap().older;
+        let older = &self.links.lock().older;
         if let Some(header) = header.as_mut().filter(|it| older.contains(&it.from) || older.contains(&it.to))
         {
             (header.history, header.recipient_disk) = (None, None);
@@ -121,7 +122,7 @@ impl Net {
     }
 
     pub(crate) fn block(&self, kind: MessageKind, blocked: bool) {
-        let kinds = &mut self.links.lock().unwrap().blocked;
+        let kinds = &mut self.links.lock().blocked;
         if blocked {
             kinds.insert(kind)
         } else {
@@ -131,11 +132,11 @@ impl Net {
 
     /// Delays every later response by this much.
     pub(crate) fn delay_answers(&self, by: Duration) {
-        self.links.lock().unwrap().answers_take = by;
+        self.links.lock().answers_take = by;
     }
 
     pub(crate) fn sent(&self) -> Vec<(u64, u64, MessageKind)> {
-        std::mem::take(&mut self.links.lock().unwrap().sent)
+        std::mem::take(&mut self.links.lock().sent)
     }
 
     fn reach(
@@ -144,24 +145,24 @@ impl Net {
         to: u64,
         kind: MessageKind,
     ) -> Result<InboundHandler<TokioRuntime>, TransportError> {
-        let mut links = self.links.lock().unwrap();
+        let mut links = self.links.lock();
         links.sent.push((from, to, kind));
         if links.cut.contains(&(from, to)) || links.blocked.contains(&kind) {
             return Err(TransportError::Unreachable("cut".into()));
         }
-        let node = self.nodes.lock().unwrap().get(&to).cloned();
+        let node = self.nodes.lock().get(&to).cloned();
         node.ok_or_else(|| TransportError::Unreachable("down".into()))
     }
 
     fn answer(&self, from: u64, to: u64) -> Result<(), TransportError> {
-        if self.links.lock().unwrap().cut.contains(&(to, from)) {
+        if self.links.lock().cut.contains(&(to, from)) {
             return Err(TransportError::Unreachable("cut on the way back".into()));
         }
         Ok(())
     }
 
     async fn release(&self) {
-        let late = self.links.lock().unwrap().answers_take;
+        let late = self.links.lock().answers_take;
         if !late.is_zero() {
             tokio::time::sleep(late).await;
         }

@@ -6,8 +6,9 @@ use crate::disk::{Disk, DiskContents, DiskError, DiskWrite, MemoryDisk, WriteCal
 use crate::raft_types::{Address, Entry, Membership, Payload, SnapshotMeta, StoredMembership, log_id};
 use crate::{LogIndex, SnapshotTransfer, pb, wire};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// A disk that queues its writes, in order, while it is stalled.
 #[derive(Default)]
@@ -21,11 +22,11 @@ struct StallingDisk(MemoryDisk, Arc<StallControl>);
 
 impl StallControl {
     fn begin(&self) {
-        *self.waiting.lock().unwrap() = Some(Vec::new());
+        *self.waiting.lock() = Some(Vec::new());
     }
 
     fn end(&self, disk: &MemoryDisk) {
-        for (writes, urgency, done) in self.waiting.lock().unwrap().take().unwrap() {
+        for (writes, urgency, done) in self.waiting.lock().take().unwrap() {
             disk.submit(writes, urgency, done);
         }
     }
@@ -37,7 +38,7 @@ impl Disk for StallingDisk {
     }
 
     fn submit(&self, writes: Vec<DiskWrite>, urgency: WritePriority, done: WriteCallback) {
-        match &mut *self.1.waiting.lock().unwrap() {
+        match &mut *self.1.waiting.lock() {
             Some(waiting) => waiting.push((writes, urgency, done)),
             None => self.0.submit(writes, urgency, done),
         }

@@ -13,12 +13,13 @@ use crate::state_machine::StateMachine;
 use crate::{ProposeError, RaftOptions, RaftStopReason, TokioRuntime};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
+use parking_lot::Mutex;
 use redb::StorageBackend;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
 use tempfile::TempDir;
 use twinsite_model::{ClusterName, Format, Generation, NodeId};
 
@@ -287,7 +288,7 @@ impl StorageBackend for FaultyFile {
         self.file.set_len(len)
     }
     fn sync_data(&self) -> Result<(), redb::BackendError> {
-        let mut synced = self.synced.lock().unwrap();
+        let mut synced = self.synced.lock();
         *synced = vec![0; self.file.len()? as usize];
         self.file.read(0, &mut synced)
     }
@@ -332,7 +333,7 @@ async fn a_power_failure_loses_no_acknowledged_command() {
     initialise_single(&node).await;
     for request in 0..5 {
         let applied = until_ok(async || node.propose(&proposal(&format!("r{request}"))).await).await;
-        let database = synced.lock().unwrap().clone();
+        let database = synced.lock().clone();
 
         let remains = TempDir::new().unwrap();
         std::fs::write(remains.path().join(RedbDisk::FILE), database).unwrap();

@@ -1,8 +1,9 @@
 //! Follows the session store's own log of accepted writes.
 
+use parking_lot::Mutex;
 use redis::streams::{StreamReadOptions, StreamReadReply};
 use redis::{AsyncCommands, RedisError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -49,7 +50,7 @@ impl StoreFollower {
             loop {
                 match timeout(READ_TIMEOUT, read(&client, &mut connection, &key, &mut last)).await {
                     Ok(Ok(tokens)) => {
-                        let mut writes = found.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut writes = found.lock();
                         let room = WRITES_MAX.saturating_sub(writes.len());
                         writes.extend(tokens.into_iter().take(room));
                     }
@@ -69,7 +70,7 @@ impl StoreFollower {
 
     /// Returns the tokens of all writes so far, in order.
     pub fn writes(&self) -> Vec<Token> {
-        self.writes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.writes.lock().clone()
     }
 }
 

@@ -1,7 +1,8 @@
 //! Collects the cluster's events during a run.
 
 use super::{ClusterApi, DrillEvent, EngineError};
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use tokio::task::JoinHandle;
 
 /// The changes of the cluster since the run began.
@@ -18,7 +19,7 @@ impl Journal {
         let into = Arc::clone(&items);
         let task = tokio::spawn(async move {
             while let Some(item) = changes.recv().await {
-                into.lock().unwrap_or_else(PoisonError::into_inner).push(item);
+                into.lock().push(item);
             }
         });
         Ok(Self { items, task })
@@ -30,7 +31,7 @@ impl Journal {
     }
 
     pub(super) fn items(&self) -> Vec<DrillEvent> {
-        self.items.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.items.lock().clone()
     }
 }
 

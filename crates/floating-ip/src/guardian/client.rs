@@ -2,10 +2,11 @@
 
 use super::protocol::{Frame, WATCHED, encode};
 use super::{GuardianError, HeldAddress, socket_path};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -114,7 +115,7 @@ impl GuardianClient {
 
 impl ClientState {
     fn held(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, (Token, Duration)>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 
     /// Writes a whole frame or abandons the connection, because a partial frame would corrupt the stream.

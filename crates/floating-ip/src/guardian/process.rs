@@ -8,6 +8,7 @@ use super::{EndedToken, GuardianError, HeldAddress, socket_path};
 use crate::clock::boot_now;
 use crate::loopback::address_is_free;
 use crate::netlink;
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions};
@@ -16,7 +17,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, oneshot};
@@ -194,14 +195,14 @@ impl IncarnationRegistry {
     /// Registers a connection as the current one of an incarnation.
     fn register(&self, incarnation: Incarnation) -> Registration {
         let (successor, receiver) = oneshot::channel();
-        let mut lives = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lives = self.0.lock();
         let number = lives.get(&incarnation).map_or(0, |(number, _)| number + 1);
         let earlier = lives.insert(incarnation, (number, successor)).map(|(_, earlier)| earlier);
         Registration { number, successor: receiver, earlier }
     }
 
     fn unregister(&self, incarnation: Incarnation, number: u64) {
-        let mut lives = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lives = self.0.lock();
         if lives.get(&incarnation).is_some_and(|(newest, _)| *newest == number) {
             lives.remove(&incarnation);
         }

@@ -5,10 +5,11 @@ use crate::clock::boot_now;
 use crate::loopback::{Loopback, address_is_free};
 use crate::own_process::passed_in_own_process;
 use crate::provider::{AddressProvider, ConnectionAcceptor};
+use parking_lot::Mutex;
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use twinsite_test_support::{is_strict, time_limit};
@@ -23,7 +24,7 @@ struct ReleaseRecorder(Mutex<Vec<(EndedToken, Instant)>>);
 
 impl ReleaseObserver for ReleaseRecorder {
     fn ended(&self, ended: EndedToken) {
-        self.0.lock().unwrap().push((ended, Instant::now()));
+        self.0.lock().push((ended, Instant::now()));
     }
 }
 
@@ -142,8 +143,8 @@ impl GuardianFixture {
     }
 
     async fn ended(&self, timeout: Duration) -> (EndedToken, Instant) {
-        until(timeout, || !self.heard.0.lock().unwrap().is_empty()).await;
-        self.heard.0.lock().unwrap()[0].clone()
+        until(timeout, || !self.heard.0.lock().is_empty()).await;
+        self.heard.0.lock()[0].clone()
     }
 }
 
@@ -187,7 +188,7 @@ async fn a_crash_is_released_once_and_only_when_the_address_is_free() {
     assert_eq!(ended, EndedToken { ip: ip(), token: Token::new(1, 5), incarnation: Incarnation(7) });
     assert!(address_is_free(address).unwrap());
     guarded.stop.cancel();
-    assert_eq!(guarded.heard.0.lock().unwrap().len(), 1);
+    assert_eq!(guarded.heard.0.lock().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -260,7 +261,7 @@ async fn a_restarted_guardian_reports_a_missed_exit() {
     // The guardian listens only after it has read the previous record.
     let socket = socket_path(guarded.data.path());
     until(SOON, || std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
-    assert_eq!(guarded.heard.0.lock().unwrap().len(), 1, "it is told once");
+    assert_eq!(guarded.heard.0.lock().len(), 1, "it is told once");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -272,7 +273,7 @@ async fn a_new_connection_inherits_the_held_addresses() {
     let (ended, at) = guarded.ended(SOON).await;
     assert_eq!(ended.token, Token::new(1, 5));
     assert!(at - hung <= time_limit(LEASE + SLACK), "ended too late: {:?}", at - hung);
-    assert_eq!(guarded.heard.0.lock().unwrap().len(), 1);
+    assert_eq!(guarded.heard.0.lock().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -285,7 +286,7 @@ async fn a_node_that_released_is_not_killed() {
     holder.signal(rustix::process::Signal::KILL);
     holder.child.wait().unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(guarded.heard.0.lock().unwrap().is_empty(), "nothing was held, so nothing ended");
+    assert!(guarded.heard.0.lock().is_empty(), "nothing was held, so nothing ended");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,9 +18,10 @@ use crate::provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
 };
 use address_lock::AddressLock;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use twinsite_model::{BootTime, Token};
@@ -75,7 +76,7 @@ impl Loopback {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the listeners to stop, because their ports are no longer wanted.

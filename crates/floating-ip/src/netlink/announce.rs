@@ -8,12 +8,12 @@
 use super::address::Interface;
 use super::arp_socket::ArpSubscription;
 use super::conflict::ConflictDetector;
-use super::locked;
 use super::tickle::{StaleConnections, TickleSender};
+use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 use twinsite_model::HardwareAddress;
@@ -71,22 +71,22 @@ struct LinkState {
 
 impl LinkWatch {
     pub(super) fn note(&self, interface: Option<Interface>) {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         state.has_changed |= state.interface != interface;
         state.interface = interface;
     }
 
     pub(super) fn request_announcement(&self) {
-        locked(&self.0).is_requested = true;
+        self.0.lock().is_requested = true;
     }
 
     fn take_request(&self) -> bool {
-        std::mem::take(&mut locked(&self.0).is_requested)
+        std::mem::take(&mut self.0.lock().is_requested)
     }
 
     /// Returns the interface once after each change, as soon as it has a carrier.
     fn take_change(&self) -> Option<Interface> {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         let changed =
             state.interface.clone().filter(|interface| state.has_changed && interface.has_carrier)?;
         state.has_changed = false;

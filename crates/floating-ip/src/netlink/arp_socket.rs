@@ -3,15 +3,15 @@
 //! Closing a packet socket waits for a grace period. With one for each address, a killed process would take seconds to
 //! exit, and its guardian could not release the addresses until then.
 
-use super::locked;
 use super::socket::network_namespace;
+use parking_lot::Mutex;
 use pnet_datalink::{Channel, ChannelType, Config, DataLinkSender, MacAddr, NetworkInterface};
 use socket2::{Domain, Socket, Type};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
 use std::net::Ipv4Addr;
 use std::os::fd::IntoRawFd;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// `ETH_P_ARP` (`include/uapi/linux/if_ether.h`).
@@ -48,12 +48,12 @@ pub(super) struct ArpSubscription {
 
 impl ArpSubscription {
     pub(super) fn new(sender: Ipv4Addr, interface: u32) -> io::Result<Self> {
-        let mut sockets = locked(&SOCKETS);
+        let mut sockets = SOCKETS.lock();
         sockets.retain(|_, socket| socket.strong_count() > 0);
         let known = sockets.entry((network_namespace(), interface)).or_default();
         let socket = known.upgrade().map_or_else(|| ArpSocket::open(interface), Ok)?;
         *known = Arc::downgrade(&socket);
-        let (inbox, mut shared) = (Arc::default(), locked(&socket));
+        let (inbox, mut shared) = (Arc::default(), socket.lock());
         // Earlier messages may come from the former owner.
         shared.distribute()?;
         shared.inboxes.retain(|(_, inbox)| inbox.strong_count() > 0);
@@ -64,7 +64,7 @@ impl ArpSubscription {
 
     /// Broadcasts a message, if `may` allows it immediately before.
     pub(super) fn broadcast(&self, message: &[u8], may: &dyn Fn() -> bool) -> io::Result<()> {
-        let sender = &mut locked(&self.socket).sender;
+        let sender = &mut self.socket.lock().sender;
         if !may() {
             return Ok(());
         }
@@ -73,8 +73,8 @@ impl ArpSubscription {
 
     /// Returns the messages that have arrived since the last call.
     pub(super) fn take(&self) -> io::Result<VecDeque<Message>> {
-        locked(&self.socket).distribute()?;
-        Ok(std::mem::take(&mut locked(&self.inbox)))
+        self.socket.lock().distribute()?;
+        Ok(std::mem::take(&mut self.inbox.lock()))
     }
 }
 
@@ -113,7 +113,7 @@ impl ArpSocket {
             let subscribers =
                 self.inboxes.iter().filter(|(sender, _)| message[SENDER_AT..].starts_with(&sender.octets()));
             for inbox in subscribers.filter_map(|(_, inbox)| inbox.upgrade()) {
-                let mut inbox = locked(&inbox);
+                let mut inbox = inbox.lock();
                 if inbox.len() < INBOX_MAX {
                     inbox.push_back(message);
                 }

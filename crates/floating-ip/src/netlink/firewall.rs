@@ -9,22 +9,23 @@ mod removal;
 
 pub use removal::{installed_rules, remove_rules};
 
+use super::LIT_AT_MOST;
 use super::nftables::{self, Batch, Change};
 use super::placement::{OWN_PREFIX, Placement, TableSharing};
 use super::rule_set::{Period, RuleSet};
 use super::rules::{DEADLINE, Rule, Table, UNBLOCKED_SET, before, tables};
 use super::socket::is_errno;
-use super::{LIT_AT_MOST, locked};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
     DataAttribute, ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, SetElementAttribute,
     SetElementList, SetElementMessage,
 };
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Number of attempts while other programs keep changing the rule set.
@@ -87,8 +88,8 @@ impl Firewall {
     /// Keeps the tables that this process has created, because replacing a hook waits for the kernel. They are verified
     /// before the address is unblocked.
     pub(super) fn establish(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
-        let (mut firewall, installing) = (Self::open(name, address, interface)?, locked(&INSTALLING));
-        let installed = locked(&firewall.rule_set).installation(&firewall.name).cloned();
+        let (mut firewall, installing) = (Self::open(name, address, interface)?, INSTALLING.lock());
+        let installed = firewall.rule_set.lock().installation(&firewall.name).cloned();
         match installed.filter(|it| it.address == address && it.interface == interface) {
             Some(installed) => {
                 drop(installing);
@@ -112,8 +113,8 @@ impl Firewall {
         interface: &str,
         sharing: TableSharing,
     ) -> io::Result<()> {
-        let (mut firewall, _installing) = (Self::open(name, address, interface)?, locked(&INSTALLING));
-        let mut rule_set = locked(&firewall.rule_set);
+        let (mut firewall, _installing) = (Self::open(name, address, interface)?, INSTALLING.lock());
+        let mut rule_set = firewall.rule_set.lock();
         rule_set.may_share |= sharing == TableSharing::Allowed;
         let has_place = rule_set.may_share || rule_set.has_room_for_own_tables();
         let is_due = has_place && rule_set.installation(&firewall.name).is_none();
@@ -123,7 +124,7 @@ impl Firewall {
 
     /// Chooses own or shared tables, and creates the rules. A name that has own tables keeps them.
     fn install(&mut self) -> io::Result<()> {
-        let rule_set = locked(&self.rule_set);
+        let rule_set = self.rule_set.lock();
         let has_own = rule_set.installation(&self.name).is_some_and(|it| !it.is_shared);
         let is_shared = rule_set.may_share && !has_own && !rule_set.has_room_for_own_tables();
         drop(rule_set);
@@ -177,7 +178,7 @@ impl Firewall {
     ) -> Result<bool, UnblockError> {
         let shared = Arc::clone(&self.rule_set);
         for _ in 0..TRIES {
-            let mut rule_set = locked(&shared);
+            let mut rule_set = shared.lock();
             if self.verified == Some(rule_set.period()) {
                 match write_windows(&mut rule_set, &[(self, &moment)]) {
                     Ok(unblocked) => return Ok(unblocked == [true]),
@@ -222,7 +223,7 @@ impl Firewall {
     /// Checks that the rules are complete, and records the period in which they were.
     pub(super) fn verify(&mut self) -> io::Result<bool> {
         // Read the generation before the rules, so that any later change causes a rejection.
-        let period = locked(&self.rule_set).synchronize()?;
+        let period = self.rule_set.lock().synchronize()?;
         self.verified = None;
         self.verified = self.is_complete()?.then_some(period);
         Ok(self.verified.is_some())
@@ -233,7 +234,7 @@ impl Firewall {
         // The same transaction deletes this rule. It advances the generation if the address is already blocked.
         let passed = self.tables.first().map(|table| self.deadline(table, 0));
         let batch = passed.into_iter().chain(self.block_changes()).collect();
-        let mut rule_set = locked(&self.rule_set);
+        let mut rule_set = self.rule_set.lock();
         rule_set.deadlines.remove(&self.key);
         match rule_set.commit(batch) {
             // One table is missing; the others must still be blocked.
@@ -327,7 +328,7 @@ impl Firewall {
 pub(super) fn unblock_together(addresses: &[(&Firewall, WindowSource<'_>)]) -> Vec<bool> {
     let mut unblocked = Vec::new();
     for of_namespace in addresses.chunk_by(|one, other| Arc::ptr_eq(&one.0.rule_set, &other.0.rule_set)) {
-        let mut rule_set = locked(&of_namespace[0].0.rule_set);
+        let mut rule_set = of_namespace[0].0.rule_set.lock();
         for part in of_namespace.chunks(TRANSACTION_ADDRESSES_MAX) {
             unblocked.extend(write_windows(&mut rule_set, part).unwrap_or_else(|_| vec![false; part.len()]));
         }

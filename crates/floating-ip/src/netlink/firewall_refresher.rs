@@ -13,14 +13,15 @@ use super::firewall::{Firewall, UnblockError};
 use super::interface_address::InterfaceAddress;
 use super::layers::Layers;
 use super::refresh_group::{self, Member, Membership, REFRESH_EVERY};
-use super::{locked, stale_sockets};
+use super::stale_sockets;
 use crate::clock::Lease;
 use crate::connection::ConnectionTuple;
+use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -276,10 +277,10 @@ impl Worker {
             stale_sockets::discard_lists();
         }
         if !self.firewall.verify()? {
-            locked(&self.presence).unguard()?;
+            self.presence.lock().unguard()?;
             self.firewall.rebuild()?;
         }
-        let mut presence = locked(&self.presence);
+        let mut presence = self.presence.lock();
         presence.guard()?;
         match stale_sockets::destroy_connections(self.place.address) {
             Ok(0) => {}
@@ -307,8 +308,8 @@ impl Worker {
                 "the lease expired before the address could be unblocked",
             ));
         }
-        let interface = locked(&self.presence).guard()?;
-        let link = locked(&self.presence).link_watch();
+        let interface = self.presence.lock().guard()?;
+        let link = self.presence.lock().link_watch();
         self.holding = Some(ActiveLease { lease: lease.clone(), lit_at: Instant::now() });
         self.join_group(&lease);
         let announcing = AddressAnnouncer::new(self.place.address, &interface, link);
@@ -346,7 +347,7 @@ impl Worker {
 
     /// Restores the rules. Removes the address first, because without rules a freeze would leave it unblocked.
     fn restore_rules(&mut self) -> io::Result<()> {
-        let mut presence = locked(&self.presence);
+        let mut presence = self.presence.lock();
         presence.unguard()?;
         tracing::error!(
             ip = %self.place.address, interface = %self.place.interface,
@@ -401,7 +402,7 @@ impl Worker {
         if held.is_some() {
             stale_sockets::discard_lists();
         }
-        locked(&self.presence).unguard()?;
+        self.presence.lock().unguard()?;
         match darkened {
             Ok(true) => Ok(()),
             // Otherwise sockets closed now would send packets: an IPv6 socket does so even without its address.
@@ -419,7 +420,7 @@ impl Worker {
             return Ok(());
         }
         let darkened = self.block();
-        locked(&self.presence).clear()?;
+        self.presence.lock().clear()?;
         darkened?;
         if let Some(announcing) = self.announcing.take().filter(|_| !self.firewall.blocks_raw_frames()) {
             // Without the egress rule, only the announcer's own lease check stops its next frame.
@@ -438,11 +439,11 @@ impl Worker {
 
 impl RefresherState {
     fn errors(&self) -> MutexGuard<'_, [Option<String>; 2]> {
-        locked(&self.errors)
+        self.errors.lock()
     }
 
     fn conflict(&self) -> MutexGuard<'_, AddressConflict> {
-        locked(&self.strangers)
+        self.strangers.lock()
     }
 
     /// Clears the conflict state when a holding period starts or ends. Returns the new period's number.
@@ -486,7 +487,7 @@ impl RefresherState {
 fn refresh_lifetime(presence: &Mutex<InterfaceAddress>, lease: &Lease, shared: &RefresherState) {
     while lease.holds() {
         thread::sleep(ADDRESS_EVERY);
-        let mut presence = locked(presence);
+        let mut presence = presence.lock();
         // A later lease has its own thread.
         if !lease.holds() {
             return;

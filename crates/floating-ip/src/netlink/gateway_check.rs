@@ -4,16 +4,15 @@
 //! this check makes the kernel verify the entry, unless traffic has just confirmed it.
 
 use super::address::list_addresses;
-use super::locked;
 use super::routing_message::{NDA_DST, NeighbourEntry, RTM_GETNEIGH, RTM_NEWNEIGH, RawMessage, family};
 use super::socket::{NetlinkSocket, invalid, is_errno, network_namespace};
 use netlink_packet_core::NLM_F_CREATE;
 use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourHeader, NeighbourState};
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Age of the last confirmation at which the kernel is made to verify the entry.
@@ -59,7 +58,7 @@ fn must_answer(socket: &mut NetlinkSocket, key: GatewayKey, confirmed: Option<Du
         return Ok(true);
     }
     let (current, since) = (own.iter().map(|own| own.address).collect(), Instant::now());
-    let mut all = locked(&FOREIGN_SENDERS);
+    let mut all = FOREIGN_SENDERS.lock();
     let senders = all.entry(key).or_insert(Senders { current: BTreeSet::new(), since, answered: None });
     if senders.current != current {
         (senders.current, senders.since) = (current, since);
@@ -123,7 +122,7 @@ pub(super) fn check_gateway(
 
     let key = (network_namespace(), interface, gateway);
     let must_answer = must_answer(socket, key, (is_recent && !is_fixed).then_some(confirmation_age))?;
-    let (now, mut outages) = (Instant::now(), locked(&OUTAGES));
+    let (now, mut outages) = (Instant::now(), OUTAGES.lock());
     outages.retain(|_, outage| now - outage.last_check < PAUSE_MAX);
     // Without `CAP_NET_ADMIN` the entry is not verified, so an unresolved one may be outdated.
     let is_unverifiable = verification.is_err_and(|error| is_errno(&error, Errno::PERM));

@@ -70,11 +70,12 @@ use address::AddressHandle;
 use firewall::Firewall;
 use firewall_refresher::{EarlierConnections, FirewallRefresher, InterfaceBinding};
 use layers::Layers;
+use parking_lot::{Mutex, MutexGuard};
 use rule_set::RuleSet;
 use rustix::io::Errno;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::runtime::Handle;
 use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
 
@@ -142,7 +143,7 @@ impl Netlink {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        locked(&self.state)
+        self.state.lock()
     }
 
     /// Returns the firewall refresher, and starts it if needed.
@@ -345,7 +346,7 @@ pub fn take_over(
     let prepare = || {
         // Check this first, because without announcements clients would stay with the earlier owner.
         announce::check_permission(ip)?;
-        if locked(&*RuleSet::of_this_namespace()?).has_room_for_own_tables() {
+        if RuleSet::of_this_namespace()?.lock().has_room_for_own_tables() {
             return firewall_refresher::take_over(&place).map(drop);
         }
         AddressHandle::open(ip, &place.interface)?.interface()?;
@@ -431,11 +432,6 @@ pub(crate) fn check_assigned(ip: IpAddr) -> Result<(), AddressProviderError> {
 /// Whether the address is local to this host, so that a program can listen on it.
 pub fn is_local(ip: IpAddr) -> io::Result<bool> {
     AddressHandle::open(ip, "lo")?.is_delivered_here()
-}
-
-/// Locks a mutex, also after a panic of another thread.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn binding(name: &FloatingIpName, address: IpAddr, interface: &InterfaceName) -> InterfaceBinding {

@@ -6,10 +6,9 @@
 //! lease ends, another program changes a rule, or a transaction fails.
 
 use super::firewall::{Firewall, UnblockWindow, unblock_together};
-use super::locked;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 use twinsite_machine::raise_thread_priority;
@@ -40,13 +39,13 @@ pub(super) struct Membership(u64);
 
 impl Drop for Membership {
     fn drop(&mut self) {
-        locked(&GROUP).members.remove(&self.0);
+        GROUP.lock().members.remove(&self.0);
     }
 }
 
 /// Adds an address whose window has just been written.
 pub(super) fn join(member: Member) -> io::Result<Membership> {
-    let mut group = locked(&GROUP);
+    let mut group = GROUP.lock();
     if !group.has_thread {
         thread::Builder::new().name("firewall".to_owned()).spawn(run)?;
         group.has_thread = true;
@@ -63,7 +62,7 @@ struct PanicGuard;
 impl Drop for PanicGuard {
     fn drop(&mut self) {
         if thread::panicking() {
-            let mut group = locked(&GROUP);
+            let mut group = GROUP.lock();
             group.has_thread = false;
             for member in std::mem::take(&mut group.members).into_values() {
                 (member.on_return)();
@@ -78,7 +77,7 @@ fn run() {
     raise_thread_priority();
     loop {
         thread::sleep(REFRESH_EVERY);
-        let mut group = locked(&GROUP);
+        let mut group = GROUP.lock();
         if group.members.is_empty() {
             group.has_thread = false;
             return;

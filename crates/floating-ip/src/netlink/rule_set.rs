@@ -4,18 +4,19 @@
 //! it. The addresses therefore share the expected number. Otherwise each transaction would make all other
 //! addresses verify their rules.
 
+use super::leftover_tables;
 use super::nftables::{self, Batch, Change, message};
 use super::placement::OWN_MAX;
 use super::socket::{NetlinkSocket, network_namespace};
-use super::{leftover_tables, locked};
 use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage, NfTablesMessage};
 use netlink_packet_netfilter::{NetfilterMessageInner, NetfilterProtoFamily};
 use netlink_sys::protocols::NETLINK_NETFILTER;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// The rule sets, by network namespace.
 static RULE_SETS: Mutex<BTreeMap<u64, Arc<Mutex<RuleSet>>>> = Mutex::new(BTreeMap::new());
@@ -55,7 +56,7 @@ pub(super) struct RuleSet {
 impl RuleSet {
     /// Returns the rule set of the calling thread's network namespace.
     pub(super) fn of_this_namespace() -> io::Result<Arc<Mutex<Self>>> {
-        let mut rule_sets = locked(&RULE_SETS);
+        let mut rule_sets = RULE_SETS.lock();
         Ok(Arc::clone(match rule_sets.entry(network_namespace()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(Arc::new(Mutex::new(Self {

@@ -12,17 +12,16 @@
 //! Listing the connections takes milliseconds, because the kernel scans its whole table. A blocked address gains no
 //! connections, so the addresses of one takeover share a list.
 
-use super::locked;
 use super::socket::{NetlinkSocket, is_errno, network_namespace};
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
 use netlink_packet_sock_diag::{SockDiagDestroy, SockDiagMessage};
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// The states in which a socket may still send. Excludes listeners and `TIME_WAIT`.
@@ -48,7 +47,7 @@ struct ConnectionList {
 
 /// Discards the lists. Call it after an address was unblocked, because it may have gained connections.
 pub(super) fn discard_lists() {
-    locked(&LISTS).clear();
+    LISTS.lock().clear();
 }
 
 /// Destroys every TCP connection with this local address, and returns their number.
@@ -66,7 +65,7 @@ pub(super) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
             socket_id,
         })
     };
-    let (key, mut lists) = ((network_namespace(), family), locked(&LISTS));
+    let (key, mut lists) = ((network_namespace(), family), LISTS.lock());
     let list = lists.get(&key).filter(|list| list.began.elapsed() < LIST_LIFETIME);
     if list.is_some_and(|list| !list.addresses.contains(&address)) {
         return Ok(0);

@@ -13,9 +13,10 @@ use crate::ports::{self, PortListeners};
 use crate::provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
 };
+use parking_lot::{Mutex, MutexGuard};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -75,19 +76,19 @@ struct State {
 
 impl State {
     fn lease(&self) -> MutexGuard<'_, Option<Lease>> {
-        self.lease.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lease.lock()
     }
 
     fn error(&self) -> MutexGuard<'_, Option<String>> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+        self.trouble.lock()
     }
 
     fn addresses(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.addresses.lock()
     }
 
     fn closed_port(&self) -> MutexGuard<'_, Option<String>> {
-        self.closed_port.lock().unwrap_or_else(PoisonError::into_inner)
+        self.closed_port.lock()
     }
 
     /// Records the error, and logs failures and recoveries.

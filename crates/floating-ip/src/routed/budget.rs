@@ -1,6 +1,7 @@
 //! Request budgets: the rate limit of one account, shared by all nodes that use it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use twinsite_model::{RequestLog, WallTime};
 
@@ -13,7 +14,7 @@ pub struct RequestBudgets(Arc<Mutex<RequestLog>>);
 
 impl RequestBudgets {
     fn lock(&self) -> MutexGuard<'_, RequestLog> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the current log, for the other nodes.

@@ -28,7 +28,6 @@ pub use servers::{NodeServer, RouteTargets};
 pub use twinsite_connector::TlsSetupError;
 
 use crate::provider::ProviderFuture;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId};
 
@@ -107,8 +106,4 @@ pub trait RoutedApi: Send + Sync + 'static {
     fn preflight_check(&self) -> ProviderFuture<'_, Option<Vec<String>>> {
         Box::pin(std::future::ready(Some(Vec::new())))
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,6 @@
 //! Tracks this node's last call while the provider does not show its effect yet.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_model::NodeId;
@@ -33,12 +33,12 @@ impl<T: Copy> PendingCall<T> {
 
     /// Returns the call that may still take effect.
     pub(super) fn call(&self) -> Option<Call<T>> {
-        let call = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let call = *self.0.lock();
         call.filter(|call| Instant::now() < call.until)
     }
 
     fn put(&self, call: Option<Call<T>>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = call;
+        *self.0.lock() = call;
     }
 }
 

@@ -8,12 +8,13 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -108,7 +109,7 @@ impl StrictServer {
 
     /// Returns all requests so far.
     pub(super) fn requests(&self) -> Vec<RecordedRequest> {
-        self.requests.lock().unwrap().clone()
+        self.requests.lock().clone()
     }
 
     pub(super) fn lines(&self) -> Vec<String> {
@@ -146,8 +147,8 @@ async fn answer(
         headers: head.headers,
         body: String::from_utf8(body.to_vec()).unwrap(),
     };
-    all.lock().unwrap().push(recorded.clone());
-    let mock_response = (answers.lock().unwrap())(&recorded);
+    all.lock().push(recorded.clone());
+    let mock_response = (answers.lock())(&recorded);
     match mock_response {
         MockResponse::Nothing => Err(io::ErrorKind::ConnectionAborted.into()),
         MockResponse::Silence => std::future::pending().await,

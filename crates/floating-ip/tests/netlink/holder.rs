@@ -2,12 +2,13 @@
 
 use crate::hosts::{Hosts, PORT};
 use crate::{SHARED, eth0, name};
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use socket2::Socket;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -187,7 +188,7 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
     let orphans = StaleConnections::default();
     let earlier = {
         let orphans = Arc::clone(&orphans);
-        move |_| orphans.lock().unwrap().clone()
+        move |_| orphans.lock().clone()
     };
     if SHARED.contains(&address) {
         for number in 0..10 {
@@ -219,15 +220,15 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
                 hold(&runtime, &netlink, Token::new(1, epoch.parse().unwrap()), lease);
             }
             ["orphan", client] => {
-                orphans.lock().unwrap().push(ConnectionTuple::new(client.parse().unwrap(), PORT));
+                orphans.lock().push(ConnectionTuple::new(client.parse().unwrap(), PORT));
             }
             ["reset"] => {
-                for stream in open.lock().unwrap().drain(..) {
+                for stream in open.lock().drain(..) {
                     Socket::from(stream).set_linger(Some(Duration::ZERO)).unwrap();
                 }
             }
             ["say"] => {
-                for stream in open.lock().unwrap().iter_mut() {
+                for stream in open.lock().iter_mut() {
                     stream.write_all(b"!").unwrap();
                 }
             }
@@ -237,7 +238,7 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
                 continue;
             }
             ["clients"] => {
-                let open = open.lock().unwrap();
+                let open = open.lock();
                 let clients: Vec<_> = open.iter().map(|one| one.peer_addr().unwrap().to_string()).collect();
                 println!("{WORD}{}", clients.join(" "));
                 continue;
@@ -304,7 +305,7 @@ impl ConnectionAcceptor for Service {
             match request {
                 [b'w'] => drop(stream.write_all(host.as_bytes())),
                 [b's'] => {
-                    let mut open = open.lock().unwrap(); // a client that has read the response is already in the list
+                    let mut open = open.lock(); // a client that has read the response is already in the list
                     stream.write_all(b".").ok();
                     open.push(stream);
                 }

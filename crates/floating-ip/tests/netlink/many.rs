@@ -3,10 +3,11 @@
 use crate::holder::{self, HolderProcess};
 use crate::hosts::{Hosts, PORT, hosts_or_return};
 use crate::{SHARED, SOON, eth0};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream, UdpSocket};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use twinsite_floating_ip::TableSharing::{Allowed, Forbidden};
@@ -25,7 +26,7 @@ impl ConnectionAcceptor for Service {
         let mut request = [0];
         stream.set_nonblocking(false).unwrap();
         if stream.read_exact(&mut request).is_ok() && request == *b"s" {
-            let mut open = self.0.lock().unwrap();
+            let mut open = self.0.lock();
             stream.write_all(b".").ok();
             open.push(stream);
         } else {
@@ -152,7 +153,7 @@ fn a_quick_second_hold_destroys_the_connections_of_the_first() {
     let _client = hosts.connect_silently(address(0));
     owner.release(0);
     owner.hold(0, 2);
-    let error = owner.service.0.lock().unwrap()[0].take_error().unwrap();
+    let error = owner.service.0.lock()[0].take_error().unwrap();
     assert_eq!(error.map(|error| error.kind()), Some(std::io::ErrorKind::ConnectionAborted));
 }
 

@@ -3,12 +3,13 @@
 
 use crate::SOON;
 use crate::hosts::{Hosts, enter};
+use parking_lot::Mutex;
 use pnet_datalink::{Channel, Config, DataLinkSender, NetworkInterface};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -59,7 +60,7 @@ impl Watch {
                 };
                 if is_of(address, frame) {
                     let kind = if frame[0] & 1 == 1 { FrameKind::Announcement } else { FrameKind::Answer };
-                    noted.lock().unwrap().push((empty_at, kind));
+                    noted.lock().push((empty_at, kind));
                 }
             };
             // An ordinary thread could miss a whole window on a busy machine.
@@ -78,7 +79,7 @@ impl Watch {
 
     /// Clears the recorded frames, so that queries stay fast.
     pub(crate) fn forget(&self) {
-        self.seen.lock().unwrap().clear();
+        self.seen.lock().clear();
     }
 
     pub(crate) fn seen(&self, kind: FrameKind) -> usize {
@@ -94,7 +95,7 @@ impl Watch {
     }
 
     fn times(&self, wanted: FrameKind) -> Vec<Instant> {
-        let seen = self.seen.lock().unwrap();
+        let seen = self.seen.lock();
         let wanted = seen.iter().filter(|(_, kind)| wanted == FrameKind::Anything || *kind == wanted);
         wanted.map(|(at, _)| *at).collect()
     }

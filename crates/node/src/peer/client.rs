@@ -8,10 +8,11 @@ use super::wire::{self, MalformedMessage};
 use super::{DrillStartRequest, EndedDrill, REMOVED, drill_wire};
 use crate::tasks::Raft;
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -343,7 +344,7 @@ impl PeerClient {
     }
 
     fn connections(&self) -> MutexGuard<'_, BTreeMap<(NodeId, CallPriority), Connection>> {
-        self.0.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.connections.lock()
     }
 
     fn channel(&self, to: NodeId, lane: CallPriority) -> Result<Channel, PeerError> {

@@ -1,9 +1,9 @@
 //! The address from which each host sends through its default route. Nodes exchange them in pings, because the
 //! specification often has only their addresses on a private network.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use twinsite_model::NodeId;
 
 /// Number of address families.
@@ -17,11 +17,11 @@ impl PublicAddresses {
     /// Replaces the addresses of a node.
     pub(crate) fn set(&self, node: NodeId, addresses: impl IntoIterator<Item = IpAddr>) {
         let addresses = addresses.into_iter().take(FAMILIES).collect();
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node, addresses);
+        self.0.lock().insert(node, addresses);
     }
 
     /// Returns the addresses of a node.
     pub(crate) fn of(&self, node: NodeId) -> Vec<IpAddr> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned().unwrap_or_default()
+        self.0.lock().get(&node).cloned().unwrap_or_default()
     }
 }

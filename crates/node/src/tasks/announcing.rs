@@ -2,9 +2,10 @@
 //! value and the timing.
 
 use super::observe::outside_view;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 use twinsite_agents::{ExternalProbes, InstanceClient};
 use twinsite_announce::{AnnounceEndpoint, Announcement, Announcer, InstanceReport, ReconcileResult};
@@ -21,18 +22,18 @@ impl AnnouncedNames {
     fn configure(&self, spec: &ClusterSpec) {
         let named =
             spec.sites.iter().filter_map(|site| Some((site.announced_ip?, site.announced_name.clone()?)));
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = named.collect();
+        *self.0.lock() = named.collect();
     }
 
     /// Returns the name that stands for an address, if there is one.
     fn of(&self, address: IpAddr) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&address).cloned()
+        self.0.lock().get(&address).cloned()
     }
 
     /// Resolves an instance's announced text to an address.
     fn address(&self, announced: &str) -> Option<IpAddr> {
         announced.parse().ok().or_else(|| {
-            let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let names = self.0.lock();
             names.iter().find(|(_, name)| *name == announced).map(|(address, _)| *address)
         })
     }

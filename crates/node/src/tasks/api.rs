@@ -6,7 +6,7 @@ use super::voters::Voters;
 use super::{api_convert, drill_follower, reported};
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_agents::{NodeRuntime, PeerRpc as _, timing};
 use twinsite_api::{
@@ -62,7 +62,7 @@ impl NodeBackend {
     }
 
     fn voters(&self) -> Voters {
-        let heard = self.shared.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let heard = self.shared.peers_heard.lock().clone();
         Voters::new(self.shared.me, &self.shared.raft.status().borrow(), &heard)
     }
 

@@ -7,8 +7,9 @@ use super::shared::NodeShared;
 use crate::peer::{DrillStartRequest, EndedDrill};
 use futures_util::FutureExt;
 use futures_util::future::select;
+use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use twinsite_agents::NodeRuntime;
@@ -125,7 +126,7 @@ impl DrillRunner {
         let begun = to_leader.begin(&start, false, BEGIN_MAX).await?;
         let drill = begun
             .ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the leader returned no drill id"))?;
-        let before = self.newest.lock().unwrap_or_else(PoisonError::into_inner).replace(drill);
+        let before = self.newest.lock().replace(drill);
         if before == Some(drill) {
             return Err(already_started(ErrorReason::DrillRunning, drill));
         }

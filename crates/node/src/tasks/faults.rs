@@ -1,6 +1,7 @@
 //! The lesser faults that this node's tasks have found. The reporter sends them to the leader, which raises the alarms.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use twinsite_controller::{FaultKind, NodeFaults};
 
 /// This node's current faults. Clones share them.
@@ -27,6 +28,6 @@ impl Faults {
     }
 
     fn lock(&self) -> MutexGuard<'_, NodeFaults> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

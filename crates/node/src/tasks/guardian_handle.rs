@@ -2,9 +2,10 @@
 //! the node reconnects and resends its held addresses.
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -122,7 +123,7 @@ impl GuardianHandle {
     }
 
     fn held(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, LeasedAddress>> {
-        self.0.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.held.lock()
     }
 }
 

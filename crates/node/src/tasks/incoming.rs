@@ -3,11 +3,12 @@
 
 use futures_util::Stream;
 use futures_util::stream::unfold;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -28,11 +29,11 @@ static FAILURE: Mutex<Option<String>> = Mutex::new(None);
 
 /// Returns why a connection could not be accepted since the last call, if any.
 pub(super) fn take_failure() -> Option<String> {
-    FAILURE.lock().unwrap_or_else(PoisonError::into_inner).take()
+    FAILURE.lock().take()
 }
 
 fn record_failure(problem: String) {
-    *FAILURE.lock().unwrap_or_else(PoisonError::into_inner) = Some(problem);
+    *FAILURE.lock() = Some(problem);
 }
 
 /// Returns an endless stream of admitted connections. tonic's own stream retries a failed accept immediately,
@@ -85,7 +86,7 @@ struct ConnectionLimiter(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
 impl ConnectionLimiter {
     fn counts(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn is_full(&self) -> bool {

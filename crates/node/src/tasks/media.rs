@@ -2,9 +2,10 @@
 //! reconnects rooms whose instance announces a new address.
 
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -63,7 +64,7 @@ impl MediaForwarder {
             ForwardedAddress { address: ip.address, routes }
         });
         let rules = rules.filter(|forwarded| !forwarded.routes.is_empty()).collect();
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner).rules = rules;
+        self.wanted.lock().rules = rules;
         self.again.notify_one();
     }
 
@@ -120,14 +121,14 @@ impl MediaForwarder {
 
     /// Stops forwarding and removes all rules.
     pub(super) async fn end(&self) {
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner).rules.clear();
+        self.wanted.lock().rules.clear();
         self.reconcile().await;
     }
 
     async fn reconcile(&self) {
         let wanted = Arc::clone(&self.wanted);
         // The lock serialises the calls, and each uses the latest desired rules.
-        let work = move || wanted.lock().unwrap_or_else(PoisonError::into_inner).reconcile();
+        let work = move || wanted.lock().reconcile();
         drop(tokio::task::spawn_blocking(work).await); // fails only during process shutdown
     }
 }

@@ -8,9 +8,10 @@ use super::paths::{LastTraffic, PathFindings};
 use super::preflight::PreflightFailures;
 use super::readiness::unable_to_serve;
 use super::redis::HostRedisStatus;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, watch};
 use twinsite_agents::{
     FloatingIpHandles, NodeRuntime, ObservationChange, PermitIssuer, ProbeSource, ProviderStatusMap,
@@ -89,7 +90,7 @@ impl ProbeSource for ObservationSources {
         let load = self.proxy.as_ref().map(|proxy| (proxy.load(), proxy.live_rooms()));
         let rooms: BTreeSet<_> =
             load.iter().flat_map(|(_, rooms)| rooms.iter().map(|(room, _)| *room)).collect();
-        let peers_heard = self.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let peers_heard = self.peers_heard.lock().clone();
         let (announced, unannounced) = self.announcements(state);
         NodeReport {
             provider_requests: Box::default(), // filled by the reporter
@@ -250,7 +251,7 @@ impl ObservationSources {
 
     /// Returns the instances that announce an address, and those that do not.
     fn announcements(&self, state: &State) -> (Vec<AnnouncedView>, BTreeMap<UpstreamName, Option<String>>) {
-        let token = *self.announced_token.lock().unwrap_or_else(PoisonError::into_inner);
+        let token = *self.announced_token.lock();
         let (mut announced, mut unannounced) = (Vec::new(), BTreeMap::new());
         for (upstream, seen) in self.announced.now() {
             if let Some(record) = state.announced.get(&upstream) {

@@ -4,8 +4,9 @@
 use super::provider_clients::ProviderClients;
 use super::shared::NodeShared;
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -165,7 +166,7 @@ impl SwappableRoutedApi {
         to: Option<(ProviderKind, RouteTargets)>,
         make: impl FnOnce((ProviderKind, RouteTargets)) -> Option<Arc<dyn RoutedApi>>,
     ) {
-        let mut leads = self.leads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leads = self.leads.lock();
         if leads.to != to {
             leads.api = to.clone().and_then(make);
             leads.to = to;
@@ -174,7 +175,7 @@ impl SwappableRoutedApi {
     }
 
     fn api(&self) -> Option<Arc<dyn RoutedApi>> {
-        self.leads.lock().unwrap_or_else(PoisonError::into_inner).api.clone()
+        self.leads.lock().api.clone()
     }
 }
 

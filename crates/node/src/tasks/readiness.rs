@@ -11,8 +11,8 @@ use super::shared::NodeShared;
 use arc_swap::ArcSwapOption;
 use futures_util::future::join;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -120,8 +120,7 @@ impl ReadinessMonitor {
     /// Whether this node reaches a peer, knows of a quorum and has the committed specification.
     fn is_in_touch(&self) -> bool {
         let shared = &self.shared;
-        let heard: BTreeSet<NodeId> =
-            shared.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let heard: BTreeSet<NodeId> = shared.peers_heard.lock().clone();
         let quorum = shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft));
         let is_alone = shared.raft.status().borrow().members.len() == 1;
         quorum && (is_alone || !heard.is_empty()) && shared.raft.state().spec.is_some()

@@ -5,12 +5,13 @@ use crate::redis_protocol::{
     LINE_BYTES_MAX, REPORT_INTERVAL, RedisEndpointMessage, RedisRouteMessage, socket,
 };
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -58,20 +59,20 @@ impl HostRedisStatus {
     pub(super) fn view(&self, permits: Option<&PermitIssuer>) -> RedisView {
         RedisView {
             endpoint: permits.map(PermitIssuer::view).unwrap_or_default(),
-            server_error: self.error.lock().unwrap_or_else(PoisonError::into_inner).map(failure),
-            server_version: self.version.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            server_error: self.error.lock().map(failure),
+            server_version: self.version.lock().clone(),
             ..self.beside.view::<TokioRuntime>()
         }
     }
 
     fn record_counts(&self, counts: RedisEndpointStats) {
         let now = Some((Instant::now(), counts));
-        *self.endpoint.lock().unwrap_or_else(PoisonError::into_inner) = now;
+        *self.endpoint.lock() = now;
     }
 
     /// Returns the endpoint's counters; `None` if there is no endpoint or its counters are stale.
     pub(super) fn endpoint(&self) -> Option<RedisEndpointStats> {
-        let known = *self.endpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = *self.endpoint.lock();
         known.filter(|(at, _)| at.elapsed() < 5 * REPORT_INTERVAL).map(|(_, counts)| counts)
     }
 }
@@ -149,7 +150,7 @@ impl LocalRedisDriver {
     }
 
     fn probe_client(&self, at: SocketAddr) -> Option<Arc<RedisAdmin>> {
-        let mut known = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.probes.lock();
         known.retain(|_, (used, _)| used.elapsed() < PROBE_IDLE_MAX);
         let client = if let Some((_, client)) = known.get(&at) {
             Arc::clone(client)
@@ -163,7 +164,7 @@ impl LocalRedisDriver {
     }
 
     fn admin(&self, at: SocketAddr) -> Option<Arc<RedisAdmin>> {
-        let mut known = self.admin.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.admin.lock();
         if let Some((_, admin)) = known.as_ref().filter(|(known, _)| *known == at) {
             return Some(Arc::clone(admin));
         }
@@ -180,13 +181,12 @@ impl RedisControl for LocalRedisDriver {
         let error = seen
             .as_ref()
             .map_or_else(|why| Some(*why), |seen| seen.partial.then_some(StoreDownReason::Loading));
-        let before =
-            std::mem::replace(&mut *self.here.error.lock().unwrap_or_else(PoisonError::into_inner), error);
+        let before = std::mem::replace(&mut *self.here.error.lock(), error);
         if let Some(why) = error.filter(|_| error != before) {
             tracing::warn!(%at, why = %failure(why), "this node cannot use its local Redis");
         }
         let seen = seen.ok()?;
-        self.here.version.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&seen.version);
+        self.here.version.lock().clone_from(&seen.version);
         (!seen.partial).then(|| observation(&seen))
     }
 

@@ -5,9 +5,10 @@ use crate::error::NodeError;
 use crate::peer::PeerClient;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin as Pinned;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use twinsite_agents::{NodeRuntime, PeerRpc as _};
@@ -131,7 +132,7 @@ async fn gather_answers<E>(
 impl PeerGossip for GrpcPeerGossip {
     fn broadcast(&self, gossip: Gossip) {
         let gossip = Arc::new(gossip);
-        let mut room_for = self.room_for.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut room_for = self.room_for.lock();
         for (node, place) in acquire_slots(&mut room_for, &self.peers.others()) {
             let (peers, gossip) = (self.peers.clone(), Arc::clone(&gossip));
             tokio::spawn(
@@ -173,8 +174,7 @@ impl RoomDirectory for ProxyRooms {
     }
 
     fn find_at_peers(&self, key: RoomKey) -> BoxFuture<'_, Option<UpstreamName>> {
-        let (peers, heard) =
-            (self.peers.clone(), self.heard.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        let (peers, heard) = (self.peers.clone(), self.heard.lock().clone());
         let search = self.runtime.spawn(async move {
             let mut calls: FuturesUnordered<_> =
                 heard.into_iter().map(|node| peers.find_upstream(node, key, SPREAD_TIMEOUT)).collect();

@@ -7,9 +7,10 @@ use super::notifications::SharedAlarmTracker;
 use super::provider_clients::ProviderClients;
 use super::redis::HostRedisStatus;
 use crate::peer::CertificateDeps;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_acme::KeyStore;
@@ -79,7 +80,7 @@ pub(super) struct NodeShared {
 impl NodeShared {
     /// Returns this node and the nodes that respond to it.
     pub(super) fn reachable_nodes(&self) -> BTreeSet<NodeId> {
-        let mut nodes = self.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut nodes = self.peers_heard.lock().clone();
         nodes.insert(self.me);
         nodes
     }

@@ -3,10 +3,10 @@
 use super::judgement::{FailingScope, OutcomeJudge};
 use super::{Outcome, OutcomeSample, OutcomeScope};
 use crate::table::{Route, RoutingTable};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Maximum number of entries in the sample of a second. It bounds memory and work with many cores.
 const SAMPLE_MAX: usize = 2_048;
@@ -21,20 +21,16 @@ pub(crate) struct OutcomeMonitor {
     port_shortages: AtomicU64,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl OutcomeMonitor {
     pub(super) fn add(&self, sample: OutcomeSample) {
-        let mut inbox = lock(&self.inbox);
+        let mut inbox = self.inbox.lock();
         let free = SAMPLE_MAX - inbox.len();
         inbox.extend(sample.into_iter().take(free));
     }
 
     /// Replaces the cluster's own addresses, which are no clients.
     pub(crate) fn set_nodes(&self, nodes: BTreeSet<IpAddr>) {
-        *lock(&self.nodes) = nodes;
+        *self.nodes.lock() = nodes;
     }
 
     /// Records that a connection to an upstream found no free port.
@@ -48,12 +44,12 @@ impl OutcomeMonitor {
 
     /// Ends a second, and describes the oldest fault that lasts.
     pub(crate) fn review(&self, table: &RoutingTable) -> Option<String> {
-        let mut sample = std::mem::take(&mut *lock(&self.inbox));
-        let nodes = lock(&self.nodes);
+        let mut sample = std::mem::take(&mut *self.inbox.lock());
+        let nodes = self.nodes.lock();
         sample.retain(|(key, _)| !nodes.contains(&key.client));
         drop(nodes);
         let routes: BTreeMap<_, _> = table.routes.iter().map(|route| (route.id, route)).collect();
-        let mut judge = lock(&self.judge);
+        let mut judge = self.judge.lock();
         judge.retain(|scope| match scope {
             OutcomeScope::Requests { route, upstream } => routes
                 .get(&route)

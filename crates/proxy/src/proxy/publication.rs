@@ -3,8 +3,9 @@
 use super::Proxy;
 use crate::loss::Reachability;
 use crate::table::TableUpdate;
+use parking_lot::MutexGuard;
 use std::collections::BTreeSet;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use twinsite_model::{State, UpstreamName};
 
 /// Number of unhealthy upstreams that one review checks without a change. A hung upstream is lost by time alone.
@@ -22,7 +23,7 @@ pub(super) struct ReviewQueue {
 impl Proxy {
     /// Locks the queue. The lock also serialises publications and reviews.
     fn reviews(&self) -> MutexGuard<'_, ReviewQueue> {
-        self.inner.reviews.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.reviews.lock()
     }
 
     /// Routes by this state from now on. Closes the tunnels to upstreams that are given up, so that their clients

@@ -5,7 +5,6 @@ use super::floating::CLOSE_TIMEOUT;
 use crate::group::{CloseMode, Phase};
 use socket2::SockRef;
 use std::num::NonZeroU32;
-use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -28,8 +27,7 @@ impl Proxy {
     /// `net/ipv4/inet_hashtables.c`). All cores' listeners change together, because the kernel picks one
     /// listener of an address before it checks the interface.
     async fn refuse(&self) {
-        let address_listeners =
-            std::mem::take(&mut *self.inner.address_listeners.lock().unwrap_or_else(PoisonError::into_inner));
+        let address_listeners = std::mem::take(&mut *self.inner.address_listeners.lock());
         for door in &address_listeners {
             if let Err(error) = SockRef::from(door).bind_device_by_index_v4(NO_INTERFACE) {
                 // Before Linux 5.7 this needs CAP_NET_RAW. Without it, only connections in the next microseconds are reset.

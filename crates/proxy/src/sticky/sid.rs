@@ -1,8 +1,9 @@
 //! Socket.IO sessions by `sid`. A node learns them from handshake responses, and asks its peers for unknown ones.
 
 use crate::rooms::RoomDirectory;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::Semaphore;
 use twinsite_model::{ClusterName, RoomKey, UpstreamName};
 
@@ -34,7 +35,7 @@ impl Default for SidTable {
 
 impl SidTable {
     fn generations(&self) -> MutexGuard<'_, [HashMap<RoomKey, UpstreamName>; 2]> {
-        self.generations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.generations.lock()
     }
 
     fn insert(&self, key: RoomKey, upstream: UpstreamName) {

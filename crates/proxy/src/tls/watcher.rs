@@ -5,13 +5,14 @@ use super::sources::{AutomaticSource, CertificateSources};
 use super::status::{CertificateState, CertificatesState};
 use crate::clock::wall_clock;
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use twinsite_model::spec::CertificateSpec;
 use twinsite_model::{CertificateName, WallTime};
@@ -43,7 +44,7 @@ impl CertificateWatcher {
 
     /// Sets the certificates to load.
     pub(super) fn want(&self, certificates: &CertificateSources) {
-        let mut wanted = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wanted = self.wanted.lock();
         if *wanted != *certificates {
             *wanted = certificates.clone();
             // The thread ends only with the process.

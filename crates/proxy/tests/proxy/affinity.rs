@@ -94,7 +94,7 @@ async fn a_room_stays_at_a_late_upstream_until_its_last_client_leaves() {
 async fn another_node_does_not_move_a_room_with_tunnels() {
     let upstreams = pair().await;
     let (carrier, mut entry) = (node(&upstreams, None).await, node(&upstreams, None).await);
-    *entry.book.peer.lock().unwrap() = Some(carrier.proxy.clone());
+    *entry.book.peer.lock() = Some(carrier.proxy.clone());
     let (_socket, home) = join(&carrier, ROOM).await;
     assert_sticks(&entry, ROOM, "", &home).await;
     entry.set_verdict(&home, Verdict::Unhealthy);
@@ -210,7 +210,7 @@ async fn a_sid_is_valid_at_every_node() {
     let upstreams = [("one", engine("one").await), ("two", engine("two").await)];
     let (first, second) =
         (node(&upstreams, Some(Sticky::Sid)).await, node(&upstreams, Some(Sticky::Sid)).await);
-    *second.book.peer.lock().unwrap() = Some(first.proxy.clone());
+    *second.book.peer.lock() = Some(first.proxy.clone());
     let (home, _) = visit(&first, "/web/?EIO=4&transport=polling", "").await;
     for bench in [&first, &second] {
         assert_sticks(bench, &format!("/web/?EIO=4&sid={home}"), "", &home).await;

@@ -185,14 +185,14 @@ async fn every_core_serves() {
         ask_again(&mut stream, "/rooms/?roomId=r").await;
         kept.push(stream);
     }
-    let lookups = std::mem::take(&mut *bench.book.asked_by.lock().unwrap());
+    let lookups = std::mem::take(&mut *bench.book.asked_by.lock());
     for core in ["proxy-0", "proxy-1"] {
         assert_eq!(lookups.iter().filter(|by| *by == core).count(), 2, "{core} in {lookups:?}");
     }
     // At the node's own addresses the kernel spreads connections randomly.
     for _ in 0..64 {
         ask(bench.own, &get("/rooms/?roomId=r")).await;
-        if cores(&bench.book.asked_by.lock().unwrap()).len() == 2 {
+        if cores(&bench.book.asked_by.lock()).len() == 2 {
             return;
         }
     }
@@ -208,7 +208,7 @@ async fn a_tunnel_counts_for_its_core() {
         ask(bench.floating, &get("/rooms/?roomId=r")).await;
         until("the connection is forgotten", || bench.proxy.load().connections == 1).await;
     }
-    let lookups = bench.book.asked_by.lock().unwrap().clone();
+    let lookups = bench.book.asked_by.lock().clone();
     // A tunnel's core looks up the room twice: before connecting, and after the handshake.
     assert_eq!(lookups[0], lookups[1]);
     let others = lookups[2..].iter().filter(|by| **by != lookups[0]).count();

@@ -1,11 +1,12 @@
 //! Test fixture: a proxy with fake upstreams, a room store and a lease.
 
 use futures_util::{SinkExt, StreamExt};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -36,16 +37,16 @@ pub(crate) struct FakeRoomStore {
 impl RoomDirectory for FakeRoomStore {
     fn remembered(&self, room: RoomKey) -> Option<UpstreamName> {
         let thread = std::thread::current().name().unwrap_or_default().to_owned();
-        self.asked_by.lock().unwrap().push(thread);
-        self.rooms.lock().unwrap().get(&room).cloned()
+        self.asked_by.lock().push(thread);
+        self.rooms.lock().get(&room).cloned()
     }
 
     fn last_known(&self, room: RoomKey) -> Option<UpstreamName> {
-        self.rooms.lock().unwrap().get(&room).cloned()
+        self.rooms.lock().get(&room).cloned()
     }
 
     fn find_at_peers(&self, key: RoomKey) -> Pin<Box<dyn Future<Output = Option<UpstreamName>> + Send + '_>> {
-        Box::pin(async move { self.peer.lock().unwrap().as_ref()?.upstream_in_use(key) })
+        Box::pin(async move { self.peer.lock().as_ref()?.upstream_in_use(key) })
     }
 
     fn place<'a>(
@@ -59,7 +60,7 @@ impl RoomDirectory for FakeRoomStore {
             if self.refuses.load(Ordering::Relaxed) {
                 return Err(RoomPlacementError::QuorumUnknown);
             }
-            let mut rooms = self.rooms.lock().unwrap();
+            let mut rooms = self.rooms.lock();
             let known = rooms.entry(room).or_insert_with(|| proposal.clone());
             if replace.as_ref() == Some(known) {
                 *known = proposal;
@@ -72,12 +73,12 @@ impl RoomDirectory for FakeRoomStore {
 impl FakeRoomStore {
     /// Loses all rooms, like a flushed store.
     pub(crate) fn clear(&self) {
-        self.rooms.lock().unwrap().clear();
+        self.rooms.lock().clear();
     }
 
     /// Moves every room to this upstream.
     pub(crate) fn move_all(&self, to: &UpstreamName) {
-        self.rooms.lock().unwrap().values_mut().for_each(|place| place.clone_from(to));
+        self.rooms.lock().values_mut().for_each(|place| place.clone_from(to));
     }
 }
 

@@ -177,7 +177,7 @@ async fn a_slow_reader_stays_connected() {
 
 #[tokio::test]
 async fn an_upload_continues_after_an_early_response() {
-    let read = Arc::new(std::sync::Mutex::new(Vec::new()));
+    let read = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let kept = Arc::clone(&read);
     let early = scripted(move |mut stream| {
         let kept = Arc::clone(&kept);
@@ -185,7 +185,7 @@ async fn an_upload_continues_after_an_early_response() {
             read_until(&mut stream, b"\r\n\r\n").await;
             stream.write_all(b"HTTP/1.1 202 Accepted\r\nContent-Length: 2\r\n\r\nok").await.unwrap();
             let rest = read_until(&mut stream, b"the end").await;
-            kept.lock().unwrap().extend(rest);
+            kept.lock().extend(rest);
         }
     })
     .await;
@@ -195,7 +195,7 @@ async fn an_upload_continues_after_an_early_response() {
     let answer = read_until(&mut stream, b"\r\n\r\nok").await;
     assert!(answer.starts_with(b"HTTP/1.1 202 "), "{}", String::from_utf8_lossy(&answer));
     stream.write_all(b" and not the end").await.unwrap();
-    until("the rest arrives", || *read.lock().unwrap() == b"begun and not the end").await;
+    until("the rest arrives", || *read.lock() == b"begun and not the end").await;
 }
 
 #[tokio::test]

@@ -3,8 +3,9 @@
 //! For any client input, the upstream must receive only clean requests, and no more of them than the client gets responses.
 
 use crate::bench::{SOON, TestProxy, scripted};
+use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -23,9 +24,9 @@ async fn strict_server(got: Arc<Mutex<ReceivedRequests>>) -> SocketAddr {
         async move {
             loop {
                 match strict_request(&mut stream).await {
-                    Ok(Some(request)) => got.lock().unwrap().requests.push(request),
+                    Ok(Some(request)) => got.lock().requests.push(request),
                     Ok(None) => return,
-                    Err(violation) => return got.lock().unwrap().violations.push(violation),
+                    Err(violation) => return got.lock().violations.push(violation),
                 }
                 if stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok").await.is_err() {
                     return;
@@ -176,7 +177,7 @@ async fn ambiguous_requests_are_rejected_and_the_connection_closed() {
     for (what, raw) in cases {
         // Any bytes parsed as a second request would get a response too.
         let answers = send_raw(bench.own, &[&raw[..], HIDDEN.as_bytes()].concat()).await;
-        let got = std::mem::take(&mut *got.lock().unwrap());
+        let got = std::mem::take(&mut *got.lock());
         assert_eq!(got, ReceivedRequests::default(), "{what}: it came through");
         let statuses = statuses(&answers);
         assert!(
@@ -200,7 +201,7 @@ async fn malformed_bodies_never_become_requests() {
         ("an endless extension", chunked(&format!("5;{}\r\nhello\r\n0\r\n\r\n", "x".repeat(100_000)))),
     ] {
         let answers = send_raw(bench.own, &[&raw[..], HIDDEN.as_bytes()].concat()).await;
-        let got = std::mem::take(&mut *got.lock().unwrap());
+        let got = std::mem::take(&mut *got.lock());
         assert_eq!(got.violations, Vec::<String>::new(), "{what}");
         assert!(got.requests.is_empty(), "{what}: {got:?}");
         assert!(statuses(&answers).iter().all(|status| (400..500).contains(status)), "{what}: {answers}");
@@ -270,7 +271,7 @@ async fn unambiguous_requests_are_normalised() {
         let mut answer = vec![0; 4_096];
         let count = timeout(SOON, stream.read(&mut answer)).await.unwrap().unwrap();
         let answer = String::from_utf8_lossy(&answer[..count]).into_owned();
-        let got = std::mem::take(&mut *got.lock().unwrap());
+        let got = std::mem::take(&mut *got.lock());
         assert_eq!(got.violations, Vec::<String>::new(), "{what}");
         assert!(answer.starts_with("HTTP/1.1 200 "), "{what}: {answer}");
         assert_eq!(got.requests.len(), 1, "{what}");
@@ -293,7 +294,7 @@ async fn the_proxy_parses_bytes_after_a_refused_upgrade() {
                    Sec-WebSocket-Version: 777\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
     let smuggled = "GET /nowhere HTTP/1.1\r\nHost: meet.example.org\r\nConnection: close\r\n\r\n";
     let answers = send_raw(bench.own, format!("{upgrade}{smuggled}").as_bytes()).await;
-    let got = std::mem::take(&mut *got.lock().unwrap());
+    let got = std::mem::take(&mut *got.lock());
     assert_eq!((got.requests.len(), got.violations.len()), (1, 0), "{got:?}");
     assert_eq!(statuses(&answers), [200, 404], "{answers}");
 }
@@ -317,7 +318,7 @@ async fn oversized_requests_are_rejected() {
         let statuses = statuses(&answers);
         assert!(statuses.len() == 1 && expected.contains(&statuses[0]), "{what}: {answers}");
     }
-    assert_eq!(*got.lock().unwrap(), ReceivedRequests::default());
+    assert_eq!(*got.lock(), ReceivedRequests::default());
 }
 
 #[tokio::test]
@@ -335,5 +336,5 @@ async fn a_slowly_sent_head_times_out() {
         panic!("it may drip for ever");
     };
     timeout(SOON, drip).await.unwrap();
-    assert_eq!(*got.lock().unwrap(), ReceivedRequests::default());
+    assert_eq!(*got.lock(), ReceivedRequests::default());
 }

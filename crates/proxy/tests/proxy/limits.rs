@@ -72,7 +72,7 @@ async fn connections_are_spread_over_the_cores() {
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
         stream.write_all(b"GET /rooms/?roomId=r HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
         read_until(&mut stream, b"\r\n\r\n").await;
-        (bench.book.asked_by.lock().unwrap().last().unwrap().clone(), stream)
+        (bench.book.asked_by.lock().last().unwrap().clone(), stream)
     };
     let mut open = Vec::new();
     while open.len() < 40 {

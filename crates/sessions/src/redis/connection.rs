@@ -10,10 +10,11 @@ use super::{Keys, sortable};
 use crate::store::{StoreDownReason, StoreRole, StoreStatus};
 use arc_swap::ArcSwapOption;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, ErrorKind, RedisConnectionInfo, RedisError, ServerErrorKind, Value};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -109,7 +110,7 @@ impl ConnectionManager {
     }
 
     pub(super) fn assert_token(&self, token: Token) {
-        let mut asserted = self.asserted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut asserted = self.asserted.lock();
         if token > *asserted {
             *asserted = token;
             self.check_requested.notify_one();
@@ -117,7 +118,7 @@ impl ConnectionManager {
     }
 
     fn asserted(&self) -> Token {
-        *self.asserted.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.asserted.lock()
     }
 
     fn uptime_ms(&self) -> i64 {
@@ -141,7 +142,7 @@ impl ConnectionManager {
         if why == StoreDownReason::ResponseTimeout {
             self.check_requested.notify_one();
         } else if why != StoreDownReason::Protocol {
-            *self.verdict.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+            *self.verdict.lock() = Some(why);
             self.check_requested.notify_one();
         }
         why
@@ -181,7 +182,7 @@ impl ConnectionManager {
     /// Uses a connection until it fails, and returns the reason. Asserts the token before making the
     /// connection available for other writes.
     async fn hold(&self, live: StoreConnection) -> StoreDownReason {
-        *self.verdict.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.verdict.lock() = None;
         let mut beats = live.connection.clone();
         if let Err(why) = self.heartbeat(&mut beats).await {
             return why;
@@ -192,7 +193,7 @@ impl ConnectionManager {
         self.set_status(Ok(StoreRole::Primary));
         let why = loop {
             let _ = timeout(self.config.beat_interval, self.check_requested.notified()).await;
-            if let Some(why) = *self.verdict.lock().unwrap_or_else(PoisonError::into_inner) {
+            if let Some(why) = *self.verdict.lock() {
                 break why;
             }
             if live.driver.is_finished() {

@@ -1,8 +1,8 @@
 //! A scripted store and scripted peers.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -78,7 +78,7 @@ impl ScriptedStore {
     }
 
     fn noted(&self) -> MutexGuard<'_, StoreRecord> {
-        self.noted.lock().unwrap()
+        self.noted.lock()
     }
 
     /// Inserts a pin, as if another node had placed the room.
@@ -189,26 +189,26 @@ pub(crate) struct ScriptedPeers {
 impl ScriptedPeers {
     /// Sets the peers' response. With `late`, it arrives at the very end of the timeout.
     pub(crate) fn set_answer(&self, answer: PeersAnswer, late: bool) {
-        *self.answer.lock().unwrap() = (answer, late);
+        *self.answer.lock() = (answer, late);
     }
 
     pub(crate) fn broadcasts(&self) -> usize {
-        self.broadcasts.lock().unwrap().len()
+        self.broadcasts.lock().len()
     }
 
     /// Returns all pins that were broadcast.
     pub(crate) fn broadcast_pins(&self) -> Vec<PinUpdate> {
-        self.broadcasts.lock().unwrap().iter().flat_map(|gossip| gossip.pins.clone()).collect()
+        self.broadcasts.lock().iter().flat_map(|gossip| gossip.pins.clone()).collect()
     }
 }
 
 impl PeerGossip for ScriptedPeers {
     fn broadcast(&self, gossip: Gossip) {
-        self.broadcasts.lock().unwrap().push(gossip);
+        self.broadcasts.lock().push(gossip);
     }
 
     fn ask_peers(&self, _room: RoomKey, timeout: Duration) -> BoxFuture<'_, PeersAnswer> {
-        let (answer, late) = self.answer.lock().unwrap().clone();
+        let (answer, late) = self.answer.lock().clone();
         Box::pin(async move {
             if late {
                 // Timers fire in the tick after their deadline.

@@ -1,7 +1,8 @@
 //! The embedded store on a local state instead of a cluster's log.
 
 use crate::contract::StoreUnderTest;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use twinsite_model::spec::from_toml;
 use twinsite_model::{ApplyResult, Command, Epoch, Format, Proposal, State, Token, WallTime};
 use twinsite_sessions::{BoxFuture, EmbeddedStore, PinProposalError, PinStore, Proposer};
@@ -48,7 +49,7 @@ pub(crate) struct SingleNodeLog(Arc<Mutex<(u64, State)>>);
 
 impl SingleNodeLog {
     fn apply(&self, command: Command) -> ApplyResult {
-        let (index, state) = &mut *self.0.lock().unwrap();
+        let (index, state) = &mut *self.0.lock();
         *index = (*index).max(state.revision.0) + 1;
         state.apply(*index, &Proposal::by_controller(WallTime(*index), command))
     }
@@ -60,7 +61,7 @@ impl Proposer for SingleNodeLog {
     }
 
     fn state(&self) -> Arc<State> {
-        Arc::new(self.0.lock().unwrap().1.clone())
+        Arc::new(self.0.lock().1.clone())
     }
 }
 
@@ -72,7 +73,7 @@ pub(crate) struct EmbeddedFixture {
 impl EmbeddedFixture {
     pub(crate) fn start() -> Self {
         let log = SingleNodeLog::default();
-        log.0.lock().unwrap().1.format = Format::NEWEST;
+        log.0.lock().1.format = Format::NEWEST;
         let spec = Arc::new(from_toml(SPEC).unwrap());
         assert!(log.apply(Command::ApplySpec { spec }).result.is_ok());
         Self { store: EmbeddedStore::new(log.clone()), log }
@@ -86,7 +87,7 @@ impl StoreUnderTest for EmbeddedFixture {
 
     /// Simulates a change of owner, which makes older tokens stale in the replicated state.
     fn raise(&mut self) -> Token {
-        let state = &mut self.log.0.lock().unwrap().1;
+        let state = &mut self.log.0.lock().1;
         state.moves = Epoch(state.moves.0 + 1);
         state.session_token()
     }

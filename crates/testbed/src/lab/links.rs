@@ -7,9 +7,10 @@
 
 use super::{LabError, enter};
 use crate::wan::Direction;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc as threads};
+use std::sync::{Arc, OnceLock, mpsc as threads};
 use std::thread::JoinHandle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, consume_budget};
@@ -197,7 +198,7 @@ async fn forward_frames(
         let frame = &buffer[..length];
         let Some((to, by)) = addresses(frame) else { continue };
         let place = {
-            let mut learned = learned.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut learned = learned.lock();
             if learned.len() >= LEARNED_MAX {
                 learned.clear();
             }

@@ -44,6 +44,7 @@ use crate::layout::{DOMAIN, Layout, host_prefix};
 use crate::wan::{Direction, LinkShape};
 pub(crate) use disk::Disk;
 use links::Links;
+use parking_lot::Mutex;
 use ports::HostFaults;
 use resolver::Resolver;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -55,7 +56,7 @@ use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use twinsite_model::{ClusterName, SiteName};
 
 /// Where `ip netns` keeps its names.

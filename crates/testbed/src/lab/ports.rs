@@ -4,8 +4,8 @@
 use super::topology::{GATEWAY_HARDWARE, Segment, default_route};
 use super::{LabError, LabNetwork, NetworkFault, batch, feed, require_nft};
 use crate::layout::PEER_PORT;
+use parking_lot::MutexGuard;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
 
 /// The largest IP packet that passes a black hole, in bytes.
 const BLACK_HOLE_MTU: u16 = 1_400;
@@ -87,7 +87,7 @@ impl LabNetwork {
     }
 
     fn faults(&self) -> MutexGuard<'_, BTreeMap<usize, HostFaults>> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+        self.faults.lock()
     }
 
     fn place(&self, host: &str) -> Result<usize, LabError> {

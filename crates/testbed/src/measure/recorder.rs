@@ -5,9 +5,9 @@ use super::holders::HolderPeriod;
 use super::{AnnouncedSample, ResponseRecord, Tunnel};
 use crate::load::http::Failure;
 use crate::process::ProcessName;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use twinsite_model::UpstreamName;
 
@@ -98,7 +98,7 @@ pub struct Recorder(Mutex<Recording>);
 
 impl Recorder {
     fn lock(&self) -> MutexGuard<'_, Recording> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a response.

@@ -1,7 +1,7 @@
 //! The participants of each room. All collections are bounded, and a slow reader never blocks the others.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 use twinsite_model::{ClusterName, RoomKey};
@@ -52,9 +52,9 @@ pub(super) struct RoomMembership {
 }
 
 impl Rooms {
-    fn lock(&self) -> std::sync::MutexGuard<'_, RoomTable> {
+    fn lock(&self) -> parking_lot::MutexGuard<'_, RoomTable> {
         // Every change below is a single insertion or removal, so a poisoned map is still consistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds a participant to a room. The first participant creates the room.

@@ -2,13 +2,14 @@
 
 use super::ProcessError;
 use crate::lab;
+use parking_lot::Mutex;
 use rustix::process::{
     Pid, Signal, getpriority_process, kill_process, kill_process_group, setpriority_process,
 };
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, fs, io};
 use tokio::process::{Child, ChildStdin, Command};
@@ -69,18 +70,18 @@ pub struct PidTable(Arc<Mutex<BTreeMap<ProcessName, u32>>>);
 
 impl PidTable {
     fn change(&self, change: impl FnOnce(&mut BTreeMap<ProcessName, u32>)) {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.0.lock());
     }
 
     /// All running processes.
     pub fn all(&self) -> Vec<(ProcessName, u32)> {
-        let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let table = self.0.lock();
         table.iter().map(|(name, pid)| (name.clone(), *pid)).collect()
     }
 
     /// Returns a running process's PID.
     pub fn of(&self, process: &ProcessName) -> Option<u32> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(process).copied()
+        self.0.lock().get(process).copied()
     }
 
     /// Registers a process. For backends that start processes in other ways.

@@ -15,6 +15,7 @@ use crate::measure::kernel;
 use crate::meeting::ResponseMode;
 use crate::provider::LabProvider;
 use crate::wan::{self, HolderLookup, Wan};
+use parking_lot::Mutex;
 use rustix::process::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,7 +23,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
 use twinsite_model::{NodeName, Profile, SiteName, UpstreamName};
@@ -565,7 +566,7 @@ fn holder(layout: &Layout, pids: PidTable) -> HolderLookup {
     Arc::new(move || {
         let sockets = kernel::listening(layout.floating).ok().filter(|sockets| !sockets.is_empty())?;
         {
-            let known = known.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = known.lock();
             if known.0 == sockets {
                 return known.1.clone();
             }
@@ -576,7 +577,7 @@ fn holder(layout: &Layout, pids: PidTable) -> HolderLookup {
             let site = layout.node(&node)?.site.clone();
             kernel::holds(pid, &sockets).then_some(site)
         })?;
-        *known.lock().unwrap_or_else(PoisonError::into_inner) = (sockets, Some(holder.clone()));
+        *known.lock() = (sockets, Some(holder.clone()));
         Some(holder)
     })
 }

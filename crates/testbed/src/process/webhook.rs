@@ -8,12 +8,13 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -73,7 +74,7 @@ impl Webhook {
 
     /// Returns the names of the alarms that were received and have not ended.
     pub(super) fn open_alarms(&self) -> BTreeSet<String> {
-        self.alarms.lock().unwrap_or_else(PoisonError::into_inner).0.keys().cloned().collect()
+        self.alarms.lock().0.keys().cloned().collect()
     }
 }
 
@@ -102,7 +103,7 @@ async fn receive(
     alarms: Arc<Mutex<OpenAlarms>>,
 ) -> Result<Response<Empty<Bytes>>, Infallible> {
     if let Ok(body) = Limited::new(request.into_body(), BODY_MAX).collect().await {
-        alarms.lock().unwrap_or_else(PoisonError::into_inner).receive(&body.to_bytes());
+        alarms.lock().receive(&body.to_bytes());
     }
     Ok(Response::default())
 }

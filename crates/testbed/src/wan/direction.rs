@@ -1,9 +1,9 @@
 //! The current traffic shaping of one direction between two sites.
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -109,7 +109,7 @@ impl Direction {
         let before = self.shape.send_replace(shape);
         if before.rate != shape.rate {
             // The backlog of the old rate does not carry over to the new one.
-            *self.busy_until.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.busy_until.lock() = None;
         }
     }
 
@@ -128,7 +128,7 @@ impl Direction {
     /// Returns the arrival time of a packet that is sent now, or `None` if it is dropped.
     pub(crate) fn packet(&self, now: Instant, bytes: usize) -> Option<Instant> {
         let shape = self.shape();
-        let busy_until = *self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let busy_until = *self.busy_until.lock();
         let is_full = shape.rate.is_some() && busy_until.is_some_and(|busy| busy > now + BUFFER);
         let is_lost = shape.cut || is_full || shape.loss.hits();
         (!is_lost).then(|| self.arrival(&shape, now, bytes))
@@ -140,7 +140,7 @@ impl Direction {
         let sent = match shape.rate {
             None => now,
             Some(rate) => {
-                let mut busy_until = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut busy_until = self.busy_until.lock();
                 let start = busy_until.map_or(now, |busy| busy.max(now));
                 let takes = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
                 *busy_until.insert(start + takes)

@@ -224,10 +224,10 @@ async fn an_address_that_moves_is_cut_with_the_site_that_holds_it() {
         target: target.local_addr().unwrap(),
     };
     let floating = FloatingRelayedAddress { from: site("wit"), via, target: target.local_addr().unwrap() };
-    let held_by = Arc::new(std::sync::Mutex::new(site("gra")));
+    let held_by = Arc::new(parking_lot::Mutex::new(site("gra")));
     let holder: HolderLookup = {
         let held_by = Arc::clone(&held_by);
-        Arc::new(move || Some(held_by.lock().unwrap().clone()))
+        Arc::new(move || Some(held_by.lock().clone()))
     };
     let wan = Wan::start(&[passage("gra"), passage("sbg")], &[floating], &holder, &Arc::new(())).unwrap();
     wan.cut(&site("wit"), &site("gra")).unwrap();
@@ -240,7 +240,7 @@ async fn an_address_that_moves_is_cut_with_the_site_that_holds_it() {
     vanishes(&mut near, &mut far).await;
     // Moved to a site that is not cut off, and to the dialling site itself.
     for reached in ["sbg", "wit"] {
-        *held_by.lock().unwrap() = site(reached);
+        *held_by.lock() = site(reached);
         let (mut near, mut far) = connect().await;
         arrives(&mut near, &mut far, "hello").await;
         arrives(&mut far, &mut near, "and back").await;

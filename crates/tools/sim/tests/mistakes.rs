@@ -3,9 +3,9 @@
 //! `mistakes.json` stores a seed that exposes each seeded bug. A change of the simulation can make a seed stale. The test
 //! then fails, and `cargo xtask mistakes` runs it with a search that rewrites the file.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use twinsite_model::DisabledRule;
 use twinsite_sim::cluster::{Run, SeededBug};
@@ -33,7 +33,7 @@ fn every_seeded_bug_is_detected() {
     let work = || {
         while let Some(mistake) = mistakes.get(next.fetch_add(1, Ordering::Relaxed)) {
             let name = format!("{mistake:?}");
-            let known = stored.lock().unwrap().get(&name).copied();
+            let known = stored.lock().get(&name).copied();
             let violated = |seed| Some((seed, Run::of(seed).with(*mistake).execute().violation?.rule));
             let others = (1..=searched).inspect(|seed| {
                 if seed % 25 == 1 {
@@ -41,12 +41,12 @@ fn every_seeded_bug_is_detected() {
                 }
             });
             let Some((seed, rule)) = known.into_iter().chain(others).find_map(violated) else {
-                missed.lock().unwrap().push(*mistake);
+                missed.lock().push(*mistake);
                 continue;
             };
             println!("{name}: seed {seed} breaks {rule:?}");
             // Each new seed is written immediately, so that an interrupted search keeps it.
-            let mut stored = stored.lock().unwrap();
+            let mut stored = stored.lock();
             if stored.insert(name, seed) != Some(seed) {
                 fs::write(SEEDS_FILE, serde_json::to_string_pretty(&*stored).unwrap() + "\n").unwrap();
             }
@@ -61,7 +61,7 @@ fn every_seeded_bug_is_detected() {
         }
     });
     std::panic::set_hook(loud);
-    let missed = missed.into_inner().unwrap();
+    let missed = missed.into_inner();
     let problem = if searched == 0 {
         "the stored seeds are stale; run `cargo xtask mistakes`".to_owned()
     } else {

@@ -1,11 +1,12 @@
 //! The files and the upstreams that both proxies serve.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The header that marks a request of the comparison, and tells it from a probe.
@@ -73,7 +74,7 @@ impl Upstreams {
 
     /// Returns what an upstream has received since the last call.
     pub(super) fn take(&self) -> Fields {
-        std::mem::take(&mut self.0.lock().unwrap())
+        std::mem::take(&mut self.0.lock())
     }
 
     fn serve(&self, name: &str, mut stream: &TcpStream) -> io::Result<()> {
@@ -82,7 +83,7 @@ impl Upstreams {
         let mut body = vec![0; headers.get("content-length").map_or(0, |length| length.parse().unwrap())];
         reader.read_exact(&mut body)?;
         if headers.contains_key(MARK) {
-            let mut seen = self.0.lock().unwrap();
+            let mut seen = self.0.lock();
             seen.extend(headers.iter().map(|(name, value)| (format!("upstream {name}"), value.clone())));
             seen.insert("upstream request".to_owned(), line.clone());
             seen.insert("upstream body".to_owned(), String::from_utf8_lossy(&body).into_owned());

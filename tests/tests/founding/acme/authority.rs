@@ -2,6 +2,7 @@
 //! and breakpoints.
 
 use super::super::hosts::{DESK, Hosts};
+use parking_lot::{Mutex, MutexGuard};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned};
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use twinsite_tests::{in_namespace, retry, wait_until};
 
@@ -194,7 +195,7 @@ impl Authority {
     }
 
     pub(super) fn front(&self) -> MutexGuard<'_, Front> {
-        self.front.lock().unwrap()
+        self.front.lock()
     }
 
     /// Runs `begin`, and returns when the next order has stopped at a step.

@@ -2,10 +2,11 @@
 
 use super::super::{BackendError, ClusterApi, ClusterApiError, ClusterStatus, DrillBackend, DrillEvent};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -60,10 +61,10 @@ async fn bind(config: MeetingConfig) -> Meeting {
 impl Drop for FakeState {
     /// Listeners must not outlive the claim on their block, because the next drill may take it.
     fn drop(&mut self) {
-        for instance in self.instances.get_mut().unwrap().drain(..) {
+        for instance in self.instances.get_mut().drain(..) {
             instance.abort();
         }
-        if let Some((accepting, _)) = self.serving.get_mut().unwrap().take() {
+        if let Some((accepting, _)) = self.serving.get_mut().take() {
             accepting.abort();
         }
     }
@@ -90,7 +91,7 @@ impl FakeCluster {
             running: Mutex::default(),
             watchers: Mutex::default(),
         }));
-        *fake.0.running.lock().unwrap() = fake.processes().into_iter().collect();
+        *fake.0.running.lock() = fake.processes().into_iter().collect();
         fake.announce();
         for instance in &fake.0.layout.instances {
             let config = MeetingConfig {
@@ -101,7 +102,7 @@ impl FakeCluster {
                 redis: None,
             };
             let serving = tokio::spawn(bind(config).await.serve());
-            fake.0.instances.lock().unwrap().push(serving.abort_handle());
+            fake.0.instances.lock().push(serving.abort_handle());
         }
         fake.serve().await;
         fake
@@ -109,7 +110,7 @@ impl FakeCluster {
 
     /// Writes the address that each instance should announce under the current owner.
     fn announce(&self) {
-        let owner = self.0.owner.lock().unwrap().0.clone();
+        let owner = self.0.owner.lock().0.clone();
         let site = &self.0.layout.node(&owner).unwrap().site;
         for instance in &self.0.layout.instances {
             let address = self.0.layout.announced(&instance.site, Some(site));
@@ -120,7 +121,7 @@ impl FakeCluster {
     /// Serves the floating address as the current owner.
     async fn serve(&self) {
         let listener = TcpListener::bind(self.0.layout.floating).await.unwrap();
-        let (node, token) = self.0.owner.lock().unwrap().clone();
+        let (node, token) = self.0.owner.lock().clone();
         let connections = Arc::new(Mutex::new(JoinSet::new()));
         let (into, instances) = (Arc::clone(&connections), self.0.layout.instances.clone());
         let task = tokio::spawn(async move {
@@ -128,26 +129,24 @@ impl FakeCluster {
                 let (stream, _) = listener.accept().await.unwrap();
                 let trace = format!("x-twinsite-node: {node}\r\nx-twinsite-token: {token}\r\n");
                 let upstream = instances[0].address;
-                into.lock()
-                    .unwrap()
-                    .spawn(async move { answer(stream, trace, upstream).await.unwrap_or(()) });
+                into.lock().spawn(async move { answer(stream, trace, upstream).await.unwrap_or(()) });
             }
         });
-        *self.0.serving.lock().unwrap() = Some((task.abort_handle(), connections));
+        *self.0.serving.lock() = Some((task.abort_handle(), connections));
     }
 
     fn change(&self, event: Event) {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         let item = DrillEvent { revision: Revision(1), at: WallTime(since.as_millis() as u64), event };
-        self.0.watchers.lock().unwrap().retain(|watcher| watcher.try_send(item.clone()).is_ok());
+        self.0.watchers.lock().retain(|watcher| watcher.try_send(item.clone()).is_ok());
     }
 
     /// Kills the owner and lets a node of the other site take over.
     fn owner_dies(&self) {
-        let (listening, connections) = self.0.serving.lock().unwrap().take().unwrap();
+        let (listening, connections) = self.0.serving.lock().take().unwrap();
         listening.abort();
         match self.0.fence {
-            Fence::Works => connections.lock().unwrap().abort_all(),
+            Fence::Works => connections.lock().abort_all(),
             Fence::LeavesConnections => {
                 // Leak the tasks, so that the connections stay open.
                 std::mem::forget(connections);
@@ -178,7 +177,7 @@ impl FakeCluster {
             tokio::time::sleep(Duration::from_millis(10)).await;
             if step == Step::Move {
                 let token = Token::new(1, 2);
-                *self.0.owner.lock().unwrap() = (target.name.clone(), token);
+                *self.0.owner.lock() = (target.name.clone(), token);
                 let since = WallTime(0);
                 let owner =
                     Owner { node: target.id, incarnation: Incarnation(1), token, since, revoked: false };
@@ -239,14 +238,14 @@ impl DrillBackend for FakeCluster {
     }
 
     fn runs(&mut self, process: &ProcessName) -> bool {
-        self.0.running.lock().unwrap().contains(process)
+        self.0.running.lock().contains(process)
     }
 
     fn kill<'a>(&'a mut self, processes: &'a [ProcessName]) -> BoxFuture<'a, Result<(), BackendError>> {
         Box::pin(async move {
             for process in processes {
-                self.0.running.lock().unwrap().remove(process);
-                let owner = ProcessName::Node(self.0.owner.lock().unwrap().0.clone());
+                self.0.running.lock().remove(process);
+                let owner = ProcessName::Node(self.0.owner.lock().0.clone());
                 if *process == owner {
                     self.owner_dies();
                 }
@@ -260,7 +259,7 @@ impl DrillBackend for FakeCluster {
     }
 
     fn start(&mut self, process: &ProcessName) -> Result<(), BackendError> {
-        self.0.running.lock().unwrap().insert(process.clone());
+        self.0.running.lock().insert(process.clone());
         Ok(())
     }
 
@@ -355,8 +354,8 @@ impl ClusterApi for FakeCluster {
                 revision: Revision(1),
                 generation: Generation(1),
                 leader: Some(layout.nodes[4].name.clone()),
-                owner: Some(self.0.owner.lock().unwrap().clone()),
-                moving: self.0.serving.lock().unwrap().is_none(),
+                owner: Some(self.0.owner.lock().clone()),
+                moving: self.0.serving.lock().is_none(),
                 verdicts: layout.instances.iter().map(|instance| healthy(&instance.name)).collect(),
                 heard: layout.nodes.iter().map(|node| node.name.clone()).collect(),
                 redis: None,
@@ -368,7 +367,7 @@ impl ClusterApi for FakeCluster {
 
     fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<DrillEvent>, ClusterApiError>> {
         let (sender, receiver) = mpsc::channel(1_000);
-        self.0.watchers.lock().unwrap().push(sender);
+        self.0.watchers.lock().push(sender);
         Box::pin(async { Ok(receiver) })
     }
 
@@ -399,13 +398,13 @@ impl ClusterApi for FakeCluster {
     }
 
     fn spec(&self) -> BoxFuture<'_, Result<ClusterSpec, ClusterApiError>> {
-        Box::pin(async { Ok(self.0.spec.lock().unwrap().clone()) })
+        Box::pin(async { Ok(self.0.spec.lock().clone()) })
     }
 
     fn apply<'a>(&'a self, spec: &'a ClusterSpec) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(async {
-            self.0.applied.lock().unwrap().push(spec.policy.failovers_max);
-            *self.0.spec.lock().unwrap() = spec.clone();
+            self.0.applied.lock().push(spec.policy.failovers_max);
+            *self.0.spec.lock() = spec.clone();
             Ok(())
         })
     }

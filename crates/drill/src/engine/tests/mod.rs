@@ -126,5 +126,5 @@ async fn a_changed_specification_is_changed_back() {
         .unwrap();
     assert_eq!(report.broken, Vec::<String>::new());
     let before = fake.0.layout.spec().policy.failovers_max;
-    assert_eq!(*fake.0.applied.lock().unwrap(), [3, 4, before]);
+    assert_eq!(*fake.0.applied.lock(), [3, 4, before]);
 }

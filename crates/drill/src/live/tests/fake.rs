@@ -6,7 +6,8 @@ use super::super::cluster::{
 use crate::engine::{ClusterApi, ClusterApiError, ClusterStatus, DrillEvent};
 use crate::time::now;
 use futures_util::future::BoxFuture;
-use std::sync::{Arc, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
 use twinsite_model::spec::from_toml;
@@ -104,7 +105,7 @@ impl FakeLiveCluster {
     }
 
     pub(super) fn world(&self) -> MutexGuard<'_, FakeState> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 
     pub(super) fn owner(&self) -> String {

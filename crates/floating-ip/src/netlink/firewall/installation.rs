@@ -2,7 +2,6 @@
 
 use super::Firewall;
 use super::removal::note_installation;
-use crate::netlink::locked;
 use crate::netlink::nftables::{self, Change};
 use crate::netlink::placement::Placement;
 use crate::netlink::rule_label::RuleLabel;
@@ -48,7 +47,7 @@ impl Firewall {
 
     fn make(&mut self, has_egress: bool) -> io::Result<()> {
         self.select_tables(has_egress);
-        let mut rule_set = locked(&self.rule_set);
+        let mut rule_set = self.rule_set.lock();
         rule_set.read_leftovers()?;
         let mut batch = Vec::new();
         for table in &*self.tables {
@@ -132,7 +131,7 @@ impl Firewall {
 
     /// Whether the kernel has a set of this address, and thus rules that can be unblocked.
     pub(super) fn exists(&self) -> io::Result<bool> {
-        let (line, set) = (&mut locked(&self.rule_set).line, self.placement.object(UNBLOCKED_SET));
+        let (line, set) = (&mut self.rule_set.lock().line, self.placement.object(UNBLOCKED_SET));
         for table in &*self.tables {
             if nftables::has_set(line, table.family, self.placement.table(table.family), &set)? {
                 return Ok(true);
@@ -143,7 +142,7 @@ impl Firewall {
 
     /// Whether the tables contain exactly the expected rules, in order, apart from the rules of other addresses.
     pub(in crate::netlink) fn is_complete(&self) -> io::Result<bool> {
-        let (line, deadline) = (&mut locked(&self.rule_set).line, self.placement.object(DEADLINE));
+        let (line, deadline) = (&mut self.rule_set.lock().line, self.placement.object(DEADLINE));
         let is_of_another = |rule: &RuleLabel| {
             if is_base_chain(&rule.chain) {
                 self.placement.is_shared() && rule.gated_address().is_some_and(|other| other != self.address)

@@ -9,16 +9,16 @@ use crate::netlink::rule_label::RuleLabel;
 use crate::netlink::rule_set::RuleSet;
 use crate::netlink::rules::{DEADLINE, UNBLOCKED_SET};
 use crate::netlink::socket::{NetlinkSocket, is_errno, network_namespace};
-use crate::netlink::{locked, stale_sockets};
+use crate::netlink::stale_sockets;
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute, SetMessage,
 };
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
-use std::sync::Mutex;
 use twinsite_model::FloatingIpName;
 
 /// The errors of a process without `CAP_NET_ADMIN` and of a kernel without nftables. Neither can have created rules.
@@ -32,12 +32,12 @@ static INSTALLED: Mutex<BTreeSet<(u64, FloatingIpName, IpAddr)>> = Mutex::new(BT
 /// Notes new rules under the name of their own tables.
 pub(super) fn note_installation(table: &str, address: IpAddr) {
     let name = table.strip_prefix(OWN_PREFIX).and_then(|name| name.parse().ok());
-    locked(&INSTALLED).extend(name.map(|name| (network_namespace(), name, address)));
+    INSTALLED.lock().extend(name.map(|name| (network_namespace(), name, address)));
 }
 
 /// Returns the floating IPs for which this process has created rules, and has not removed them.
 pub fn installed_rules() -> Vec<(FloatingIpName, IpAddr)> {
-    let (namespace, installed) = (network_namespace(), locked(&INSTALLED));
+    let (namespace, installed) = (network_namespace(), INSTALLED.lock());
     installed
         .iter()
         .filter(|(of, ..)| *of == namespace)
@@ -56,26 +56,26 @@ pub fn remove_rules(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> 
 }
 
 fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
-    let (rule_set, _installing) = (RuleSet::of_this_namespace()?, locked(&INSTALLING));
+    let (rule_set, _installing) = (RuleSet::of_this_namespace()?, INSTALLING.lock());
     if AddressHandle::open(address, "lo")?.is_leased()? {
         return Ok(false);
     }
     let (own, mut changes) = (format!("{OWN_PREFIX}{name}"), Vec::new());
     for family in FAMILIES {
-        changes.extend(removals(&mut locked(&rule_set).line, family, &own, address)?);
+        changes.extend(removals(&mut rule_set.lock().line, family, &own, address)?);
     }
     let has_rules = !changes.is_empty();
     // An IPv6 socket of an earlier holder would send again, although its address is gone.
     if has_rules && let Err(error) = stale_sockets::destroy_connections(address) {
         tracing::warn!(ip = %address, %error, "kernel cannot destroy stale connections; they may still send data");
     }
-    let mut rule_set = locked(&rule_set);
+    let mut rule_set = rule_set.lock();
     if has_rules {
         // The sets vanish in the same transaction. So a later window fails, and its holder restores the rules.
         rule_set.commit(changes)?;
     }
     rule_set.forget_address(&own, address);
-    locked(&INSTALLED).remove(&(network_namespace(), name.clone(), address));
+    INSTALLED.lock().remove(&(network_namespace(), name.clone(), address));
     drop(rule_set);
     if has_rules {
         tracing::info!(ip = %name, %address, "rules of a former floating IP removed");

@@ -141,7 +141,7 @@ fn the_deadline_rule_is_rewritten_only_when_it_changes() {
                     .unblock(|| Some(UnblockWindow { timeout: None, deadline, deadline_min: deadline }))
                     .unwrap()
             );
-            (locked(&firewall.rule_set).deadlines[&firewall.key] + DEADLINE_MARGIN, passes())
+            (firewall.rule_set.lock().deadlines[&firewall.key] + DEADLINE_MARGIN, passes())
         };
         assert_eq!(unblock(&mut firewall, later), (later, true));
         assert_eq!(unblock(&mut firewall, later - 1_000), (later, true));
@@ -153,7 +153,7 @@ fn the_deadline_rule_is_rewritten_only_when_it_changes() {
         // A renewal leaves a rule that outlasts the timeout.
         let renewed = UnblockWindow { timeout: None, deadline: 2 * later, deadline_min: later };
         assert!(firewall.unblock(|| Some(renewed)).unwrap());
-        assert_eq!(locked(&firewall.rule_set).deadlines[&firewall.key] + DEADLINE_MARGIN, later + 1_000);
+        assert_eq!(firewall.rule_set.lock().deadlines[&firewall.key] + DEADLINE_MARGIN, later + 1_000);
     });
 }
 
@@ -166,7 +166,7 @@ fn addresses_are_unblocked_in_shared_transactions() {
         let firewalls: Vec<_> = (1..=60).map(establish).collect();
         let mut addresses: Vec<(_, WindowSource<'_>)> =
             firewalls.iter().map(|it| (it, &a_window as _)).collect();
-        let generation = || read_generation(&mut locked(&firewalls[0].rule_set).line).unwrap();
+        let generation = || read_generation(&mut firewalls[0].rule_set.lock().line).unwrap();
         addresses[6].1 = &|| None;
         let before = generation();
         assert_eq!(unblock_together(&addresses), (1..=60).map(|n| n != 7).collect::<Vec<_>>());

@@ -3,8 +3,8 @@
 use super::*;
 use crate::routed::servers::destination;
 use crate::routed::strict_server::{MockResponse, RecordedRequest, StrictServer, json_response};
+use parking_lot::Mutex;
 use serde_json::json;
-use std::sync::Mutex;
 use twinsite_model::NodeId;
 use twinsite_test_support::require;
 
@@ -19,7 +19,7 @@ fn respond(assignment: &Assignment, request: &RecordedRequest) -> MockResponse {
     let page = |kind: &str, item, next: Option<u32>| {
         json_response(200, &json!({ kind: [item], "meta": { "pagination": { "next_page": next } } }))
     };
-    let (server, is_running) = &mut *assignment.lock().unwrap();
+    let (server, is_running) = &mut *assignment.lock();
     let token = request.header("authorization");
     let host = |id: u64, name: &str, ipv6: Option<serde_json::Value>| json!({ "id": id, "name": name, "public_net": { "ipv4": { "ip": "192.0.2.1" }, "ipv6": ipv6 } });
     let subnet = || Some(json!({ "ip": "2001:db8:1::/64" }));
@@ -81,7 +81,7 @@ async fn the_program_for_hetzner_cloud_reads_moves_and_checks() {
     assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(2)), busy: true }));
     assert!(is_refused(route(1).await, "423, locked"));
     assert_eq!(api.preflight_check().await.unwrap().len(), 1, "the lock of a move is no finding");
-    assignment.lock().unwrap().1 = false;
+    assignment.lock().1 = false;
     assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(2)), busy: false }));
     assert!(is_refused(route(3).await, "no server `gone`"));
     let findings = api.preflight_check().await.unwrap();

@@ -15,13 +15,14 @@ pub use client::HetznerConfig;
 use super::budget::{Priority, RequestBudgets};
 use super::https::segment;
 use super::servers::{RouteTargets, is_same, unnamed};
-use super::{RoutedApi, RoutedError, Routing, locked};
+use super::{RoutedApi, RoutedError, Routing};
 use crate::provider::ProviderFuture;
 use client::{CallError, Client, RobotServer};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep};
 use twinsite_connector::TlsSetupError;
@@ -98,14 +99,14 @@ struct Route {
 
 impl Route {
     fn move_state(&self) -> Option<MoveState> {
-        locked(&self.account.moves).get(&self.path).cloned().filter(|state| match state {
+        self.account.moves.lock().get(&self.path).cloned().filter(|state| match state {
             MoveState::Open => true,
             MoveState::Routed { until, .. } | MoveState::Uncertain { until, .. } => Instant::now() < *until,
         })
     }
 
     fn set_move_state(&self, state: Option<MoveState>) {
-        let mut moves = locked(&self.account.moves);
+        let mut moves = self.account.moves.lock();
         moves.remove(&self.path);
         moves.extend(state.map(|state| (self.path.clone(), state)));
     }
@@ -127,13 +128,13 @@ impl Route {
                 .flatten()
                 .any(|name| is_same(name, server))
         };
-        locked(&self.account.servers).iter().find(is_it).cloned()
+        self.account.servers.lock().iter().find(is_it).cloned()
     }
 
     /// Lists the servers if an identifier needs the list and it is still unknown.
     async fn ensure_identifiers(&self, priority: Priority) -> Result<(), CallError> {
         let is_missing = self.to.servers.iter().any(|on| self.identifier(on.server.as_str()).is_none());
-        if is_missing && locked(&self.account.servers).is_empty() {
+        if is_missing && self.account.servers.lock().is_empty() {
             self.list_servers(priority).await?;
         }
         Ok(())
@@ -141,7 +142,7 @@ impl Route {
 
     async fn list_servers(&self, priority: Priority) -> Result<(), CallError> {
         let servers = self.account.client.servers(priority).await?;
-        *locked(&self.account.servers) = servers;
+        *self.account.servers.lock() = servers;
         Ok(())
     }
 
@@ -186,8 +187,7 @@ impl Route {
         listed.map_err(|error| RoutedError::Deferred(RoutedError::from(error).to_string()))?;
         let server = self.identifier(target.server.as_str());
         let server = server.ok_or_else(|| RoutedError::Deferred(self.unknown_server(target.node)))?;
-        if let Some((why, _)) =
-            locked(&self.rejected).get(&server).filter(|(_, until)| Instant::now() < *until)
+        if let Some((why, _)) = self.rejected.lock().get(&server).filter(|(_, until)| Instant::now() < *until)
         {
             return Err(RoutedError::Deferred(why.clone()));
         }
@@ -229,7 +229,7 @@ impl Route {
                 let is_bad_target = matches!(error.code(), "FAILOVER_NEW_SERVER_NOT_FOUND" | "INVALID_INPUT");
                 let error = RoutedError::from(error);
                 if is_bad_target {
-                    locked(&self.rejected).insert(server, (error.to_string(), now + REJECTED_FOR));
+                    self.rejected.lock().insert(server, (error.to_string(), now + REJECTED_FOR));
                 }
                 (error.retryable().then_some(uncertain), Err(error))
             }

@@ -8,12 +8,12 @@ use crate::routed::budget::{Budget, Priority, RequestBudgets, wall_now};
 use crate::routed::https::{
     HttpResponse, HttpsClient, HttpsError, ProviderEndpoint, SendOptions, secret_header,
 };
-use crate::routed::{RoutedError, SecretFile, locked};
+use crate::routed::{RoutedError, SecretFile};
 use http::{Method, Request, StatusCode, header};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep};
 use twinsite_connector::TlsSetupError;
@@ -188,7 +188,7 @@ impl Client {
 
     /// Returns OVH's time of day, or this host's if OVH's is unknown, in seconds since 1970.
     pub(super) fn now(&self) -> u64 {
-        locked(&self.time).map_or_else(|| wall_now().0 / 1_000, ServerClockOffset::now)
+        self.time.lock().map_or_else(|| wall_now().0 / 1_000, ServerClockOffset::now)
     }
 
     /// Returns the time of the last change of a secret file.
@@ -324,9 +324,9 @@ impl Client {
     fn renew_after(&self, error: &CallError) -> bool {
         match error.code() {
             // A timestamp that is far off can also cause INVALID_SIGNATURE.
-            "QUERY_TIME_OUT" | "INVALID_SIGNATURE" => locked(&self.time).take().is_some(),
+            "QUERY_TIME_OUT" | "INVALID_SIGNATURE" => self.time.lock().take().is_some(),
             _ if matches!(error, CallError::Said { status, .. } if *status == StatusCode::UNAUTHORIZED) => {
-                locked(&self.bearer).take().is_some()
+                self.bearer.lock().take().is_some()
             }
             _ => false,
         }
@@ -379,7 +379,7 @@ impl Client {
     }
 
     async fn server_clock(&self, timeout: Duration) -> Result<ServerClockOffset, CallError> {
-        if let Some(time) = *locked(&self.time) {
+        if let Some(time) = *self.time.lock() {
             return Ok(time);
         }
         let request = Request::builder().method(Method::GET);
@@ -396,7 +396,7 @@ impl Client {
         let (seconds, _) =
             parse_body(&answer, query).map_err(|error| HttpsError::NotSent(error.to_string()))?;
         let time = ServerClockOffset::new(seconds);
-        *locked(&self.time) = Some(time);
+        *self.time.lock() = Some(time);
         Ok(time)
     }
 
@@ -407,7 +407,7 @@ impl Client {
         tokens: &ProviderEndpoint,
         timeout: Duration,
     ) -> Result<String, CallError> {
-        let known = locked(&self.bearer).clone().filter(|bearer| Instant::now() < bearer.until);
+        let known = self.bearer.lock().clone().filter(|bearer| Instant::now() < bearer.until);
         if let Some(bearer) = known {
             return Ok(bearer.token);
         }
@@ -439,7 +439,7 @@ impl Client {
             .map_err(|_| HttpsError::NotSent(format!("{tokens} returned an invalid token response")))?;
         let life = Duration::from_secs(given.expires_in).saturating_sub(TOKEN_SPARE);
         let bearer = Bearer { token: given.access_token.clone(), until: Instant::now() + life };
-        *locked(&self.bearer) = Some(bearer);
+        *self.bearer.lock() = Some(bearer);
         Ok(given.access_token)
     }
 }

@@ -4,7 +4,6 @@
 use super::OvhClient;
 use super::client::CallError;
 use crate::routed::https::segment;
-use crate::routed::locked;
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -85,7 +84,7 @@ impl OvhClient {
             let record = self.client.background::<Record>(&Method::POST, &path, &body).await;
             let id = record.map_err(|error| failed(name, &error))?.id;
             let created = CreatedRecord { zone: zone.to_owned(), id };
-            locked(&self.created).insert((name.to_owned(), value.to_owned()), created);
+            self.created.lock().insert((name.to_owned(), value.to_owned()), created);
         }
         // An earlier attempt may have created the record without publishing it.
         zones.edited.insert(zone.to_owned());
@@ -93,7 +92,7 @@ impl OvhClient {
     }
 
     async fn remove(&self, name: &str, value: &str, zones: &mut Zones) -> Result<(), String> {
-        let created = locked(&self.created).remove(&(name.to_owned(), value.to_owned()));
+        let created = self.created.lock().remove(&(name.to_owned(), value.to_owned()));
         let (zone, ids) = match created {
             Some(CreatedRecord { zone, id }) => (zone, vec![id]),
             None => self.find(name, value, zones).await.map(|(_, zone, ids)| (zone.to_owned(), ids))?,

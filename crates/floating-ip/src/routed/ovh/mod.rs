@@ -26,12 +26,13 @@ use super::budget::{Priority, RequestBudgets};
 use super::https::segment;
 use super::pending_call::PendingCall;
 use super::servers::{RouteTargets, is_same, unnamed};
-use super::{RoutedApi, RoutedError, Routing, locked};
+use super::{RoutedApi, RoutedError, Routing};
 use crate::provider::ProviderFuture;
 use api_types::{IpView, MoveDestinations, Task};
 use client::{CallError, Client};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use twinsite_connector::TlsSetupError;
 use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId};
@@ -127,10 +128,10 @@ impl Route {
 
     /// Reads only the known task until it ends, and then the route.
     async fn follow(&self, after: ProviderCallId) -> Result<Option<Routing>, CallError> {
-        let known = locked(&self.running).filter(|(call, _)| *call == after);
+        let known = self.running.lock().filter(|(call, _)| *call == after);
         let Some((_, task)) = known else {
             let (routing, running) = self.read_routing(Priority::Awaited).await?;
-            *locked(&self.running) = running.map(|task| (after, task));
+            *self.running.lock() = running.map(|task| (after, task));
             return Ok(Some(routing));
         };
         if !self.has_ended(task, Priority::Awaited).await? {
@@ -138,12 +139,12 @@ impl Route {
         }
         let to = self.routed_to(Priority::Awaited).await?;
         self.settling.clear();
-        *locked(&self.running) = None;
+        *self.running.lock() = None;
         Ok(Some(Routing { to, busy: false }))
     }
 
     async fn has_ended(&self, task: u64, priority: Priority) -> Result<bool, CallError> {
-        if *locked(&self.ended) == Some(task) {
+        if *self.ended.lock() == Some(task) {
             return Ok(true);
         }
         let ended = match self.client.read::<Task>(&format!("{}/task/{task}", self.path), priority).await {
@@ -164,7 +165,7 @@ impl Route {
             Err(error) => return Err(error),
         };
         if ended {
-            *locked(&self.ended) = Some(task);
+            *self.ended.lock() = Some(task);
         }
         Ok(ended)
     }
@@ -178,7 +179,7 @@ impl Route {
         match self.client.change::<Task>(&format!("{}/move", self.path), body, until).await {
             Ok((task, query)) => {
                 self.settling.begin(call.to, Some(task.id()), SHOWN_TIMEOUT);
-                *locked(&self.running) = Some((call.id, task.id()));
+                *self.running.lock() = Some((call.id, task.id()));
                 tracing::info!(
                     ip = %self.to.ip, errand = %call.id, server = %target.server, task = task.id(), %query,
                     "OVH is moving a floating IP"

@@ -49,10 +49,10 @@ impl MockApi {
         if let Some(wrong) = signature_error(request, time) {
             return wrong;
         }
-        if let Some(response) = self.instead.lock().unwrap().pop() {
+        if let Some(response) = self.instead.lock().pop() {
             return response;
         }
-        let tasks = self.tasks.lock().unwrap();
+        let tasks = self.tasks.lock();
         let task = |(id, status): &(u64, &str)| {
             json!({ "taskId": id, "function": MOVES, "status": status, "startDate": "2016-03-03T16:27:55+01:00",
                     "lastUpdate": null, "doneDate": null, "comment": null, "destination": null })
@@ -62,7 +62,7 @@ impl MockApi {
             ("GET", "") => json_response(
                 200,
                 &json!({ "ip": "198.51.100.7/32", "type": "failover", "canBeTerminated": true, "country": "fr",
-                         "routedTo": self.routed_to.lock().unwrap().map(|to| json!({ "serviceName": to })) }),
+                         "routedTo": self.routed_to.lock().map(|to| json!({ "serviceName": to })) }),
             ),
             ("GET", "/task?function=genericMoveFloatingIp") => {
                 json_response(200, &tasks.iter().map(|(id, _)| *id).collect::<Value>())
@@ -137,11 +137,11 @@ async fn reports_the_routing_and_is_busy_during_a_task() {
     let set = fixture().await;
     let seen = |to: Option<u64>, busy| Ok(Routing { to: to.map(NodeId), busy });
     assert_eq!(set.api.routing().await, seen(None, false), "parked");
-    *set.contract.routed_to.lock().unwrap() = Some("ns3.example.eu");
+    *set.contract.routed_to.lock() = Some("ns3.example.eu");
     assert_eq!(set.api.routing().await, seen(None, false), "at a server that is no node's");
-    *set.contract.routed_to.lock().unwrap() = Some("ns1.example.eu");
+    *set.contract.routed_to.lock() = Some("ns1.example.eu");
     for status in ["init", "todo", "doing", "something new"] {
-        *set.contract.tasks.lock().unwrap() = vec![(1, "done"), (2, status)];
+        *set.contract.tasks.lock() = vec![(1, "done"), (2, status)];
         assert_eq!(set.api.routing().await, seen(Some(1), true), "{status}");
     }
     assert_eq!(set.server.lines().iter().filter(|line| line.ends_with("/auth/time")).count(), 1);
@@ -151,9 +151,9 @@ async fn reports_the_routing_and_is_busy_during_a_task() {
 async fn an_ended_task_is_read_once() {
     let set = fixture().await;
     let seen = |to: Option<u64>, busy| Ok(Routing { to: to.map(NodeId), busy });
-    *set.contract.routed_to.lock().unwrap() = Some("ns1.example.eu");
+    *set.contract.routed_to.lock() = Some("ns1.example.eu");
     for (task, status) in (3..).zip(["done", "cancelled", "customerError", "ovhError"]) {
-        *set.contract.tasks.lock().unwrap() = vec![(1, "done"), (task, status)];
+        *set.contract.tasks.lock() = vec![(1, "done"), (task, status)];
         assert_eq!(set.api.routing().await, seen(Some(1), false), "{status}");
     }
     let before = set.server.lines().len();
@@ -169,12 +169,12 @@ async fn an_ended_task_is_read_once() {
 #[tokio::test]
 async fn a_call_counts_as_busy_until_its_task_was_seen_to_end() {
     let set = fixture().await;
-    *set.contract.routed_to.lock().unwrap() = Some("ns1.example.eu");
+    *set.contract.routed_to.lock() = Some("ns1.example.eu");
     assert_eq!(set.api.route(&provider_call(2), soon()).await, Ok(()));
     assert!(set.api.routing().await.unwrap().busy, "its task is not shown yet");
-    *set.contract.tasks.lock().unwrap() = vec![(123_456, "doing")];
+    *set.contract.tasks.lock() = vec![(123_456, "doing")];
     assert!(set.api.routing().await.unwrap().busy);
-    *set.contract.tasks.lock().unwrap() = vec![(123_456, "ovhError")];
+    *set.contract.tasks.lock() = vec![(123_456, "ovhError")];
     assert_eq!(
         set.api.routing().await,
         Ok(Routing { to: Some(NodeId(1)), busy: false }),
@@ -203,7 +203,7 @@ async fn only_a_rejection_proves_no_change() {
     for (status, code) in documented {
         let error_body =
             json!({ "class": "Client::X", "errorCode": code, "httpCode": status, "message": "This is why" });
-        set.contract.instead.lock().unwrap().push(json_response(status, &error_body));
+        set.contract.instead.lock().push(json_response(status, &error_body));
         let Err(RoutedError::Refused(why)) = set.api.route(&provider_call(2), soon()).await else {
             panic!("{status}")
         };
@@ -218,9 +218,9 @@ async fn only_a_rejection_proves_no_change() {
         MockResponse::Nothing,
     ];
     for response in maybe {
-        set.contract.instead.lock().unwrap().push(response);
+        set.contract.instead.lock().push(response);
         assert!(matches!(set.api.route(&provider_call(2), soon()).await, Err(RoutedError::Unanswered(_))));
-        assert!(set.contract.instead.lock().unwrap().is_empty());
+        assert!(set.contract.instead.lock().is_empty());
     }
     let calls = set.server.lines().iter().filter(|line| line.starts_with("POST")).count();
     assert_eq!(calls, documented.len() + 4, "a call that changes something is never repeated");
@@ -238,16 +238,12 @@ async fn no_call_is_made_after_the_deadline() {
 #[tokio::test]
 async fn reads_are_retried_only_after_transient_errors() {
     let set = fixture().await;
-    set.contract.instead.lock().unwrap().extend([MockResponse::Nothing, json_response(502, &json!({}))]);
+    set.contract.instead.lock().extend([MockResponse::Nothing, json_response(502, &json!({}))]);
     assert!(set.api.routing().await.is_ok());
-    assert!(set.contract.instead.lock().unwrap().is_empty());
+    assert!(set.contract.instead.lock().is_empty());
 
     let before = set.server.requests().len();
-    set.contract
-        .instead
-        .lock()
-        .unwrap()
-        .push(json_response(403, &json!({ "errorCode": "INVALID_CREDENTIAL" })));
+    set.contract.instead.lock().push(json_response(403, &json!({ "errorCode": "INVALID_CREDENTIAL" })));
     let refused = set.api.routing().await.unwrap_err().to_string();
     assert!(refused.contains("unlimited validity"), "{refused}");
     assert_eq!(set.server.requests().len(), before + 1);
@@ -257,7 +253,7 @@ async fn reads_are_retried_only_after_transient_errors() {
 async fn retry_after_pauses_every_kind_of_request() {
     let set = fixture().await;
     let pause = vec![("retry-after", "60".to_owned())];
-    set.contract.instead.lock().unwrap().push(MockResponse::Answer(429, String::new(), pause));
+    set.contract.instead.lock().push(MockResponse::Answer(429, String::new(), pause));
     assert!(matches!(set.api.routing().await, Err(RoutedError::Refused(_))));
     let before = set.server.requests().len();
     assert!(set.api.routing().await.unwrap_err().to_string().contains("no request for 6"));
@@ -269,7 +265,7 @@ async fn retry_after_pauses_every_kind_of_request() {
 #[tokio::test]
 async fn a_task_that_hangs_for_five_minutes_is_over() {
     let set = fixture().await;
-    *set.contract.tasks.lock().unwrap() = vec![(2, "doing")];
+    *set.contract.tasks.lock() = vec![(2, "doing")];
     assert!(set.api.routing().await.unwrap().busy);
     set.contract.is_ahead.store(true, Ordering::Relaxed);
     assert!(!set.api.routing().await.unwrap().busy);
@@ -282,10 +278,10 @@ async fn following_a_move_reads_only_its_task() {
     set.api.route(&call, soon()).await.unwrap();
     let before = set.server.lines().len();
     assert_eq!(set.api.follow_move(call.id).await, Ok(None), "its task is not shown yet");
-    *set.contract.tasks.lock().unwrap() = vec![(123_456, "doing")];
+    *set.contract.tasks.lock() = vec![(123_456, "doing")];
     assert_eq!(set.api.follow_move(call.id).await, Ok(None));
-    *set.contract.tasks.lock().unwrap() = vec![(123_456, "done")];
-    *set.contract.routed_to.lock().unwrap() = Some("ns2.example.eu");
+    *set.contract.tasks.lock() = vec![(123_456, "done")];
+    *set.contract.routed_to.lock() = Some("ns2.example.eu");
     assert_eq!(set.api.follow_move(call.id).await, Ok(Some(Routing { to: Some(NodeId(2)), busy: false })));
     let task = format!("GET {IP}/task/123456");
     assert_eq!(set.server.lines()[before..], [task.clone(), task.clone(), task, format!("GET {IP}")]);
@@ -320,14 +316,10 @@ async fn a_rejected_timestamp_refetches_the_server_time() {
 #[tokio::test]
 async fn preflight_finds_obstacles_to_a_move() {
     let set = fixture().await;
-    *set.contract.routed_to.lock().unwrap() = Some("ns1.example.eu");
+    *set.contract.routed_to.lock() = Some("ns1.example.eu");
     let found = set.api.preflight_check().await.unwrap();
     assert!(found.len() == 1 && found[0].contains("move to ns2.example.eu (node-2)"), "{found:?}");
-    set.contract
-        .instead
-        .lock()
-        .unwrap()
-        .push(json_response(403, &json!({ "errorCode": "NOT_GRANTED_CALL" })));
+    set.contract.instead.lock().push(json_response(403, &json!({ "errorCode": "NOT_GRANTED_CALL" })));
     let found = set.api.preflight_check().await.unwrap();
     assert!(found.len() == 1 && found[0].contains("may GET /ip/*"), "{found:?}");
 }
@@ -337,14 +329,14 @@ async fn a_token_is_cached_until_shortly_before_expiry() {
     let (given, life) = (Arc::new(Mutex::new(0_u64)), Arc::new(Mutex::new(3_600)));
     let (count, lasts) = (Arc::clone(&given), Arc::clone(&life));
     let server = StrictServer::start(move |request| {
-        let mut given = count.lock().unwrap();
+        let mut given = count.lock();
         if request.path == "/auth/oauth2/token" {
             *given += 1;
             assert_eq!(request.header("content-type"), "application/x-www-form-urlencoded");
             let form = "grant_type=client_credentials&client_id=EU.1&client_secret=s%2Bt&scope=all";
             assert_eq!(request.body, form);
             let token = format!("token-{given}");
-            let lasts = *lasts.lock().unwrap();
+            let lasts = *lasts.lock();
             return json_response(200, &json!({ "access_token": token, "token_type": "Bearer", "expires_in": lasts, "scope": "all" }));
         }
         if request.header("authorization") != format!("Bearer token-{given}") || *given == 2 {
@@ -362,10 +354,10 @@ async fn a_token_is_cached_until_shortly_before_expiry() {
     for _ in 0..2 {
         api.routing().await.unwrap();
     }
-    assert_eq!(*given.lock().unwrap(), 1);
+    assert_eq!(*given.lock(), 1);
     // The second token is rejected, so a third is requested, once.
-    *given.lock().unwrap() = 2;
-    *life.lock().unwrap() = 30;
+    *given.lock() = 2;
+    *life.lock() = 30;
     api.routing().await.unwrap();
-    assert_eq!(*given.lock().unwrap(), 4, "one that is as good as over is used once");
+    assert_eq!(*given.lock(), 4, "one that is as good as over is used once");
 }

@@ -8,8 +8,9 @@ mod tests;
 
 use super::notification_text::{Notification, cleared};
 use crate::peer::OpenAlarm;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::BootTime;
 
@@ -33,7 +34,7 @@ pub struct SharedAlarmTracker(Arc<Mutex<AlarmTracker>>);
 
 impl SharedAlarmTracker {
     pub(crate) fn lock(&self) -> MutexGuard<'_, AlarmTracker> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Finds out when clients beyond the router last acknowledged data. The kernel counts it, so the proxy has no further work.
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use twinsite_floating_ip::open_connections;
 use twinsite_model::spec::FloatingIpSpec;
@@ -28,7 +29,7 @@ impl LastTraffic {
     }
 
     fn times(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

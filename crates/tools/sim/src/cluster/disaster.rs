@@ -6,7 +6,7 @@ use super::run_seed::SimulationRun;
 use crate::clock::MS;
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_agents::{LostNode, RecoveryNote};
 use twinsite_consensus::{AsyncRuntime, recover_disk};
@@ -51,7 +51,7 @@ impl SimulationRun {
             let recovered =
                 recover_disk(&disk, id, note.generation).await.map(drop).map_err(|error| error.to_string());
             let what = RequestOutcome::Recovered(recovered.map(|()| (survivor, note, back)));
-            heard.lock().unwrap_or_else(PoisonError::into_inner).push(what);
+            heard.lock().push(what);
         }));
     }
 

@@ -1,7 +1,8 @@
 //! A simulated disk. A crash keeps synced data and a random prefix of the rest.
 
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_consensus::{
     AsyncRuntime, Disk, DiskContents, DiskError, DiskWrite, MemoryDisk, WriteCallback, WritePriority,
@@ -69,7 +70,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Changes the disk's behaviour.

@@ -5,7 +5,8 @@ use super::guardian::Guardian;
 use super::kernel::Kernel;
 use super::obstacles::Obstacle;
 use crate::runtime::{Executor, SimRuntime};
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_agents::{DataPlane, FloatingIpDeps};
 use twinsite_consensus::AsyncRuntime;
@@ -58,7 +59,7 @@ struct Address {
 
 fn up_to(random: &Mutex<fastrand::Rng>, max: Duration) -> Duration {
     let max = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
-    Duration::from_nanos(random.lock().unwrap_or_else(PoisonError::into_inner).u64(..=max))
+    Duration::from_nanos(random.lock().u64(..=max))
 }
 
 impl AddressProvider for Address {

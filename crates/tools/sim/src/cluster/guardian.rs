@@ -4,8 +4,9 @@
 use super::kernel::Kernel;
 use super::net::NetHandle;
 use crate::runtime::{ProcessId, SimRuntime, spawn};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use twinsite_agents::{GuardianApi, NodeRuntime, broadcast_releases};
@@ -50,7 +51,7 @@ impl Guardian {
     }
 
     fn watched(&self) -> MutexGuard<'_, WatchState> {
-        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watched.lock()
     }
 
     /// Detects a hung node.

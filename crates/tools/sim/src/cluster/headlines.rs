@@ -6,8 +6,9 @@ use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime, nanos};
 use crate::runtime::{Executor, SimRuntime, spawn};
 use crate::violation::Rule;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_agents::NodeRuntime;
 use twinsite_controller::{Alarm, Controller, Severity, Summary};
@@ -73,8 +74,7 @@ impl SimulationRun {
         {
             self.headlines.affected_at = now;
         }
-        let responses =
-            std::mem::take(&mut *self.headlines.responses.lock().unwrap_or_else(PoisonError::into_inner));
+        let responses = std::mem::take(&mut *self.headlines.responses.lock());
         for (asked_at, view) in responses {
             if asked_at >= oldest + OUTDATED_MAX && view.0.headline.severity() == Severity::Good {
                 let detail = format!(
@@ -117,7 +117,7 @@ impl SimulationRun {
                     ))
                 };
                 let view = running.controller_task.inspect(look).await.ok().flatten();
-                responses.lock().unwrap_or_else(PoisonError::into_inner).extend(view.map(|view| (now, view)));
+                responses.lock().extend(view.map(|view| (now, view)));
             }));
         }
     }

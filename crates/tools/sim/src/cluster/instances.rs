@@ -4,10 +4,11 @@
 use super::probe_model::ProbeModel;
 use crate::clock::TrueTime;
 use crate::runtime::{Executor, Raft, SimRuntime};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use twinsite_agents::{InstanceClient, timing};
@@ -75,7 +76,7 @@ impl Files {
     }
 
     fn store(&self) -> MutexGuard<'_, FileStore> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns every instance's site and announced address.

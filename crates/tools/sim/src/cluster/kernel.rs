@@ -3,8 +3,9 @@
 use super::obstacles::Obstacle;
 use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, MachineId};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::{BootTime, FloatingIpName, Token};
 
@@ -39,7 +40,7 @@ impl Kernel {
     }
 
     fn rules(&self) -> MutexGuard<'_, Rules> {
-        self.rules.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rules.lock()
     }
 
     /// Answers for the address under this token until the deadline. A deadline can only be extended.

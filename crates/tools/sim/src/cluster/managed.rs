@@ -10,9 +10,10 @@ use super::oracle::Oracle;
 use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, MachineId, ProcessId, Raft};
 use crate::violation::Rule;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_agents::{PeerRpc, PermitIssuer};
@@ -222,7 +223,7 @@ impl SimManagedRedis {
         now: TrueTime,
         oracle: &mut Oracle,
     ) {
-        let story = std::mem::take(&mut *self.story.lock().unwrap_or_else(PoisonError::into_inner));
+        let story = std::mem::take(&mut *self.story.lock());
         let EndpointEvents { acknowledged, late, sent_after_stop } = story;
         for (node, token) in sent_after_stop {
             let detail =

@@ -5,7 +5,8 @@ use super::managed_servers::Servers;
 use super::net::NetHandle;
 use crate::clock::TrueTime;
 use crate::runtime::{Executor, MachineId, ProcessId, SimRuntime, spawn};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_agents::{
@@ -89,11 +90,11 @@ impl Endpoint {
     }
 
     fn holder(&self) -> MutexGuard<'_, PermitHolder> {
-        self.holder.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holder.lock()
     }
 
     fn events(&self) -> MutexGuard<'_, EndpointEvents> {
-        self.story.lock().unwrap_or_else(PoisonError::into_inner)
+        self.story.lock()
     }
 
     /// Applies the node's instructions. If the node exits, the current permit stays valid until it expires.

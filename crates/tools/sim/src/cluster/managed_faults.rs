@@ -6,7 +6,7 @@ use super::pending::{FaultRepair, RESTART_MAX};
 use super::run_seed::SimulationRun;
 use crate::clock::MS;
 use crate::runtime::spawn;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use twinsite_controller::OperatorAction;
 
 impl SimulationRun {
@@ -40,7 +40,7 @@ impl SimulationRun {
         drop(spawn(process, async move {
             let action = OperatorAction::SwitchRedis { to, why: "wanted".to_owned() };
             let answer = operate(&controller_task, action).await;
-            heard.lock().unwrap_or_else(PoisonError::into_inner).push(answer);
+            heard.lock().push(answer);
         }));
     }
 }

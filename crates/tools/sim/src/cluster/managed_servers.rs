@@ -4,9 +4,10 @@
 use super::net::Net;
 use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, MachineId, ProcessId, SimRuntime, spawn};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use twinsite_agents::{
@@ -238,12 +239,12 @@ impl Servers {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Server>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Records that a server responded to the endpoint of a node.
     pub(super) fn record_response(&self, node: NodeId) {
-        self.responses.lock().unwrap_or_else(PoisonError::into_inner).insert(node, Executor::now());
+        self.responses.lock().insert(node, Executor::now());
     }
 
     /// Accesses a server directly, bypassing the simulated network.
@@ -302,12 +303,12 @@ impl Servers {
         });
         let Some((process, life)) = process.flatten() else { return };
         Executor::kill(process);
-        self.ended.lock().unwrap_or_else(PoisonError::into_inner).insert(life, Executor::now());
+        self.ended.lock().insert(life, Executor::now());
     }
 
     /// Returns the exit time of an incarnation, if it has exited.
     pub(super) fn ended(&self, life: RedisIncarnation) -> Option<TrueTime> {
-        self.ended.lock().unwrap_or_else(PoisonError::into_inner).get(&life).copied()
+        self.ended.lock().get(&life).copied()
     }
 
     /// Freezes or resumes a server.
@@ -500,7 +501,7 @@ impl RedisControl for LocalRedisControl {
     }
 
     fn endpoint(&self) -> RedisEndpointStatus {
-        let responses = self.servers.responses.lock().unwrap_or_else(PoisonError::into_inner);
+        let responses = self.servers.responses.lock();
         if responses.get(&self.node).is_some_and(|at| Executor::now() - at < RESPONSE_TIMEOUT) {
             RedisEndpointStatus::Connected
         } else {

@@ -2,9 +2,10 @@
 
 use crate::clock::TrueTime;
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use twinsite_agents::{PeerRequestHandler, PeerRpc, PermitGrant, ReleaseAck, ReportAck};
@@ -89,7 +90,7 @@ impl Net {
     }
 
     fn links(&self) -> MutexGuard<'_, Links> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns a function that reports whether the network is still allocated.
@@ -228,7 +229,7 @@ impl Net {
         let Some(&way) = self.links().draw_delays(from, to).first() else { return };
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(way).await;
-            let first = answer.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let first = answer.lock().take();
             if let Some(first) = first {
                 let _gave_up = first.send(result);
             }
@@ -260,7 +261,7 @@ impl NetHandle {
 
     /// Replaces the list of nodes.
     pub(super) fn set_nodes(&self, nodes: BTreeSet<NodeId>) {
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = nodes;
+        *self.known.lock() = nodes;
     }
 
     /// Sends a request to a node's peer request handler. A node of another history gets no answer.
@@ -337,7 +338,7 @@ impl PeerRpc for NetHandle {
     }
 
     fn all_nodes(&self) -> Vec<NodeId> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
+        self.known.lock().iter().copied().collect()
     }
 
     async fn report(

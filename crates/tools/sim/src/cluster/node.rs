@@ -7,8 +7,9 @@ use super::kernel::Kernel;
 use super::net::{Net, NetHandle};
 use super::process::{NodeHandles, ProcessStart, begin};
 use crate::runtime::{Executor, MachineId, ProcessId, Raft, spawn};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_consensus::{Disk, DiskError, RaftStartError, RaftStopReason};
 use twinsite_model::{Format, Incarnation, NodeId};
@@ -106,7 +107,7 @@ impl Node {
         self.life = Arc::clone(&life);
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         drop(spawn(process, async move {
-            let become_ = |to| *life.lock().unwrap_or_else(PoisonError::into_inner) = to;
+            let become_ = |to| *life.lock() = to;
             match begin(process_start, disk).await {
                 Ok(running) => {
                     let supervisor = running.supervisor.clone();
@@ -129,7 +130,7 @@ impl Node {
         let (life, me) = (Arc::clone(&self.life), self.id);
         drop(spawn(process, async move {
             running.end(me).await;
-            *life.lock().unwrap_or_else(PoisonError::into_inner) = NodeProcessState::Ended;
+            *life.lock() = NodeProcessState::Ended;
         }));
     }
 
@@ -161,7 +162,7 @@ impl Node {
     }
 
     fn process_state(&self) -> MutexGuard<'_, NodeProcessState> {
-        self.life.lock().unwrap_or_else(PoisonError::into_inner)
+        self.life.lock()
     }
 
     /// Returns the node's handles, if it has finished starting.

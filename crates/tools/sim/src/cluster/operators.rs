@@ -7,7 +7,7 @@ use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime};
 use crate::runtime::{Executor, ProcessId, Raft, SimRuntime, spawn};
 use crate::violation::Rule;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_agents::{ControllerHandle, NodeRuntime};
 use twinsite_consensus::{MemberRole, ProposeError, TransferError};
@@ -47,7 +47,7 @@ impl SimulationRun {
             return self.event(|life, _| life.moved_by_hand(to));
         }
         let heard = Arc::clone(&self.heard);
-        let record = move |what| heard.lock().unwrap_or_else(PoisonError::into_inner).push(what);
+        let record = move |what| heard.lock().push(what);
         if self.random.u32(..3) == 0 {
             let floor = self.oracle.acknowledged();
             let mistake = self.mistake;
@@ -96,7 +96,7 @@ impl SimulationRun {
         let heard = Arc::clone(&self.heard);
         drop(spawn(process, async move {
             let answer = operate(&controller_task, action).await;
-            heard.lock().unwrap_or_else(PoisonError::into_inner).push(answer);
+            heard.lock().push(answer);
         }));
     }
 
@@ -130,7 +130,7 @@ impl SimulationRun {
                 RequestOutcome::WishRefused => RequestOutcome::DrillRefused,
                 other => other,
             };
-            heard.lock().unwrap_or_else(PoisonError::into_inner).push(answer);
+            heard.lock().push(answer);
         }));
     }
 
@@ -141,7 +141,7 @@ impl SimulationRun {
         let heard = Arc::clone(&self.heard);
         drop(spawn(process, async move {
             let done = raft.transfer_leadership(to).await;
-            heard.lock().unwrap_or_else(PoisonError::into_inner).push(RequestOutcome::Transferred(done));
+            heard.lock().push(RequestOutcome::Transferred(done));
         }));
     }
 
@@ -180,12 +180,12 @@ impl SimulationRun {
         });
         drop(spawn(ProcessId::WORLD, async move {
             let done = answer.await.unwrap_or(false);
-            heard.lock().unwrap_or_else(PoisonError::into_inner).push(RequestOutcome::Replaced(done));
+            heard.lock().push(RequestOutcome::Replaced(done));
         }));
     }
 
     pub(super) fn collect_outcomes(&mut self) {
-        let heard = std::mem::take(&mut *self.heard.lock().unwrap_or_else(PoisonError::into_inner));
+        let heard = std::mem::take(&mut *self.heard.lock());
         let now = Executor::now();
         for heard in heard {
             let what = match heard {

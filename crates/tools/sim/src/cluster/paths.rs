@@ -6,8 +6,9 @@ use super::net::Net;
 use super::obstacles::Obstacle;
 use super::probe_model::{ProbeModel, ProbeResults};
 use crate::runtime::{Raft, SimRuntime};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -133,7 +134,7 @@ impl PathMonitor {
         if is_here || spec.node(self.me).is_none_or(|node| !node.kind.votes()) {
             return Vec::new();
         }
-        let heard = self.peers_heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = self.peers_heard.lock();
         let hosts = spec.candidates(ip).filter(|node| {
             heard.contains(&node.id) && matches!(self.host_probes, HostProbes::Refused | HostProbes::Answered)
         });

@@ -6,10 +6,11 @@ use super::paths::SimPaths;
 use super::provider::SimProvider;
 use super::rooms::Rooms;
 use crate::runtime::{Executor, SimRuntime};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use twinsite_agents::{
@@ -97,7 +98,7 @@ impl ProbeModel {
     }
 
     fn machines(&self) -> MutexGuard<'_, Machines> {
-        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machines.lock()
     }
 
     /// Registers a node with its machine and site.
@@ -246,8 +247,7 @@ impl ProbeSource for SimProbes {
         let (ip_driver, outside) = (self.ip_driver.lock(), self.outside.borrow());
         let provider_statuses = self.provider_statuses.each::<SimRuntime>();
         let (obstacle, paths) = (self.kernel.obstacle(), self.paths.borrow());
-        let (now, mut times) =
-            (SimRuntime::boot_now(), self.times.lock().unwrap_or_else(PoisonError::into_inner));
+        let (now, mut times) = (SimRuntime::boot_now(), self.times.lock());
         let views = state.floating_ips.keys().map(|ip| {
             let own = ip_driver.get(ip);
             let call_status = provider_statuses.get(ip).cloned().unwrap_or_default();
@@ -302,7 +302,7 @@ impl ProbeSource for SimProbes {
                 StoreStatus::Up { role: StoreRole::Primary } => StoreView::Reachable,
                 StoreStatus::Down { why } => StoreView::Unreachable { detail: why.to_string() },
             },
-            peers_heard: self.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            peers_heard: self.peers_heard.lock().clone(),
             upstreams: None,
             vote_changes: Box::default(),
             floating_ips: views.collect(),
@@ -343,7 +343,7 @@ impl SimProbes {
     }
 
     fn announced(&self) -> Vec<AnnouncedView> {
-        let token = *self.under.lock().unwrap_or_else(PoisonError::into_inner);
+        let token = *self.under.lock();
         let announced = self.announced.borrow();
         let views = announced.iter().filter_map(|(upstream, address)| {
             Some(AnnouncedView { upstream: upstream.clone(), address: (*address)?, token })

@@ -15,9 +15,10 @@ use super::rooms::{Meetings, Rooms};
 use super::watch::Watches;
 use crate::runtime::{Executor, JoinHandle, ProcessId, Raft, SimRuntime};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -274,7 +275,7 @@ impl NodeHandles {
         self.changed.notify_one();
         transfer_leadership(me, &self.raft, &self.controller_task).await;
         self.letting_go.cancel();
-        let following = self.following.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let following = self.following.lock().take();
         if let Some(following) = following {
             let _killed = following.await;
         }

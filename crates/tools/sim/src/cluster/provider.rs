@@ -7,8 +7,9 @@ use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use crate::trace::Trace;
 use crate::violation::{Rule, Violation};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use twinsite_agents::NodeRuntime;
@@ -137,7 +138,7 @@ impl SimProvider {
     }
 
     fn state(&self) -> MutexGuard<'_, SimProviderState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether it routes any address.

@@ -5,8 +5,9 @@ use super::net::Net;
 use super::redis_data::{Answer, Call, Data, DisabledScriptRules, ScriptCommand};
 use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use twinsite_consensus::AsyncRuntime;
@@ -187,7 +188,7 @@ impl Redis {
     }
 
     fn server(&self) -> MutexGuard<'_, Server> {
-        self.server.lock().unwrap_or_else(PoisonError::into_inner)
+        self.server.lock()
     }
 
     /// Takes the events since the last call.

@@ -4,8 +4,9 @@ use super::redis::{PendingRequest, Redis, Reply, Request, ask};
 use super::redis_data::{Answer, Call, ScriptCommand};
 use super::room_log::{QuorumLossTracker, RoomLog};
 use crate::runtime::{Executor, SimInstant, SimRuntime};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use twinsite_consensus::AsyncRuntime;
@@ -85,7 +86,7 @@ fn uptime() -> i64 {
 
 impl Link {
     fn state(&self) -> MutexGuard<'_, LinkState> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 
     async fn run(self: Arc<Self>, mut random: fastrand::Rng) {

@@ -1,8 +1,9 @@
 //! Records of session placement for the checks.
 
 use crate::runtime::SimInstant;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_consensus::runtime::traits::Instant;
@@ -17,7 +18,7 @@ pub(super) struct RoomLog(Arc<Mutex<(Vec<String>, Counts)>>);
 
 impl RoomLog {
     pub(super) fn lock(&self) -> MutexGuard<'_, (Vec<String>, Counts)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records that a room was placed without a known quorum.
@@ -49,7 +50,7 @@ impl QuorumLossTracker {
     }
 
     pub(super) fn see(&self) {
-        let mut since = self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.since.lock();
         match self.view.borrow().quorum {
             Quorum::Known => *since = None,
             Quorum::Unknown => *since = Some(since.unwrap_or_else(SimInstant::now)),
@@ -60,7 +61,7 @@ impl QuorumLossTracker {
     pub(super) fn since(&self) -> Option<SimInstant> {
         // Read the view here, because its watcher task may run after a placement has already used the new view.
         self.see();
-        let since = *self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = *self.since.lock();
         since.filter(|since| SimInstant::now() - *since > DECIDED_TIMEOUT)
     }
 }

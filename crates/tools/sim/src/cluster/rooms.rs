@@ -8,8 +8,9 @@ use super::redis_store::SimStore;
 use super::room_log::{QuorumLossTracker, RoomLog};
 use crate::clock::{MS, TrueTime, nanos};
 use crate::runtime::{Executor, ProcessId, Raft, SimInstant, SimRuntime};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_consensus::AsyncRuntime;
@@ -114,7 +115,7 @@ impl Meetings {
 
 impl Rooms {
     fn tunnels(&self) -> MutexGuard<'_, Tunnels> {
-        self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tunnels.lock()
     }
 
     /// Returns the occupied rooms.
@@ -130,14 +131,14 @@ impl Rooms {
 
     /// Returns a room's upstream if this node has known the room since `since`.
     pub(super) fn known_since(&self, room: RoomKey, since: TrueTime) -> Option<UpstreamName> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.lock();
         let known = known.get(&room).is_some_and(|first| *first <= since);
         self.sessions.answer(room).filter(|_| known).map(|pin| pin.upstream)
     }
 
     /// Records the current time for newly known rooms.
     fn note_known(&self) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         for update in self.sessions.snapshot() {
             known.entry(update.room).or_insert_with(Executor::now);
         }

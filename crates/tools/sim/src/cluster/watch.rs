@@ -2,8 +2,9 @@
 
 use super::SeededBug;
 use crate::runtime::Raft;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use twinsite_model::{Event, Generation, NodeId, ProviderCallOutcome, Revision};
 
 /// One uninterrupted watch: its start, and the revisions that it received.
@@ -37,7 +38,7 @@ impl Watches {
     }
 
     fn records(&self) -> MutexGuard<'_, WatchRecords> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Watches a node until its process ends.

@@ -6,8 +6,9 @@ use super::run::Run;
 use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime};
 use crate::runtime::{Executor, SimRuntime, spawn};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_agents::NodeRuntime;
 use twinsite_consensus::Disk;
@@ -147,7 +148,7 @@ impl Year {
     /// Returns a function that counts an accepted event.
     fn counter(&self, event: YearEvent) -> impl FnOnce() + use<> {
         let events = Arc::clone(&self.events);
-        move || *events.lock().unwrap_or_else(PoisonError::into_inner).entry(event).or_default() += 1
+        move || *events.lock().entry(event).or_default() += 1
     }
 
     fn operate(&self, event: YearEvent, action: OperatorAction) {
@@ -213,7 +214,7 @@ impl Year {
             elapsed,
             disk_bytes: disks.max().unwrap_or_default(),
             tasks: Executor::tasks(),
-            events: self.events.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            events: self.events.lock().clone(),
             moves: state.moves.0,
             revision: state.revision.0,
         }

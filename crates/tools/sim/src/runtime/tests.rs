@@ -1,5 +1,6 @@
 use super::*;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 const MS: u64 = 1_000_000;
 
@@ -16,13 +17,13 @@ fn ticks(process: ProcessId, every: u64, name: &'static str, notes: &Notes) {
     drop(spawn(process, async move {
         loop {
             SimRuntime::sleep(Duration::from_millis(every)).await;
-            notes.lock().unwrap().push((Executor::now() / MS, name));
+            notes.lock().push((Executor::now() / MS, name));
         }
     }));
 }
 
 fn noted(notes: &Notes) -> Vec<(u64, &'static str)> {
-    std::mem::take(&mut notes.lock().unwrap())
+    std::mem::take(&mut notes.lock())
 }
 
 /// `FuturesUnordered` polls only the futures whose own waker was woken.

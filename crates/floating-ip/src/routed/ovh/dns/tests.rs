@@ -2,9 +2,10 @@ use super::*;
 use crate::routed::budget::Priority;
 use crate::routed::strict_server::{MockResponse, RecordedRequest, StrictServer, json_response};
 use crate::routed::{OvhClientConfig, OvhLogin, RequestBudgets};
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -70,7 +71,7 @@ impl MockZones {
 async fn start() -> (StrictServer, Arc<Mutex<MockZones>>) {
     let zones = Arc::new(Mutex::new(MockZones::default()));
     let shared = Arc::clone(&zones);
-    (StrictServer::start(move |request| shared.lock().unwrap().respond(request)).await, zones)
+    (StrictServer::start(move |request| shared.lock().respond(request)).await, zones)
 }
 
 fn client(server: &StrictServer, budgets: &RequestBudgets) -> OvhClient {
@@ -95,7 +96,7 @@ async fn each_value_is_published_once_and_removed_alone() {
     ] {
         budgets.expire();
         client.set_txt(&[(NAME, value)], is_present).await.unwrap();
-        assert_eq!(zones.lock().unwrap().published["example.org"], published);
+        assert_eq!(zones.lock().published["example.org"], published);
     }
 }
 
@@ -106,7 +107,7 @@ async fn a_record_goes_to_the_longest_zone_of_its_name() {
     client(&server, &RequestBudgets::default()).set_txt(&records, true).await.unwrap();
     let expected =
         [["example.org", "_acme-challenge.meet", "a"], ["own.example.org", "_acme-challenge", "b"]];
-    let zones = zones.lock().unwrap();
+    let zones = zones.lock();
     assert!(zones.records.values().eq(&expected), "{:?}", zones.records);
     assert_eq!(zones.published.len(), 2);
 }
@@ -119,7 +120,7 @@ async fn many_records_wait_for_the_budget_and_displace_no_other_request() {
     let records: Vec<_> = names.iter().map(|name| (name.as_str(), "a")).collect();
     let change = async {
         client.set_txt(&records, true).await.unwrap();
-        assert_eq!(zones.lock().unwrap().published["example.org"].len(), 15);
+        assert_eq!(zones.lock().published["example.org"].len(), 15);
         client.set_txt(&records, false).await.unwrap();
     };
     let count = |text: &str| server.lines().iter().filter(|line| line.contains(text)).count();
@@ -136,7 +137,7 @@ async fn many_records_wait_for_the_budget_and_displace_no_other_request() {
         }
     };
     timeout(Duration::from_secs(50), async { tokio::join!(change, minutes) }).await.unwrap();
-    assert!(zones.lock().unwrap().published["example.org"].is_empty());
+    assert!(zones.lock().published["example.org"].is_empty());
     assert_eq!((count("/domain/"), count("/refresh")), (4 * 15 + 2, 2));
 }
 
@@ -145,7 +146,7 @@ async fn a_rejection_keeps_its_cause_and_a_rate_limit_only_delays() {
     let (server, zones) = start().await;
     let client = client(&server, &RequestBudgets::default());
     let add = async |name, rejection| {
-        zones.lock().unwrap().rejection = rejection;
+        zones.lock().rejection = rejection;
         client.set_txt(&[(name, "a")], true).await
     };
     let error = add(NAME, Some((403, json!({ "errorCode": "INVALID_CREDENTIAL" })))).await.unwrap_err();

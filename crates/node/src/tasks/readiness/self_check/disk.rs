@@ -1,12 +1,13 @@
 //! Checks that the data directory completes a small write. An idle node writes nothing else.
 
 use super::descriptors::is_exhaustion;
+use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Pause between writes.
@@ -51,7 +52,7 @@ impl DiskCheck {
         let progress = Arc::<Mutex<Progress>>::default();
         let shared = Arc::clone(&progress);
         let repeat = move || {
-            let progress = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let progress = || shared.lock();
             loop {
                 let start = Instant::now();
                 progress().writing_since = Some(start);
@@ -70,7 +71,7 @@ impl DiskCheck {
 
     /// Returns the problem of the current write, or of the last one.
     pub(super) fn problem(&self) -> Option<String> {
-        let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let progress = self.progress.lock();
         let waited = progress.writing_since.map_or(Duration::ZERO, |since| since.elapsed());
         let directory = self.directory.display();
         if waited.max(progress.took) >= self.timeout {
