@@ -4,15 +4,15 @@
 //! then gets the same message with the caller's certificate, and checks the caller again.
 
 use crate::backend::ApiBackend;
+use crate::caller::{CALLER_ADDRESS, CALLER_CERTIFICATE};
 use crate::client::channel;
 use crate::descriptors::is_read;
 use crate::error::{ApiError, ErrorReason};
 use crate::raw::RawCall;
 use http::Response;
 use parking_lot::Mutex;
-use rustls_pki_types::CertificateDer;
 use std::error::Error;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -26,24 +26,6 @@ use tonic::{Extensions, Request, Status};
 const LEADER_WAIT: Duration = Duration::from_millis(1_200);
 /// Interval at which a waiting call checks for a new leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
-
-const CALLER_CERTIFICATE: &str = "twinsite-caller-bin";
-const CALLER_ADDRESS: &str = "twinsite-caller-address";
-
-/// The original caller of a forwarded call.
-pub(crate) struct ForwardedCaller {
-    pub(crate) certificate: CertificateDer<'static>,
-    pub(crate) address: Option<IpAddr>,
-}
-
-impl ForwardedCaller {
-    /// Returns the caller that the sender names. A malformed certificate becomes an empty one, which is rejected.
-    pub(crate) fn read(metadata: &MetadataMap) -> Option<Self> {
-        let certificate = metadata.get_bin(CALLER_CERTIFICATE)?.to_bytes().unwrap_or_default().to_vec();
-        let address = metadata.get(CALLER_ADDRESS).and_then(|address| address.to_str().ok()?.parse().ok());
-        Some(Self { certificate: certificate.into(), address })
-    }
-}
 
 /// Executes calls on this node or on the leader.
 pub(crate) struct Forwarder {

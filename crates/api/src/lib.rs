@@ -4,6 +4,7 @@
 
 mod admission;
 mod backend;
+mod caller;
 pub mod client;
 pub mod convert;
 pub mod describe;
@@ -34,14 +35,15 @@ pub const ERROR_DESCRIPTOR_SET: &[u8] = tonic_types::pb::FILE_DESCRIPTOR_SET;
 pub use backend::{
     ApiBackend, DrillCall, DrillMessages, DrillSource, DrillUpdates, MoveResponse, Mutation, RoomLocation,
 };
+pub use caller::CallerCheck;
 pub use client::{Client, ClientOptions, ClientTls, WatchMessage};
 pub use descriptors::service_names;
 pub use error::{ApiError, DOMAIN, ErrorReason, LeaderHint};
 pub use hub::{RevisionEvents, WatchHub, WatchSubscription};
 pub use raw::RawCall;
+pub use request_body::is_grpc;
 pub use revocation::CallerAccess;
-pub use server::{is_grpc, routes};
-pub use services::CallerCheck;
+pub use server::routes;
 
 /// Maximum message size in bytes. A state with 10,000 upstreams takes about 5 MB.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;

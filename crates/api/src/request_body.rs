@@ -3,8 +3,9 @@
 use crate::descriptors::method;
 use crate::error::{ApiError, ErrorReason};
 use crate::request_size::{JsonSize, protobuf_values};
-use crate::server::is_grpc;
 use bytes::Bytes;
+use http::HeaderMap;
+use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http_body::Body as _;
 use http_body_util::BodyExt;
@@ -86,6 +87,11 @@ pub(crate) fn discard(mut body: Body) {
     if !body.is_end_stream() {
         tokio::spawn(timeout(DISCARD_TIMEOUT, async move { while let Some(Ok(_)) = body.frame().await {} }));
     }
+}
+
+/// Whether a request is a gRPC call. Any other request reaches only the services of `twinsite.v1`.
+pub fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
 #[cfg(test)]

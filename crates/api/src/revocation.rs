@@ -1,9 +1,8 @@
 //! Ends the calls of a caller whose certificate is withdrawn, or whose node is removed.
 
 use crate::admission::CallPermit;
+use crate::caller::{CallerCheck, ForwardedCaller};
 use crate::error::ApiError;
-use crate::forward::ForwardedCaller;
-use crate::services::CallerCheck;
 use futures_util::StreamExt;
 use futures_util::stream::unfold;
 use http::HeaderMap;

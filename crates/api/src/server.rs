@@ -2,21 +2,21 @@
 
 use crate::admission::{CallLimiter, CallPermit};
 use crate::backend::ApiBackend;
+use crate::caller::CallerCheck;
 use crate::descriptors::{PATH_PREFIX, is_read, method};
 use crate::error::ApiError;
 use crate::forward::Forwarder;
 use crate::hub::WatchHub;
 use crate::json::{JsonCall, error_response};
 use crate::raw::RawCall;
-use crate::request_body;
+use crate::request_body::{self, is_grpc};
 use crate::revocation::CallerAccess;
-use crate::services::{CallerCheck, services};
+use crate::services::services;
 use crate::unread::UnreadBytes;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::{HeaderMap, Request, Response};
+use http::{Request, Response};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -36,11 +36,6 @@ pub fn routes(backend: Arc<dyn ApiBackend>, hub: WatchHub, caller: CallerCheck, 
         unread: UnreadBytes::default(),
     };
     Routes::default().into_axum_router().fallback_service(entry).into()
-}
-
-/// Whether a request is a gRPC call. Any other request reaches only the services of `twinsite.v1`.
-pub fn is_grpc(headers: &HeaderMap) -> bool {
-    headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
 #[derive(Clone)]

@@ -1,6 +1,7 @@
 //! Limits the memory of responses that their callers have not read.
 
 use crate::error::{ApiError, ErrorReason};
+use crate::request_body::is_grpc;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::Response;
@@ -42,7 +43,7 @@ impl UnreadBytes {
         if body.is_end_stream() {
             return Ok(Response::from_parts(head, body));
         }
-        if body.size_hint().exact().is_some() && !crate::server::is_grpc(&head.headers) {
+        if body.size_hint().exact().is_some() && !is_grpc(&head.headers) {
             let data = self.count(&certificate, body.collect().await?.to_bytes())?;
             return Ok(Response::from_parts(head, Body::new(Full::new(data))));
         }

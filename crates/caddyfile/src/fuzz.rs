@@ -1,6 +1,7 @@
 //! Any text parses to a document, or to one error with a source location.
 
-use crate::{SourceEnvironment, read};
+use crate::environment::SourceEnvironment;
+use crate::read;
 
 struct FuzzEnvironment;
 

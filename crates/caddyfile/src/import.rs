@@ -1,7 +1,7 @@
 //! Expands imports of snippets and files.
 
-use crate::SourceEnvironment;
 use crate::document::Word;
+use crate::environment::SourceEnvironment;
 use crate::error::{CaddyfileError, SyntaxErrorKind};
 use crate::lexer;
 use crate::text::{self, UnsetVariable};

@@ -165,7 +165,7 @@ fn without_padding(lines: &[(String, SourceLocation)], padding: &str) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::SourceEnvironment;
+    use crate::environment::SourceEnvironment;
     use crate::text::characters;
     use std::sync::Arc;
 

@@ -4,6 +4,7 @@
 mod adapt;
 mod adapt_options;
 mod document;
+mod environment;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -16,22 +17,12 @@ mod text;
 pub use adapt::{AdaptError, AdaptWarning, AdaptedConfig, adapt};
 pub use adapt_options::AdaptOptions;
 pub use document::{Directive, Document, Site, Word};
+pub use environment::SourceEnvironment;
 pub use error::{CaddyfileError, SyntaxErrorKind};
 pub use location::SourceLocation;
 pub use text::{BYTES_MAX, UnsetVariable};
 
 use std::sync::Arc;
-
-/// Access to the environment variables and files that a Caddyfile refers to.
-pub trait SourceEnvironment {
-    /// The value of an environment variable, if it is set.
-    fn variable(&self, name: &str) -> Option<String>;
-
-    /// Returns the display name and text of each file that a path or `*` pattern matches, sorted by name.
-    ///
-    /// The pattern is relative to the importing file `from`. The error is a short reason why the files cannot be read.
-    fn files(&self, pattern: &str, from: &str) -> Result<Vec<(String, String)>, String>;
-}
 
 /// Parses a Caddyfile. `name` is the file name for messages.
 pub fn read(

@@ -1,7 +1,7 @@
 //! Parses words into options, snippets, sites, directives and blocks.
 
-use crate::SourceEnvironment;
 use crate::document::{Directive, Document, Site, Word};
+use crate::environment::SourceEnvironment;
 use crate::error::{CaddyfileError, SyntaxErrorKind};
 use crate::import::Imports;
 use crate::text::UnsetVariable;

@@ -1,6 +1,6 @@
 //! Preprocesses the text for the lexer: expands environment variables and gives each character its source location.
 
-use crate::SourceEnvironment;
+use crate::environment::SourceEnvironment;
 use crate::error::{CaddyfileError, SyntaxErrorKind};
 use crate::location::SourceLocation;
 use std::fmt;

@@ -1,7 +1,5 @@
 //! Formats API values with the product's terms.
 
-#[cfg(test)]
-use crate::commands::screens::now;
 use humantime::format_duration;
 use std::time::{Duration, SystemTime};
 use twinsite_api::v1;
@@ -77,4 +75,13 @@ pub(crate) fn ago(unix_ms: u64) -> String {
 #[cfg(not(test))]
 fn now() -> SystemTime {
     SystemTime::now()
+}
+
+/// The fixed time from which this crate's tests count ages.
+#[cfg(test)]
+pub(crate) const NOW_MS: u64 = 1_800_000_000_000;
+
+#[cfg(test)]
+pub(crate) fn now() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(NOW_MS)
 }

@@ -12,11 +12,7 @@
 //! Safety does not depend on the schedule. Each election starts with a pre-vote, which voters with a live
 //! leader reject. openraft's own timer remains as a fallback.
 
-use crate::consensus::Consensus;
 use openraft::AsyncRuntime;
-use openraft::async_runtime::Select2;
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Instant as _, ServerState};
 use std::sync::Arc;
 use tokio::sync::watch;
 use twinsite_model::{NodeId, Timing};
@@ -26,10 +22,10 @@ const UNKNOWN: u32 = 4;
 
 /// Inputs that determine when this node stands for election.
 #[derive(Clone)]
-struct ElectionTimer<Instant> {
+pub(crate) struct ElectionTimer<Instant> {
     me: NodeId,
     /// The order in which nodes stand.
-    order: Arc<[NodeId]>,
+    pub(crate) order: Arc<[NodeId]>,
     /// The leader that last contacted this node, and when. `None` if no leader has contacted this incarnation.
     heard: Option<(NodeId, Instant)>,
     /// Time at which this node last supported another node's election.
@@ -40,7 +36,7 @@ struct ElectionTimer<Instant> {
 
 impl<Instant: openraft::Instant> ElectionTimer<Instant> {
     /// Returns the number of nodes before this one, not counting the silent leader.
-    fn position(&self) -> u32 {
+    pub(crate) fn position(&self) -> u32 {
         let silent = self.heard.map(|(leader, _)| leader);
         let mut standing = self.order.iter().filter(|node| Some(**node) != silent);
         let place = standing.position(|node| *node == self.me);
@@ -64,7 +60,7 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
     /// * This node already `stood` since the last leader contact. It retries after a round trip, because the
     ///   rejecting voters may have received a later heartbeat. The interval then grows, because a partitioned
     ///   node would retry indefinitely.
-    fn next_election_at(&self, timing: &Timing, stood: Option<Instant>) -> Option<Instant> {
+    pub(crate) fn next_election_at(&self, timing: &Timing, stood: Option<Instant>) -> Option<Instant> {
         let (_, heard) = self.heard?;
         let behind = timing.heartbeat * self.position();
         let first = heard + timing.election_max + timing.heartbeat + behind;
@@ -77,7 +73,7 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
 }
 
 /// Tracks the last leader contact and the election order.
-pub(crate) struct ElectionSchedule<RT: AsyncRuntime>(watch::Sender<ElectionTimer<RT::Instant>>);
+pub(crate) struct ElectionSchedule<RT: AsyncRuntime>(pub(crate) watch::Sender<ElectionTimer<RT::Instant>>);
 
 impl<RT: AsyncRuntime> ElectionSchedule<RT> {
     pub(crate) fn new(me: NodeId) -> Self {
@@ -115,59 +111,11 @@ impl<RT: AsyncRuntime> ElectionSchedule<RT> {
     }
 }
 
-impl<RT: AsyncRuntime> Consensus<RT> {
-    /// Sets the order in which nodes stand for election. It is only a preference; any node may still become leader.
-    pub fn set_election_order(&self, order: &[NodeId]) {
-        self.shared.turns.0.send_if_modified(|turn| {
-            let is_other = *turn.order != *order;
-            if is_other {
-                turn.order = order.into();
-            }
-            is_other
-        });
-    }
-
-    /// Starts an election at the scheduled time, and retries while there is no leader.
-    pub(crate) async fn run_election_timer(self) {
-        let timing = &self.shared.options.timing;
-        let mut changes = self.shared.turns.0.subscribe();
-        let mut stood = None;
-        while self.shared.published.stopped().is_none() {
-            let turn = changes.borrow_and_update().clone();
-            let silence = async {
-                match turn.next_election_at(timing, stood) {
-                    Some(at) => RT::sleep_until(at).await,
-                    None => std::future::pending().await,
-                }
-            };
-            match RT::select2(changes.changed(), silence).await {
-                Select2::First(Ok(())) => {}
-                Select2::First(Err(_)) => return,
-                Select2::Second(()) => {
-                    if self.may_stand() {
-                        tracing::debug!(place = turn.position(), "starting a scheduled election");
-                        if self.raft.trigger().elect(true).await.is_err() {
-                            return;
-                        }
-                    }
-                    stood = Some(RT::Instant::now());
-                }
-            }
-        }
-    }
-
-    /// Whether this node may start an election. A leader needs none. A candidate has won its pre-vote and its
-    /// votes are being written to disk, so another round would discard that progress.
-    fn may_stand(&self) -> bool {
-        let state = self.raft.server_metrics().borrow_watched().state;
-        !matches!(state, ServerState::Leader | ServerState::Candidate)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::TokioRuntime;
+    use openraft::Instant as _;
     use std::time::Duration;
     use twinsite_model::Profile;
 

@@ -4,44 +4,14 @@ use crate::consensus::Consensus;
 use crate::error::{MembershipError, RaftStopReason};
 use crate::history::LogHistory;
 use crate::identity::PeerConflict;
-use crate::network::Peer;
+use crate::network::{FoundingAnswer, Peer};
+use crate::options::FoundingPlan;
 use crate::transport::Transport;
 use futures_util::future::join_all;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 use std::collections::BTreeMap;
-use twinsite_model::{ClusterSpec, DisabledRule, DisabledRules, NodeId};
-
-/// The nodes of a cluster that this node founds, with their addresses.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FoundingPlan {
-    /// The first voters, including this node.
-    pub voters: BTreeMap<NodeId, String>,
-    /// The other nodes. They are only asked for a history.
-    pub others: BTreeMap<NodeId, String>,
-}
-
-impl FoundingPlan {
-    /// Returns the plan for the nodes of a specification.
-    pub fn of(spec: &ClusterSpec) -> Self {
-        let nodes = |votes: bool| {
-            let nodes = spec.nodes.iter().filter(|node| node.kind.votes() == votes);
-            nodes.map(|node| (node.id, node.peer.to_string())).collect()
-        };
-        Self { voters: nodes(true), others: nodes(false) }
-    }
-}
-
-/// A peer's response to a founder.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FoundingAnswer {
-    /// The peer has no history. `founds` is whether it is configured to found the cluster too.
-    Empty { founds: bool },
-    /// The peer has a history.
-    HasHistory,
-    /// The peer did not respond.
-    Silent,
-}
+use twinsite_model::{DisabledRule, DisabledRules, NodeId};
 
 impl<RT: AsyncRuntime> Consensus<RT> {
     /// Returns the founding from which this node's log descends.

@@ -12,6 +12,7 @@ mod changes;
 mod consensus;
 mod disk;
 mod election_schedule;
+mod elections;
 mod error;
 mod founding;
 pub mod grpc;
@@ -53,11 +54,11 @@ pub use disk::{
 pub use error::{
     MembershipError, ProposeError, RaftStartError, RaftStopReason, ReadError, TransferError, WaitError,
 };
-pub use founding::FoundingPlan;
 pub use history::{FoundingId, LogHistory, without_history};
 pub use identity::{MessageRejection, PeerConflict};
 pub use inbound::InboundHandler;
 pub use openraft_rt::AsyncRuntime;
+pub use options::FoundingPlan;
 pub use options::{ElectionBias, RaftOptions};
 pub use recovery::{RecoveryError, RecoveryOutcome, recover, recover_disk};
 pub use status::{LogIndex, MemberRole, MemberStatus, RaftStatus};

@@ -1,8 +1,10 @@
 //! openraft's network interface, implemented over a [`Transport`].
 
-use crate::founding::FoundingAnswer;
 use crate::identity::LocalIdentity;
-use crate::pb::{self, exchange_request::Body as Ask, exchange_response::Body as Answer, history::Kind};
+use crate::pb;
+use crate::pb::exchange_request::Body as Ask;
+use crate::pb::exchange_response::Body as Answer;
+use crate::pb::history::Kind;
 use crate::raft_types::{Address, Snapshot, Types, Vote};
 use crate::transport::{RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError};
 use crate::wire::{self, WireError};
@@ -10,10 +12,9 @@ use bytes::Bytes;
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use openraft::{AsyncRuntime, OptionalSend};
 use std::future::Future;
 use std::marker::PhantomData;
@@ -340,4 +341,15 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             Err(failed) => Err(self.error(failed, RPCTypes::TransferLeader, ttl)),
         }
     }
+}
+
+/// A peer's response to a founder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FoundingAnswer {
+    /// The peer has no history. `founds` is whether it is configured to found the cluster too.
+    Empty { founds: bool },
+    /// The peer has a history.
+    HasHistory,
+    /// The peer did not respond.
+    Silent,
 }

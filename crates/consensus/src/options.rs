@@ -1,10 +1,10 @@
 //! Options of a Raft node, and their translation into openraft's configuration.
 
 use crate::error::RaftStartError;
-use crate::founding::FoundingPlan;
 use openraft::{Config, SnapshotPolicy};
+use std::collections::BTreeMap;
 use std::time::Duration;
-use twinsite_model::{ClusterName, Format, NodeId, Timing};
+use twinsite_model::{ClusterName, ClusterSpec, Format, NodeId, Timing};
 
 /// Bias of openraft's own election timer, which applies when the election schedule has produced no leader.
 /// Only the lower bound of its random range differs. The upper bound is the voters' lease and must be the
@@ -107,5 +107,25 @@ impl RaftOptions {
             ..Config::default()
         };
         config.validate().map_err(|error| RaftStartError::Options(error.to_string()))
+    }
+}
+
+/// The nodes of a cluster that this node founds, with their addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FoundingPlan {
+    /// The first voters, including this node.
+    pub voters: BTreeMap<NodeId, String>,
+    /// The other nodes. They are only asked for a history.
+    pub others: BTreeMap<NodeId, String>,
+}
+
+impl FoundingPlan {
+    /// Returns the plan for the nodes of a specification.
+    pub fn of(spec: &ClusterSpec) -> Self {
+        let nodes = |votes: bool| {
+            let nodes = spec.nodes.iter().filter(|node| node.kind.votes() == votes);
+            nodes.map(|node| (node.id, node.peer.to_string())).collect()
+        };
+        Self { voters: nodes(true), others: nodes(false) }
     }
 }

@@ -3,6 +3,7 @@
 mod addresses;
 mod problems;
 mod sites;
+mod sources;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -10,80 +11,11 @@ mod timeline;
 pub(crate) use addresses::AddressSummary;
 pub(crate) use problems::Problem;
 pub(crate) use sites::{Site, SiteLink};
+pub(crate) use sources::{EventLine, Fact, NodeView, Observations, Severity, counted, duration};
 pub(crate) use timeline::{DrillSummary, TimelineEntry};
 
 use serde::Serialize;
-use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
-use twinsite_api::v1;
-
-/// The newest responses of a cluster.
-#[derive(Debug, Default)]
-pub(crate) struct Observations {
-    /// Each node's own view, or the error of the last call to it.
-    pub nodes: BTreeMap<SocketAddr, Result<NodeView, String>>,
-    pub node_certificates: Vec<v1::NodeCertificate>,
-    pub server_certificates: Vec<v1::ServerCertificate>,
-    /// The events since the monitor started, the newest first.
-    pub events: VecDeque<EventLine>,
-}
-
-/// One node's view. Only the leader has explanations and connections.
-#[derive(Debug, Default)]
-pub(crate) struct NodeView {
-    pub response: v1::GetStateResponse,
-    pub explanations: Vec<v1::Explanation>,
-    pub connections: Vec<v1::NodeConnections>,
-}
-
-impl NodeView {
-    pub(crate) fn leads(&self) -> bool {
-        self.response.has_quorum && self.response.health.as_ref().is_some_and(|it| it.leader == Some(it.node))
-    }
-}
-
-/// An event as one line.
-#[derive(Debug, Clone, Serialize)]
-pub(crate) struct EventLine {
-    pub revision: u64,
-    pub at_ms: u64,
-    pub text: String,
-}
-
-/// Severity of a fact, the mildest first.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Severity {
-    Good,
-    #[default]
-    Unknown,
-    Warning,
-    Critical,
-}
-
-/// A statement with its severity.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Fact {
-    pub severity: Severity,
-    pub text: String,
-}
-
-impl Severity {
-    fn of(self, text: impl Into<String>) -> Fact {
-        Fact { severity: self, text: text.into() }
-    }
-}
-
-impl From<v1::Severity> for Severity {
-    fn from(severity: v1::Severity) -> Self {
-        match severity {
-            v1::Severity::Good => Self::Good,
-            v1::Severity::Unspecified | v1::Severity::Unknown => Self::Unknown,
-            v1::Severity::Warning => Self::Warning,
-            v1::Severity::Critical => Self::Critical,
-        }
-    }
-}
+use sources::Sources;
 
 /// The state of a cluster at one moment.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -109,73 +41,6 @@ pub struct Overview {
     pub(crate) timeline: Vec<TimelineEntry>,
     pub(crate) drills: Vec<DrillSummary>,
     pub(crate) events: Vec<EventLine>,
-}
-
-/// The responses that an overview uses.
-struct Sources<'a> {
-    /// The newest state.
-    state: &'a v1::State,
-    /// The response that has the newest state.
-    newest: &'a v1::GetStateResponse,
-    /// The view of a leader that has a quorum.
-    leader: Option<&'a NodeView>,
-    /// The health that each responding node reports.
-    healths: Vec<&'a v1::ClusterHealth>,
-    now_ms: u64,
-}
-
-impl<'a> Sources<'a> {
-    fn of(observations: &'a Observations, now_ms: u64) -> Option<Self> {
-        let views = || observations.nodes.values().flatten();
-        let generation = |view: &NodeView| view.response.state.as_ref().map(|state| state.generation);
-        let newest = views().max_by_key(|view| {
-            (view.response.has_quorum, generation(view), view.response.revision, view.leads())
-        })?;
-        let term = |view: &NodeView| view.response.health.as_ref().map(|health| health.term);
-        Some(Self {
-            state: newest.response.state.as_ref()?,
-            newest: &newest.response,
-            // A leader that was just cut off still claims a quorum, but in an older term.
-            leader: views()
-                .filter(|view| view.leads() && term(view) >= term(newest))
-                .max_by_key(|view| term(view)),
-            healths: views().filter_map(|view| view.response.health.as_ref()).collect(),
-            now_ms,
-        })
-    }
-
-    fn leader_health(&self) -> Option<&'a v1::ClusterHealth> {
-        self.leader?.response.health.as_ref()
-    }
-
-    /// Whether a node is up: according to the leader, or else to the nodes that respond.
-    fn is_up(&self, node: u64) -> bool {
-        let member = self.leader_health().and_then(|health| health.members.iter().find(|it| it.id == node));
-        let responds =
-            || self.healths.iter().any(|health| health.node == node || health.hears.contains(&node));
-        member.and_then(|member| member.heard).unwrap_or_else(responds)
-    }
-
-    fn quorum(&self) -> Fact {
-        if !self.newest.has_quorum {
-            let age = self
-                .newest
-                .quorum_age_ms
-                .map_or_else(|| "of unknown age".to_owned(), |it| duration(it) + " old");
-            return Severity::Critical.of(format!("No quorum: this view is {age}"));
-        }
-        let Some(health) = self.leader_health() else {
-            return Severity::Warning.of("The leader does not respond to this host");
-        };
-        let leader = &health.node_name;
-        match health.tolerated_failures {
-            None => Severity::Good.of(format!("{leader} leads")),
-            Some(0) => Severity::Warning.of(format!("{leader} leads; no further node may fail")),
-            Some(count) => {
-                Severity::Good.of(format!("{leader} leads; {} may fail", counted(count, "more node")))
-            }
-        }
-    }
 }
 
 impl Overview {
@@ -217,22 +82,4 @@ fn headline(sources: &Sources<'_>) -> Fact {
         Some(headline) => Severity::from(headline.severity()).of(&headline.text),
         None => Severity::Unknown.of("No leader confirms the service now"),
     }
-}
-
-/// Formats a duration in its largest unit.
-pub(crate) fn duration(ms: u64) -> String {
-    match ms {
-        0..1_000 => format!("{ms} ms"),
-        1_000..10_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
-        10_000..120_000 => format!("{} s", ms / 1_000),
-        120_000..7_200_000 => format!("{} min", ms / 60_000),
-        7_200_000..172_800_000 => format!("{} h", ms / 3_600_000),
-        _ => format!("{} days", ms / 86_400_000),
-    }
-}
-
-/// Formats a number with its noun.
-pub(crate) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
-    let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }

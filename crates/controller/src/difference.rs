@@ -2,12 +2,13 @@
 //! grade, after a delay and the back-off.
 
 use crate::grade::{self, Evidence, Finding, Grade, Outside};
+use crate::leader_term::DifferenceTimers;
 use crate::report::PathFault;
 use crate::view::View;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{BootTime, DisabledRule, DisabledRules, Format, NodeId, Reason, Token, WallTime};
+use twinsite_model::{DisabledRule, DisabledRules, Format, NodeId, Reason, WallTime};
 
 /// Delay for the host's own facts. A carrier may flap for less.
 const SHORT_DELAY: Duration = Duration::from_secs(1);
@@ -25,13 +26,6 @@ const QUIET: Duration = Duration::from_hours(1);
 pub(crate) struct Difference {
     pub(crate) finding: Finding,
     pub(crate) better: Vec<NodeId>,
-}
-
-/// For each fault of the owner with this token, the time at which each candidate may replace it; `None` if it is no better.
-#[derive(Debug, Clone)]
-pub(crate) struct DifferenceTimers {
-    token: Token,
-    due: BTreeMap<(Evidence, NodeId), Option<BootTime>>,
 }
 
 /// Returns the faults of the owner.

@@ -1,7 +1,6 @@
 //! The evidence that a leader collects in one term. A later leader must collect it again.
 
-use crate::difference::DifferenceTimers;
-use crate::grade::Grade;
+use crate::grade::{Evidence, Grade};
 use crate::input::{CallId, ProposalId};
 use crate::lease_manager::LeaseManager;
 use crate::notice::Alarm;
@@ -498,4 +497,11 @@ pub(crate) fn rooms_before(wall: WallTime, ttl: Duration) -> Option<WallTime> {
 /// Returns the addresses that a node reports it could not serve.
 fn unable(report: &NodeReport) -> impl Iterator<Item = &FloatingIpName> {
     report.floating_ips.iter().filter(|(_, view)| view.unable.is_some()).map(|(ip, _)| ip)
+}
+
+/// For each fault of the owner with this token, the time at which each candidate may replace it; `None` if it is no better.
+#[derive(Debug, Clone)]
+pub(crate) struct DifferenceTimers {
+    pub(crate) token: Token,
+    pub(crate) due: BTreeMap<(Evidence, NodeId), Option<BootTime>>,
 }

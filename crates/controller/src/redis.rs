@@ -7,6 +7,7 @@
 mod copies;
 mod forecast;
 mod impairment;
+mod servers;
 
 pub(crate) use forecast::obstacle_after_loss_of;
 
@@ -15,12 +16,13 @@ use crate::notice::Alarm;
 use crate::operator::OperatorRefusal;
 use crate::report::{EndpointView, RedisRole, RedisServerView};
 use crate::view::View;
-use std::cmp::Reverse;
+use copies::best;
+use servers::{COUNTS_WITHIN, follows_closely, is_at_owner, server, servers};
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    BootTime, Command, DisabledRule, DisabledRules, Format, NodeId, Reason, RedisCommand, RedisLoss,
-    RedisMode, RedisPrimary, RedisSwitch, Token,
+    Command, DisabledRule, DisabledRules, Format, NodeId, Reason, RedisCommand, RedisLoss, RedisMode,
+    RedisPrimary, RedisSwitch, Token,
 };
 
 /// Timeout for two servers to swap roles gracefully, after which the old primary continues. Together with the
@@ -28,8 +30,6 @@ use twinsite_model::{
 const CHANGE_MAX: Duration = Duration::from_secs(3);
 /// Time that an owner must hold the floating IP after an automatic move before the primary follows. Each change pauses all commands.
 const FOLLOW_DELAY: Duration = Duration::from_mins(10);
-/// A replica that has been silent for longer does not count for its primary (`min-replicas-max-lag`).
-const COUNTS_WITHIN: Duration = Duration::from_secs(3);
 /// Start of the reason of a switch by which an operator discards a silent server's data. Later leaders recognise it.
 const DISCARD_PREFIX: &str = "without a good copy: ";
 
@@ -126,69 +126,6 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     let Some(primary) = view.state.redis.usable().filter(answers) else { return Some(Alarm::RedisMissing) };
     let is_alone = primary.mode == RedisMode::Solo && view.spec.redis.servers.len() > 1;
     is_alone.then_some(Alarm::RedisAlone { node: primary.node })
-}
-
-/// Returns a node's Redis server from its fresh report.
-fn server(view: &View<'_>, node: NodeId) -> Option<RedisServerView> {
-    view.spec.redis_server(node)?;
-    view.fresh_report(node)?.redis.server
-}
-
-fn servers<'v>(view: &'v View<'_>) -> impl Iterator<Item = (NodeId, RedisServerView)> + 'v {
-    view.spec.nodes.iter().filter_map(|node| Some((node.id, server(view, node.id)?)))
-}
-
-/// Whether a node is at the site of the first floating IP's owner, where the meetings are.
-fn is_at_owner(view: &View<'_>, node: NodeId) -> bool {
-    let owner = view.spec.floating_ips.first().and_then(|ip| view.owner(&ip.name));
-    owner.is_some_and(|owner| view.site_of(owner.node) == view.site_of(node))
-}
-
-/// Returns the server with the most data. First choice is the last primary, then the most advanced replica
-/// that followed it closely. Next is the last primary's disk, because replicas of a solo primary are stale.
-fn best(view: &View<'_>, last: Option<&RedisPrimary>) -> Option<(NodeId, RedisServerView)> {
-    let rank = |(node, server): &(NodeId, RedisServerView)| {
-        let kind = match (last, server.part) {
-            (Some(last), RedisRole::Primary { .. }) if last.life == server.life => (3, 0),
-            (Some(last), RedisRole::Replica { .. })
-                if last.mode == RedisMode::Paired
-                    && server.keys > 0
-                    && has_followed(view, last, (*node, *server), COUNTS_WITHIN) =>
-            {
-                (2, server.offset)
-            }
-            (Some(last), _) if last.node == *node && server.keys > 0 => (1, 0),
-            _ => (0, 0),
-        };
-        let is_good = last.is_some_and(|last| copies::is_good(view, last, (*node, *server)));
-        (is_good, kind, server.keys, is_at_owner(view, *node), Reverse(*node))
-    };
-    servers(view).max_by_key(rank)
-}
-
-/// Whether a replica received data during this primary's time, or within `shortly` before it. Otherwise its
-/// offset belongs to another primary's history and is meaningless.
-fn has_followed(
-    view: &View<'_>,
-    last: &RedisPrimary,
-    (node, server): (NodeId, RedisServerView),
-    shortly: Duration,
-) -> bool {
-    let primary_for = view.wall.since(last.since) + shortly;
-    let heard = last_primary_contact(view, node, server);
-    server.offset > 0 && heard.is_some_and(|heard| view.now.since(heard) < primary_for)
-}
-
-/// Whether a server is a replica that has just received data.
-fn follows_closely(server: RedisServerView) -> bool {
-    server.part == RedisRole::Replica { linked: true }
-        && server.silence.is_some_and(|silence| silence <= COUNTS_WITHIN)
-}
-
-/// Returns a lower bound on a replica's last contact with its primary. The data that it received then may be much older.
-fn last_primary_contact(view: &View<'_>, node: NodeId, server: RedisServerView) -> Option<BootTime> {
-    let (seen, server) = view.leader_term.redis_last_seen(node, server.life)?;
-    Some(seen - server.silence?)
 }
 
 fn appoint(

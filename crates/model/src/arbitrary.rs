@@ -2,6 +2,7 @@
 
 mod certificates;
 mod redis;
+mod values;
 
 use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
@@ -9,7 +10,7 @@ use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{
     DrillId, Epoch, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision,
-    RoomKey, Token, UpstreamName,
+    RoomKey, UpstreamName,
 };
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
@@ -35,22 +36,7 @@ use proptest::sample::select;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-
-fn text() -> impl Strategy<Value = String> {
-    "\\PC{0,12}"
-}
-
-fn texts() -> impl Strategy<Value = Vec<String>> {
-    vec(text(), 0..3)
-}
-
-fn wall() -> impl Strategy<Value = WallTime> {
-    any::<u64>().prop_map(WallTime)
-}
-
-fn node() -> impl Strategy<Value = NodeId> {
-    any::<u64>().prop_map(NodeId)
-}
+use values::{node, text, texts, token, wall};
 
 fn incarnation() -> impl Strategy<Value = Incarnation> {
     any::<u64>().prop_map(Incarnation)
@@ -62,10 +48,6 @@ fn operation_id() -> impl Strategy<Value = OperationId> {
 
 fn format() -> impl Strategy<Value = Format> {
     any::<u32>().prop_map(Format)
-}
-
-fn token() -> impl Strategy<Value = Token> {
-    any::<(u64, u64)>().prop_map(|(generation, epoch)| Token::new(generation, epoch))
 }
 
 fn upstream() -> impl Strategy<Value = UpstreamName> {

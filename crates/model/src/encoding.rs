@@ -19,6 +19,7 @@ mod redis;
 mod request;
 mod spec;
 mod state;
+mod wire;
 
 pub use error::DecodeError;
 
@@ -33,12 +34,6 @@ use prost::Message;
 pub const PROPOSAL_BYTES_MAX: usize = 16 << 20;
 /// Maximum size of a decoded state, in bytes.
 pub const STATE_BYTES_MAX: usize = 256 << 20;
-
-/// The generated messages.
-mod wire {
-    #![allow(clippy::pedantic, unreachable_pub)] // generated
-    include!("../generated/twinsite.internal.v1.rs");
-}
 
 /// The kind of an encoded value, given by the first two bytes of its header.
 #[derive(Clone, Copy)]

@@ -16,6 +16,7 @@ pub mod event;
 pub mod failover_stats;
 pub mod failures;
 mod format;
+mod former_key;
 pub mod ids;
 mod move_request;
 pub mod operation;

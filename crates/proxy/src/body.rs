@@ -1,6 +1,7 @@
 //! The response body that is sent to a client, and the statistics recorded when it ends.
 
 use crate::access_log::{AccessLog, Record};
+use crate::client_body::BodyError;
 use crate::compress::Encoder;
 use crate::files::FileBody;
 use crate::group::CountGuard;
@@ -13,7 +14,7 @@ use crate::request_stats::{RequestSample, RequestStats};
 use crate::sticky::SidRecorder;
 use crate::table::UpstreamGuard;
 use crate::timers::IdleTimeout;
-use crate::upload::{BodyError, Upload};
+use crate::upload::Upload;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};

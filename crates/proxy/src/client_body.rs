@@ -1,7 +1,7 @@
 //! A request body as it arrives from a client, by HTTP/1.1 or HTTP/2.
 
+use crate::direct_response::RequestError;
 use crate::http2::{SharedUpload, StreamBuffers};
-use crate::upload::BodyError;
 use bytes::Bytes;
 use h2::RecvStream;
 use http::{Request, header};
@@ -11,6 +11,7 @@ use std::error::Error;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 /// The body of a client's request.
 #[derive(Debug)]
@@ -81,6 +82,31 @@ impl Body for ClientBody {
             Self::Http1(body) => body.size_hint(),
             Self::Http2 { left, .. } => left.map_or_else(SizeHint::default, SizeHint::with_exact),
             Self::Empty => SizeHint::with_exact(0),
+        }
+    }
+}
+
+/// Reasons for which a body is aborted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BodyError {
+    #[error("the body is larger than {0} bytes")]
+    TooLarge(u64),
+    #[error("nothing came for {0:?}")]
+    Silent(Duration),
+    #[error("the body comes too slowly")]
+    Slow,
+    #[error("a chunk is malformed")]
+    Malformed,
+    #[error(transparent)]
+    Broken(Box<dyn Error + Send + Sync>),
+}
+
+impl From<&BodyError> for RequestError {
+    fn from(error: &BodyError) -> Self {
+        match error {
+            BodyError::TooLarge(_) => Self::TooLarge,
+            BodyError::Malformed => Self::MalformedBody,
+            BodyError::Silent(_) | BodyError::Slow | BodyError::Broken(_) => Self::Unfinished,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! A client connection that reads and writes only while the lease is held.
 
 use crate::group::{CloseMode, Group, Phase};
-use crate::http1_client_io::Outbox;
 use crate::memory::{Charge, MemoryAccount};
+use crate::outbox::Outbox;
 use crate::read_ahead::{READ_BYTES, read_some};
 use bytes::Bytes;
 use std::future::poll_fn;

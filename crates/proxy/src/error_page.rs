@@ -3,25 +3,15 @@
 use crate::body::{ResponseBody, ResponseGuards, UpstreamBody};
 use crate::context::Core;
 use crate::direct_response::RequestError;
-use crate::exchange::UpstreamRequest;
 use crate::files::{content_type, open_page};
 use crate::table::Route;
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum wait for the file of a page.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Whether a browser will show the response, and can safely repeat the request.
-pub(crate) fn is_page_view(request: &UpstreamRequest) -> bool {
-    let mut wants_html = false;
-    request.headers.each(|name, value| {
-        wants_html |= name == header::ACCEPT && value.as_bytes().starts_with(b"text/html");
-    });
-    wants_html && request.method == Method::GET
-}
 
 /// Returns the response for a browser. After a server's error it reloads itself, at a random time to spread the load.
 pub(crate) fn built_in(problem: &RequestError) -> Response<Bytes> {

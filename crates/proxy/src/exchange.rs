@@ -3,15 +3,11 @@
 mod sending;
 mod waiting;
 
-pub(crate) use waiting::overdue_after;
-
 use crate::balance::choose;
 use crate::body::{ResponseBody, ResponseGuards, UpstreamBody};
 use crate::direct_response::RequestError;
-use crate::error_page;
 use crate::fair_share::ClientKey;
 use crate::finish::ResponseFinalizer;
-use crate::headers;
 use crate::http1::{ProtocolViolation, UpstreamError};
 use crate::outcomes::{Outcome, OutcomeScope};
 use crate::placement::RoomLookup;
@@ -19,12 +15,12 @@ use crate::pool::{Connection, Sender};
 use crate::request_stats::RequestSample;
 use crate::route_options::UpstreamChoice;
 use crate::sticky::Affinity;
-use crate::streams;
 use crate::table::{Route, RoutingTable, Upstream};
 use crate::tunnel::Tunnel;
 use crate::upgrade::UpgradeKind;
 use crate::upload::RequestBody;
 use crate::upstream_headers::UpstreamHeaders;
+use crate::{error_page, headers, streams};
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
@@ -130,7 +126,7 @@ impl Exchange {
         drop(guard);
         // Interim responses must be written before hyper gets the final one.
         poll_fn(|_| self.attached.waiting.outbox.poll_flushed()).await;
-        let is_page_view = answered.is_err() && error_page::is_page_view(&self.request);
+        let is_page_view = answered.is_err() && is_page_view(&self.request);
         let Self { route, mut attached, mut finish, .. } = *self;
         let response = match answered {
             Ok(UpstreamResponse { response, from }) => {
@@ -482,4 +478,13 @@ fn reject_response(upstream: &Upstream, violation: ProtocolViolation) -> Request
         tracing::warn!(upstream = %upstream.name, reason = %violation, "upstream response rejected; the client gets 502");
     }
     RequestError::BadAnswer(violation)
+}
+
+/// Whether a browser will show the response, and can safely repeat the request.
+pub(crate) fn is_page_view(request: &UpstreamRequest) -> bool {
+    let mut wants_html = false;
+    request.headers.each(|name, value| {
+        wants_html |= name == header::ACCEPT && value.as_bytes().starts_with(b"text/html");
+    });
+    wants_html && request.method == Method::GET
 }

@@ -38,6 +38,9 @@ use twinsite_connector::Stream;
 
 /// Maximum number of interim responses (RFC 9110 section 15.2). No legitimate upstream sends many.
 const INTERIM_MAX: u8 = 16;
+/// The default time for which an idle connection is reused. Most servers close after five seconds (Node's default) or
+/// more, and a request that races with the close is lost.
+pub(crate) const IDLE_MAX: Duration = Duration::from_secs(4);
 
 /// A connection to an upstream.
 pub(crate) struct Http1Connection {
@@ -91,7 +94,7 @@ impl Http1Connection {
             sending: RequestWriter::default(),
             framing: Framing::Ended,
             keeps_alive: true,
-            idle_max: crate::pool::IDLE_MAX,
+            idle_max: IDLE_MAX,
             head_timer: LazyTimer::default(),
             limit: Duration::ZERO,
         })

@@ -7,12 +7,10 @@ use crate::memory::Charge;
 use crate::read_ahead::read_and;
 use crate::target_encoder::TargetEncoder;
 use bytes::{Buf, Bytes};
-use http::Response;
-use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -22,41 +20,6 @@ use tokio::time::{Sleep, sleep};
 const LINGER: Duration = Duration::from_secs(5);
 /// Number of copies of its input that a connection can hold: hyper's buffer, and those on the way to an upstream.
 const INPUT_COPIES: usize = 4;
-
-/// Bytes that a request sends past hyper, after all that hyper has buffered.
-///
-/// The request and the stream run in one task. The lock is taken only after a flush was requested.
-#[derive(Debug, Default)]
-pub(crate) struct Outbox {
-    is_pending: AtomicBool,
-    bytes: Mutex<Vec<u8>>,
-}
-
-impl Outbox {
-    /// Queues an interim response.
-    pub(crate) fn send_interim(&self, cx: &Context<'_>, response: &Response<()>) {
-        let mut bytes = self.bytes.lock();
-        let status = response.status();
-        let reason = status.canonical_reason().unwrap_or_default();
-        bytes.extend(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).bytes());
-        for (name, value) in response.headers() {
-            bytes.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
-        }
-        bytes.extend(b"\r\n");
-        self.request_flush(cx);
-    }
-
-    /// Makes [`Self::poll_flushed`] wait until all earlier output has reached the socket.
-    pub(crate) fn request_flush(&self, cx: &Context<'_>) {
-        self.is_pending.store(true, Ordering::Relaxed);
-        cx.waker().wake_by_ref();
-    }
-
-    /// Ready once the output has reached the socket. The stream wakes the task then.
-    pub(crate) fn poll_flushed(&self) -> Poll<()> {
-        if self.is_pending.load(Ordering::Relaxed) { Poll::Pending } else { Poll::Ready(()) }
-    }
-}
 
 /// A client's stream while it carries HTTP/1.1.
 pub(crate) struct Http1ClientIo {

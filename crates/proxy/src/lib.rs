@@ -49,6 +49,7 @@ mod loss;
 mod match_input;
 mod memory;
 mod options;
+mod outbox;
 mod outcomes;
 mod outlier_detection;
 mod overload;

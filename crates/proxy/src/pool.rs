@@ -18,9 +18,6 @@ use twinsite_connector::{
 };
 use twinsite_model::dial::DialMap;
 
-/// The default time for which an idle connection is reused. Most servers close after five seconds (Node's default) or
-/// more, and a request that races with the close is lost.
-pub(crate) const IDLE_MAX: Duration = Duration::from_secs(4);
 /// Factor by which a burst of responses may exceed the limit on idle connections, until the next sweep. The
 /// next burst of requests usually follows immediately, and would otherwise open new connections.
 const BURST_FACTOR: usize = 4;
@@ -284,6 +281,7 @@ impl PoolReturn {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http1::IDLE_MAX;
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
     use tokio::task::LocalSet;

@@ -4,28 +4,7 @@ use crate::edits::Values;
 use crate::match_input::MatchInput;
 use crate::table::Route;
 use crate::upstream_headers::UpstreamHeaders;
-use http::{HeaderMap, HeaderValue, StatusCode};
-use std::time::Duration;
-use twinsite_model::spec::{RouteSpec, StatusPattern};
-
-/// The responses that count as failures of their upstream.
-#[derive(Debug)]
-pub(crate) struct FailureRule {
-    statuses: Vec<StatusPattern>,
-    pub(crate) latency: Option<Duration>,
-}
-
-impl FailureRule {
-    pub(crate) fn of(spec: &RouteSpec) -> Option<Self> {
-        let (statuses, latency) = (spec.eject_status.clone(), spec.eject_latency.map(|latency| latency.0));
-        (!statuses.is_empty() || latency.is_some()).then_some(Self { statuses, latency })
-    }
-
-    pub(crate) fn matches(&self, status: StatusCode, waited: Duration) -> bool {
-        self.statuses.iter().any(|pattern| pattern.matches(status.as_u16()))
-            || self.latency.is_some_and(|max| waited > max)
-    }
-}
+use http::{HeaderMap, HeaderValue};
 
 /// The parts of a request that the choice of an upstream needs or changes.
 pub(crate) struct UpstreamChoice {

@@ -8,7 +8,6 @@ pub(crate) use update::{TableStats, TableUpdate};
 use crate::admission::LogThrottle;
 use crate::basic_auth::BasicAuth;
 use crate::edits::Edits;
-use crate::exchange::overdue_after;
 use crate::files::FileServer;
 use crate::loss::LossDetector;
 use crate::match_input::MatchInput;
@@ -16,9 +15,10 @@ use crate::outlier_detection::{OutlierDetector, SlowStart};
 use crate::path_readings;
 use crate::request_stats::RequestStats;
 use crate::room_name::RoomSelector;
-use crate::route_options::FailureRule;
 use crate::route_patterns::{HostPattern, PathPattern};
+use crate::streams::DEFAULT_TIMEOUT;
 use crate::tls::{CertificateSources, Challenges};
+use http::StatusCode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -28,7 +28,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use twinsite_connector::ConnectTarget;
 use twinsite_model::spec::{
     Balance, Compression, ErrorPageSpec, HeaderEdits, HealthSpec, MatchSpec, ProxySpec, RedirectSpec,
-    RespondSpec, RewriteSpec, RouteSpec, Scheme, Sticky, Template,
+    RespondSpec, RewriteSpec, RouteSpec, Scheme, StatusPattern, Sticky, Template,
 };
 use twinsite_model::{
     FloatingIpName, RouteName, SharedMap, SiteName, State, TicketSecret, UpstreamName, Verdict, rendezvous,
@@ -400,5 +400,37 @@ impl DirectResponse {
     fn new(spec: &RouteSpec) -> Option<Self> {
         let redirect = spec.redirect.clone().map(Self::Redirect);
         redirect.or_else(|| spec.respond.clone().map(Self::Respond))
+    }
+}
+
+/// Wait after which a request without a response head counts as unanswered, although its client stays.
+const UNANSWERED_AFTER: Duration = Duration::from_secs(10);
+
+/// Stretches a wait for a route with a long `response_timeout`, because its operator expects slow responses.
+pub(crate) fn stretched(wait: Duration, response_timeout: Duration) -> Duration {
+    wait.mul_f64(response_timeout.div_duration_f64(DEFAULT_TIMEOUT).max(1.0))
+}
+
+/// Returns the wait after which a route's request is overdue.
+pub(crate) fn overdue_after(eject_latency: Option<Duration>, response_timeout: Duration) -> Duration {
+    eject_latency.unwrap_or_else(|| stretched(UNANSWERED_AFTER, response_timeout))
+}
+
+/// The responses that count as failures of their upstream.
+#[derive(Debug)]
+pub(crate) struct FailureRule {
+    statuses: Vec<StatusPattern>,
+    pub(crate) latency: Option<Duration>,
+}
+
+impl FailureRule {
+    pub(crate) fn of(spec: &RouteSpec) -> Option<Self> {
+        let (statuses, latency) = (spec.eject_status.clone(), spec.eject_latency.map(|latency| latency.0));
+        (!statuses.is_empty() || latency.is_some()).then_some(Self { statuses, latency })
+    }
+
+    pub(crate) fn matches(&self, status: StatusCode, waited: Duration) -> bool {
+        self.statuses.iter().any(|pattern| pattern.matches(status.as_u16()))
+            || self.latency.is_some_and(|max| waited > max)
     }
 }

@@ -1,6 +1,6 @@
 //! The request body that is sent to an upstream, with a size limit, an idle timeout and a minimum rate.
 
-use crate::client_body::ClientBody;
+use crate::client_body::{BodyError, ClientBody};
 use crate::direct_response::RequestError;
 use crate::streams::DEFAULT_TIMEOUT;
 use crate::timers::IdleTimeout;
@@ -12,31 +12,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-
-/// Reasons for which a body is aborted.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum BodyError {
-    #[error("the body is larger than {0} bytes")]
-    TooLarge(u64),
-    #[error("nothing came for {0:?}")]
-    Silent(Duration),
-    #[error("the body comes too slowly")]
-    Slow,
-    #[error("a chunk is malformed")]
-    Malformed,
-    #[error(transparent)]
-    Broken(Box<dyn std::error::Error + Send + Sync>),
-}
-
-impl From<&BodyError> for RequestError {
-    fn from(error: &BodyError) -> Self {
-        match error {
-            BodyError::TooLarge(_) => Self::TooLarge,
-            BodyError::Malformed => Self::MalformedBody,
-            BodyError::Silent(_) | BodyError::Slow | BodyError::Broken(_) => Self::Unfinished,
-        }
-    }
-}
 
 /// The side that a request in flight is waiting for.
 #[derive(Debug, Clone, Copy)]

@@ -1,13 +1,13 @@
 //! Serves one client, usually a meeting server. A Redis failure never closes its connection. A Node process
 //! without an error listener on its Redis client would exit, and end all its meetings.
 
-use crate::ServerConnections;
 use crate::commands::{CommandClass, classify};
 use crate::dispatch::Dispatcher;
 use crate::frame::{CommandArguments, RespError, Scanner, command, line};
 use crate::listener::{ClientReader, ClientWriter};
 use crate::outbox::Outbox;
 use crate::queue::Request;
+use crate::server_connections::ServerConnections;
 use bytes::{Buf, Bytes, BytesMut};
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -1,12 +1,12 @@
 //! Handles a client's commands according to the state of its connection: database, protocol, transaction and subscriptions.
 
-use crate::ServerConnections;
 use crate::commands::{CommandClass, LocalCommand, TransactionCommand};
 use crate::connection_commands::ClientSession;
 use crate::frame::{CommandArguments, Protocol, bulk};
 use crate::outbox::Outbox;
 use crate::queue::Request;
 use crate::server_connection::ServerConnection;
+use crate::server_connections::ServerConnections;
 use crate::subscriber::Subscriber;
 use crate::transaction::Transaction;
 use bytes::Bytes;

@@ -10,10 +10,12 @@ mod frame;
 pub mod fuzz;
 mod handshake;
 mod listener;
+mod options;
 mod outbox;
 mod queue;
 mod route;
 mod server_connection;
+mod server_connections;
 mod stale_cache;
 mod subscriber;
 mod subscriptions;
@@ -21,92 +23,21 @@ mod transaction;
 
 pub use counts::RedisEndpointStats;
 pub use listener::RedisEndpointListener;
+pub use options::RedisEndpointOptions;
 pub use route::{Permit, Route};
 
-use counts::CommandCounters;
 use frame::Protocol;
 use futures_util::future::LocalBoxFuture;
-use server_connection::{ServerConnection, SharedCache};
+use server_connections::ServerConnections;
 use stale_cache::StaleCache;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
-use twinsite_model::BootTime;
 
 /// Maximum concurrent clients. Further ones get an error and are closed, as in Redis.
 const CLIENTS_MAX: u32 = 10_000;
-
-/// Settings of an endpoint.
-#[derive(Debug, Clone, Copy)]
-pub struct RedisEndpointOptions {
-    /// Command timeout. A command that exceeds it gets a retryable error.
-    pub timeout: Duration,
-    /// Time that a server may owe a reply before the connection is replaced.
-    pub response_timeout: Duration,
-    /// Maximum bytes of waiting commands per database.
-    pub waiting_bytes_max: usize,
-    /// Maximum age of the cached `GET` replies that are served while no server is available. `None` disables the cache.
-    pub serve_stale: Option<Duration>,
-    /// This machine's clock, against which permits expire.
-    pub clock: fn() -> BootTime,
-}
-
-impl RedisEndpointOptions {
-    /// Returns the default settings.
-    pub fn new(clock: fn() -> BootTime) -> Self {
-        Self {
-            timeout: Duration::from_secs(5),
-            response_timeout: Duration::from_secs(1),
-            waiting_bytes_max: 64 * 1024 * 1024,
-            serve_stale: None,
-            clock,
-        }
-    }
-}
-
-/// The server connections of all databases that clients have selected.
-struct ServerConnections {
-    options: Cell<RedisEndpointOptions>,
-    route: watch::Receiver<Route>,
-    shared: RefCell<BTreeMap<(u8, Protocol), Rc<ServerConnection>>>,
-    /// The shared connections, and those of single clients.
-    all: RefCell<Vec<Weak<ServerConnection>>>,
-    caches: RefCell<BTreeMap<u8, SharedCache>>,
-    tally: Rc<CommandCounters>,
-    clients: Cell<u32>,
-    next_id: Cell<u64>,
-}
-
-impl ServerConnections {
-    /// Returns the connection that all clients of a database and protocol share.
-    fn of(&self, database: u8, protocol: Protocol) -> Rc<ServerConnection> {
-        let connect = || self.connect(database, protocol, &CancellationToken::new());
-        Rc::clone(self.shared.borrow_mut().entry((database, protocol)).or_insert_with(connect))
-    }
-
-    /// Opens a new connection, which closes when `stop` is cancelled.
-    fn connect(&self, database: u8, protocol: Protocol, stop: &CancellationToken) -> Rc<ServerConnection> {
-        let options = self.options.get();
-        let new_cache = || Rc::new(RefCell::new(options.serve_stale.map(StaleCache::new)));
-        let cache = Rc::clone(self.caches.borrow_mut().entry(database).or_insert_with(new_cache));
-        let connection = ServerConnection::start(
-            (database, protocol),
-            cache,
-            stop,
-            options,
-            &self.tally,
-            self.route.clone(),
-        );
-        let mut all = self.all.borrow_mut();
-        all.retain(|known| known.strong_count() > 0);
-        all.push(Rc::downgrade(&connection));
-        connection
-    }
-}
 
 /// A single-threaded endpoint, which must live in a [`tokio::runtime::LocalRuntime`]. Clones share it.
 #[derive(Clone)]

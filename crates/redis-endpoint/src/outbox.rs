@@ -12,7 +12,9 @@ use tokio_util::either::Either;
 /// Replies are held back for the rest of their batch until they reach this many bytes.
 const PIECE: usize = 64 * 1024;
 /// Bytes of unread replies beyond which a client is disconnected. It is twice the largest reply.
-const UNREAD_BYTES_MAX: usize = 2 * crate::server_connection::ANSWER_BYTES_MAX;
+const UNREAD_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
+/// Maximum size of a reply. A session has a few kilobytes.
+pub(crate) const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Delivers the replies to one client in the order of its commands, regardless of their order of arrival.
 #[derive(Default)]

@@ -1,10 +1,11 @@
 //! The connection to the server: one per database and protocol, shared by all clients. That costs the server less than one
 //! connection per client, and clients do not notice when it is lost.
 
-use crate::RedisEndpointOptions;
 use crate::counts::{CommandCounters, RedisEndpointStats, add};
 use crate::frame::{Protocol, Scanner};
 use crate::handshake::handshake;
+use crate::options::RedisEndpointOptions;
+use crate::outbox::ANSWER_BYTES_MAX;
 use crate::queue::{Queue, Request};
 use crate::route::Route;
 use crate::stale_cache::StaleCache;
@@ -29,8 +30,6 @@ pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(250);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Size of one read.
 const READ_BYTES: usize = 64 * 1024;
-/// Maximum size of a reply. A session has a few kilobytes.
-pub(crate) const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Time without a server before stale replies are served. A planned change of primary takes less.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 /// Period for which the server's refusals are passed to clients, once one has lasted three quarters of the command timeout.

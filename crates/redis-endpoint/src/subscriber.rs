@@ -3,12 +3,12 @@
 //! The connection always uses protocol version 2, and needs no permit. A former primary that has become a replica still relays
 //! messages, so it stays in use until the next server is connected.
 
-use crate::ServerConnections;
 use crate::frame::{CommandArguments, Protocol, Scanner, command};
 use crate::handshake::handshake;
-use crate::outbox::Outbox;
+use crate::outbox::{ANSWER_BYTES_MAX, Outbox};
 use crate::route::Route;
-use crate::server_connection::{ANSWER_BYTES_MAX, PAUSE_MAX, PAUSE_MIN, is_temporary_refusal};
+use crate::server_connection::{PAUSE_MAX, PAUSE_MIN, is_temporary_refusal};
+use crate::server_connections::ServerConnections;
 use crate::subscriptions::{ChannelKind, Subscriptions};
 use bytes::{Buf, BytesMut};
 use std::cell::{Cell, RefCell};

@@ -1,9 +1,9 @@
 //! Background tasks: gossiping new pins, refreshing rooms in use, and refilling a store that lost data.
 
 use crate::pin::{Gossip, PIN_BATCH_MAX, PinUpdate};
-use crate::runtime::IntervalTimer;
-use crate::sessions::Inner;
-use crate::store::{BoxFuture, LoadCursor, StoreDownReason, StoreError, StoreStatus};
+use crate::runtime::{BoxFuture, IntervalTimer};
+use crate::shared::Inner;
+use crate::store::{LoadCursor, StoreDownReason, StoreError, StoreStatus};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -12,9 +12,10 @@
 //! already holds them.
 
 use crate::pin::{NodeConnections, PinUpdate, RoomPin};
+use crate::runtime::BoxFuture;
 use crate::store::{
-    BoxFuture, LoadCursor, PinPage, PinStore, PlaceRequest, Placement, StoreDownReason, StoreError,
-    StoreRole, StoreStatus,
+    LoadCursor, PinPage, PinStore, PlaceRequest, Placement, StoreDownReason, StoreError, StoreRole,
+    StoreStatus,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The gossip interface to the other nodes. The node implements it on its peer channel.
 
 use crate::pin::{Gossip, RoomPin};
-use crate::store::BoxFuture;
+use crate::runtime::BoxFuture;
 use std::time::Duration;
 use twinsite_model::RoomKey;
 

@@ -9,24 +9,29 @@ mod embedded;
 mod gossip;
 mod memory;
 mod new_rooms;
+mod options;
 mod pin;
 mod placement;
+mod query;
 mod redis;
 mod runtime;
 mod sessions;
+mod shared;
 mod store;
 
 pub use embedded::{EmbeddedStore, PinProposalError, Proposer};
 pub use gossip::{PeerGossip, PeersAnswer};
+pub use options::{ClusterView, Quorum, SessionsOptions};
 pub use pin::{Gossip, NodeConnections, PIN_BATCH_MAX, PinEvent, PinUpdate, RoomPin};
-pub use placement::{PlacementError, PlacementResult, PlacementSource};
+pub use query::{PlacementError, PlacementResult, PlacementSource};
 pub use redis::{
     RedisAdmin, RedisConfig, RedisConfigError, RedisCredentials, RedisServer, RedisServerInfo, RedisStore,
     RedisStream, SecretSource, primary_by_sentinels, version_warning,
 };
+pub use runtime::BoxFuture;
 pub use runtime::{Runtime, RuntimeInstant};
-pub use sessions::{ClusterView, PinFeed, Quorum, Sessions, SessionsOptions};
+pub use sessions::{PinFeed, Sessions};
 pub use store::{
-    BoxFuture, LoadCursor, PinPage, PinStore, PlaceRequest, Placement, StoreDownReason, StoreError,
-    StoreRole, StoreStatus,
+    LoadCursor, PinPage, PinStore, PlaceRequest, Placement, StoreDownReason, StoreError, StoreRole,
+    StoreStatus,
 };

@@ -2,13 +2,15 @@
 
 use crate::gossip::PeersAnswer;
 use crate::new_rooms::RoomPermit;
+use crate::options::Quorum;
 use crate::pin::{PinUpdate, RoomPin};
+use crate::query::{PlacementError, PlacementQuery, PlacementResult, PlacementSource};
 use crate::runtime::RuntimeInstant;
-use crate::sessions::{Inner, Quorum};
+use crate::shared::Inner;
 use crate::store::{PlaceRequest, Placement};
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_model::{DisabledRule, DisabledRules, RoomKey, Token, UpstreamName};
+use twinsite_model::{DisabledRule, DisabledRules, Token, UpstreamName};
 
 /// Total placement timeout, as a multiple of the store timeout. The extra time is for asking the peers when
 /// the store does not respond. Placing a room that they know elsewhere would split it until the nodes
@@ -22,52 +24,6 @@ const ASK_FIRST_MAX: Duration = Duration::from_millis(20);
 /// answer must not be lost because another peer times out in the same tick as the wait.
 const ASK_MARGIN: Duration = Duration::from_millis(4);
 
-/// The result of a placement.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PlacementResult {
-    /// The upstream.
-    pub upstream: UpstreamName,
-    /// The source of the placement.
-    pub by: PlacementSource,
-}
-
-/// The source that knew or chose a room's upstream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum PlacementSource {
-    /// This node's memory.
-    Memory,
-    /// The store had it, or accepted the proposal.
-    Store,
-    /// A peer's memory.
-    Peer,
-    /// The proposal, which is the same on all nodes. No reachable node or store knew the room.
-    Proposal,
-}
-
-impl PlacementSource {
-    /// Returns the label for metrics and logs.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Memory => "memory",
-            Self::Store => "store",
-            Self::Peer => "peer",
-            Self::Proposal => "proposal",
-        }
-    }
-}
-
-/// Why a room was not placed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum PlacementError {
-    /// The room is new or must move, and this node does not know whether a quorum exists. Placing rooms
-    /// requires a known quorum (see `docs/how-it-works.md`).
-    #[error("a new room cannot be placed while it is unknown whether a quorum exists")]
-    QuorumUnknown,
-    /// The room is new, and this node's rate limit is exceeded. Existing rooms are still found.
-    #[error("too many new rooms were placed lately")]
-    TooManyNewRooms,
-}
-
 /// The result of a peer query.
 enum PeerLookup {
     /// A peer knows the room.
@@ -77,21 +33,6 @@ enum PeerLookup {
         /// Whether all peers responded.
         complete: bool,
     },
-}
-
-/// A placement query. Concurrent callers whose queries differ only in the client share one decision.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct PlacementQuery {
-    pub room: RoomKey,
-    pub replace: Option<UpstreamName>,
-    /// The client whose share of new rooms is used.
-    pub client: Option<std::net::IpAddr>,
-}
-
-impl PlacementQuery {
-    fn is_met_by(&self, pin: &RoomPin) -> bool {
-        self.replace.as_ref() != Some(&pin.upstream)
-    }
 }
 
 fn share(of: Duration, hundredths: u32) -> Duration {

@@ -1,12 +1,14 @@
 //! The runtime abstraction: clock, timers and tasks. Production uses tokio, and the simulation uses its own executor.
 #![allow(clippy::disallowed_methods, reason = "this is where time comes in")]
 
-use crate::store::BoxFuture;
 use std::future::Future;
 use std::ops::Add;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// A boxed future, so that the traits of this crate work behind `dyn`.
+pub type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// An instant on the clock of one [`Runtime`], as the time since its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -1,14 +1,11 @@
 //! The durable copy of the pins, behind one trait: Redis, or a table in the replicated state.
 
 use crate::pin::{NodeConnections, PinUpdate, RoomPin};
+use crate::runtime::BoxFuture;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_model::{RoomKey, Token, UpstreamName, WallTime};
-
-/// A boxed future, so that the traits of this crate work behind `dyn`.
-pub type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A request to place a room.
 #[derive(Debug, Clone, PartialEq, Eq)]

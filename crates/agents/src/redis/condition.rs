@@ -4,7 +4,7 @@
 //! So its progress is measured by offsets: this node records the primary's offset with its own clock, and
 //! compares the replica's offset with those records. The result survives the loss of the primary and the leader.
 
-use super::server::RedisObservation;
+use super::control::RedisObservation;
 use std::collections::VecDeque;
 use std::time::Duration;
 use twinsite_controller::report::{RedisCondition, RedisMemory, RedisProgress};

@@ -3,15 +3,18 @@
 //! side. `probes`, `condition` and `status` collect the evidence for the leader.
 
 mod condition;
+mod control;
 mod holder;
 mod permits;
 mod probes;
 mod server;
 mod status;
 
+pub use control::RedisEndpointStatus;
+pub use control::RedisPosition;
+pub use control::{RedisControl, RedisObservation, RedisRoleChange};
 pub use holder::{HeldPermit, PermitClient, PermitGrant, PermitHolder, renew_from_peers};
 pub(crate) use permits::grant;
 pub use permits::{PermitIssuer, RedisRouteUpdate};
-pub use probes::RedisPosition;
-pub use server::{RedisControl, RedisObservation, RedisRoleChange, RedisRoleReconciler};
-pub use status::{LocalRedisStatus, RedisEndpointStatus};
+pub use server::RedisRoleReconciler;
+pub use status::LocalRedisStatus;

@@ -1,8 +1,8 @@
 //! Probes every server of the managed Redis from this host. An endpoint connects only to the primary, so only these
 //! probes show whether it could use a replica. They also sample the primary's offset for the local replica.
 
-use super::server::RedisControl;
-use super::status::{LocalRedisStatus, RedisEndpointStatus};
+use super::control::{RedisControl, RedisEndpointStatus};
+use super::status::LocalRedisStatus;
 use crate::machine::NodeRuntime;
 use crate::timing::timing;
 use futures_util::future::join_all;
@@ -10,26 +10,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use twinsite_consensus::Consensus;
 use twinsite_controller::report::RedisAccessFailure;
-use twinsite_model::{NodeId, RedisIncarnation, State};
+use twinsite_model::{NodeId, State};
 
 /// Timeout of a probe, including the connection and the login.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bounds of the pause between two probes.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
-
-/// A server's response to a probe.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RedisPosition {
-    /// The server's incarnation.
-    pub life: RedisIncarnation,
-    /// Whether the server is a primary.
-    pub leads: bool,
-    /// The replication ID, which names the history that the offset belongs to.
-    pub history: u64,
-    /// Replication offset, in bytes.
-    pub offset: u64,
-}
 
 /// Probes the servers until the future is dropped. A host without a server and an endpoint probes none.
 pub(super) async fn run<M: NodeRuntime>(

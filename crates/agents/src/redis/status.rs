@@ -1,7 +1,7 @@
 //! A node's observations of the managed Redis, shared between its tasks and its reports.
 
 use super::condition::ConditionTracker;
-use super::server::RedisObservation;
+use super::control::{RedisEndpointStatus, RedisObservation};
 use crate::machine::NodeRuntime;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -9,20 +9,6 @@ use std::sync::Arc;
 use twinsite_controller::report::{RedisAccess, RedisAccessFailure};
 use twinsite_controller::{RedisServerView, RedisView};
 use twinsite_model::{BootTime, NodeId, Token};
-
-/// State of the Redis endpoint on a node's host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum RedisEndpointStatus {
-    /// The host is not configured to run an endpoint.
-    #[default]
-    Absent,
-    /// The endpoint does not report to its node.
-    Silent,
-    /// The endpoint has no server that responds.
-    Waiting,
-    /// The endpoint is connected to a server.
-    Connected,
-}
 
 /// Latest observations of the local Redis server, the local endpoint and the paths to all servers. Clones share them.
 #[derive(Debug, Clone, Default)]

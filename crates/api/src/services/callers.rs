@@ -1,8 +1,8 @@
 //! Identifies the caller of a request, and checks its role.
 
-use super::Context;
+use super::context::Context;
+use crate::caller::ForwardedCaller;
 use crate::error::{ApiError, ErrorReason, LeaderHint};
-use crate::forward::ForwardedCaller;
 use tonic::{Request, Status};
 use twinsite_model::{Principal, Role};
 

@@ -1,8 +1,10 @@
 //! Read-only calls about the cluster.
 
-use super::{Context, floating_ip, state, watch};
+use super::context::{Context, floating_ip, state};
+use super::watch;
 use crate::convert::state_to_pb;
-use crate::v1::{self, cluster_service_server::ClusterService};
+use crate::v1;
+use crate::v1::cluster_service_server::ClusterService;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use twinsite_model::Role;

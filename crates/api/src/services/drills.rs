@@ -1,11 +1,12 @@
 //! Drills on the live cluster.
 
-use super::{Context, floating_ip, invalid, page, role};
+use super::context::{Context, floating_ip, invalid, page, role};
 use crate::backend::{DrillCall, DrillSource};
 use crate::convert::{drill_record_to_pb, running_drill_to_pb};
 use crate::error::{ApiError, ErrorReason};
 use crate::revocation::CallerAccess;
-use crate::v1::{self, drill_service_server::DrillService};
+use crate::v1;
+use crate::v1::drill_service_server::DrillService;
 use std::pin::Pin;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};

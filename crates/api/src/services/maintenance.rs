@@ -1,9 +1,10 @@
 //! Pauses, drains, the breaker and the specification.
 
-use super::{Context, invalid, parsed, state};
+use super::context::{Context, invalid, parsed, shortened, state};
 use crate::convert::specs_to_pb;
 use crate::request_size::check_json_field;
-use crate::v1::{self, maintenance_service_server::MaintenanceService};
+use crate::v1;
+use crate::v1::maintenance_service_server::MaintenanceService;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -23,8 +24,7 @@ impl MaintenanceService for Service {
                 "a pause of 0 ms has no effect; omit it for the default, or call Resume",
             ));
         }
-        let revision =
-            self.0.backend.pause(&caller, given, duration, super::shortened(request.reason)).await?;
+        let revision = self.0.backend.pause(&caller, given, duration, shortened(request.reason)).await?;
         Ok(Response::new(v1::PauseResponse { revision: revision.0 }))
     }
 
@@ -65,7 +65,7 @@ impl MaintenanceService for Service {
         let revision = self
             .0
             .backend
-            .switch_redis(&caller, given, NodeId(request.to), super::shortened(request.reason))
+            .switch_redis(&caller, given, NodeId(request.to), shortened(request.reason))
             .await?;
         Ok(Response::new(v1::SwitchRedisResponse { revision: revision.0 }))
     }

@@ -1,8 +1,9 @@
 //! Cluster membership and certificates.
 
-use super::{Context, invalid, parsed, role};
+use super::context::{Context, invalid, parsed, role};
 use crate::request_size::check_json_field;
-use crate::v1::{self, membership_service_server::MembershipService};
+use crate::v1;
+use crate::v1::membership_service_server::MembershipService;
 use tonic::{Request, Response, Status};
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{NodeId, Role};

@@ -1,7 +1,7 @@
 //! Reads the `mutation` of a request, and binds its request id to the call.
 
 use super::callers::head;
-use super::{Context, invalid, parsed, role};
+use super::context::{Context, invalid, parsed, role};
 use crate::backend::Mutation;
 use crate::raw::CALL_ID;
 use crate::v1;

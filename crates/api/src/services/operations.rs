@@ -1,10 +1,12 @@
 //! Manual moves.
 
-use super::{Context, floating_ip, invalid, page, parsed, role, state};
+use super::context::{Context, floating_ip, invalid, page, parsed, role, shortened, state};
 use crate::backend::{MoveResponse, Mutation};
 use crate::convert::{failover_stats_to_pb, operation_to_pb};
 use crate::error::{ApiError, ErrorReason};
-use crate::v1::{self, r#move::To, operation_service_server::OperationService};
+use crate::v1;
+use crate::v1::r#move::To;
+use crate::v1::operation_service_server::OperationService;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
@@ -105,7 +107,7 @@ impl OperationService for Service {
     async fn abort(&self, request: Request<v1::AbortRequest>) -> Result<Response<v1::AbortResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
         let ip = floating_ip(&self.0.backend.local_state(), &request.floating_ip)?;
-        let revision = self.0.backend.abort(&caller, given, ip, super::shortened(request.reason)).await?;
+        let revision = self.0.backend.abort(&caller, given, ip, shortened(request.reason)).await?;
         Ok(Response::new(v1::AbortResponse { revision: revision.0 }))
     }
 

@@ -1,8 +1,9 @@
 //! Room placements and open connections, as this node knows them.
 
-use super::{Context, invalid, parsed, role};
+use super::context::{Context, invalid, parsed, role};
 use crate::convert::token_to_pb;
-use crate::v1::{self, session_service_server::SessionService};
+use crate::v1;
+use crate::v1::session_service_server::SessionService;
 use tonic::{Request, Response, Status};
 use twinsite_model::{Role, RoomKey};
 

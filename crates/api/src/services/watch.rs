@@ -1,12 +1,13 @@
 //! One watch: its starting point, its filter, and the task that feeds it.
 
-use super::{Context, floating_ip, invalid};
+use super::context::{Context, floating_ip, invalid};
 use crate::backend::ApiBackend;
 use crate::convert::state_to_pb;
 use crate::descriptors::kind_number_of;
 use crate::error::{ApiError, ErrorReason};
 use crate::hub::{RevisionEvents, WatchSubscription};
-use crate::v1::{self, watch_response::Message};
+use crate::v1;
+use crate::v1::watch_response::Message;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

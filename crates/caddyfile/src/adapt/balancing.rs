@@ -2,9 +2,11 @@
 
 use super::diagnostics::Diagnostics;
 use super::line;
-use super::rooms::ROOM;
 use crate::document::{Directive, Word};
 use twinsite_model::spec::{Balance, RouteSpec, Sticky, Template};
+
+/// The query parameter in which multiparty-meeting passes the room.
+pub(super) const ROOM: &str = "roomId";
 
 /// A load balancing policy.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use super::condition::{Condition, Intersection};
 use super::diagnostics::Diagnostics;
 use super::directive::Change;
 use super::error_pages::ErrorPages;
-use super::files::inherit_root;
+use super::files::{inherit_root, missing_root};
 use super::headers::HeaderChanges;
 use super::rewrite;
 use crate::location::SourceLocation;
@@ -85,10 +85,4 @@ impl<'a> Branch<'a> {
             Some(wanted) => self.condition.and(&wanted),
         })
     }
-}
-
-/// Records that a directive needs files, and has no directory.
-pub(super) fn missing_root<T>(place: &SourceLocation, notes: &mut Diagnostics) -> Option<T> {
-    let what = "no `root` applies here, so Caddy uses its working directory";
-    notes.error(place, what, "write `root * /DIRECTORY` in the site")
 }

@@ -7,7 +7,8 @@ use super::files::{self, FileServer};
 use super::headers::{HeaderChanges, HeaderSide};
 use super::matcher::{self, MatcherScope, NamedMatchers};
 use super::proxy::{self, Backends, Rule};
-use super::{basic_auth, line, order, response, rewrite, unsupported};
+use super::unsupported::{self, ORDER};
+use super::{basic_auth, line, order, response, rewrite};
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
 use std::path::PathBuf;
@@ -119,7 +120,7 @@ fn item<'d>(
         "basicauth" => "basic_auth",
         name => name,
     };
-    if !order::ORDER.contains(&name) {
+    if !ORDER.contains(&name) {
         return unsupported::report(directive, notes);
     }
     let (mut to, arguments) = match (name, directive.arguments.as_slice()) {

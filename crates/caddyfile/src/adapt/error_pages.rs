@@ -1,10 +1,10 @@
 //! `handle_errors`: runs its directives for each error status, and collects the distinct pages.
 
-use super::branch::missing_root;
 use super::diagnostics::{Diagnostics, shown};
+use super::files::{self, missing_root};
 use super::headers::{self, HeaderChanges, HeaderSide};
-use super::order::ORDER;
-use super::{files, line, response, template};
+use super::unsupported::ORDER;
+use super::{line, response, template};
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
 use std::collections::{BTreeMap, BTreeSet};

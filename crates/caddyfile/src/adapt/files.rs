@@ -3,6 +3,7 @@
 use super::diagnostics::{Diagnostics, shown};
 use super::{line, template};
 use crate::document::{Directive, Word};
+use crate::location::SourceLocation;
 use std::path::{Path, PathBuf};
 use twinsite_model::spec::{FileCondition, FileEncoding, FilesSpec, Template};
 
@@ -191,4 +192,10 @@ pub(super) fn condition(
         condition.try_files.extend("{path}".parse::<Template>());
     }
     Some(condition)
+}
+
+/// Records that a directive needs files, and has no directory.
+pub(super) fn missing_root<T>(place: &SourceLocation, notes: &mut Diagnostics) -> Option<T> {
+    let what = "no `root` applies here, so Caddy uses its working directory";
+    notes.error(place, what, "write `root * /DIRECTORY` in the site")
 }

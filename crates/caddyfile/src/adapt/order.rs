@@ -1,27 +1,7 @@
 //! The order in which Caddy runs the directives of a block. It differs from the written order.
 
 use super::directive::Item;
-
-/// The supported directives, in Caddy's order.
-pub(super) const ORDER: [&str; 17] = [
-    "handle_errors",
-    "root",
-    "header",
-    "request_body",
-    "redir",
-    "rewrite",
-    "uri",
-    "try_files",
-    "basic_auth",
-    "request_header",
-    "encode",
-    "handle",
-    "route",
-    "error",
-    "respond",
-    "reverse_proxy",
-    "file_server",
-];
+use super::unsupported::ORDER;
 
 /// Sorts the directives of a block. Among those of one name, longer paths come first, and a matcher comes
 /// before no matcher. Ties keep the written order.

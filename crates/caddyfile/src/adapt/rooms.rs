@@ -1,6 +1,6 @@
 //! Keeps the members of a room, and the polls of a Socket.IO session, on one instance.
 
-use super::balancing::Policy;
+use super::balancing::{Policy, ROOM};
 use super::diagnostics::Diagnostics;
 use super::proxy::Rule;
 use super::route::Route;
@@ -9,8 +9,6 @@ use std::collections::BTreeSet;
 use twinsite_model::UpstreamName;
 use twinsite_model::spec::{Balance, MatchSpec, RouteSpec, Sticky};
 
-/// The query parameter in which multiparty-meeting passes the room.
-pub(super) const ROOM: &str = "roomId";
 /// Path prefix of Socket.IO.
 const SOCKET_IO: &str = "/socket.io/";
 

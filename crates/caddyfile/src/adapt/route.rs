@@ -1,8 +1,9 @@
 //! Builds one route from its conditions, header edits and handler.
 
-use super::branch::{Branch, missing_root};
+use super::branch::Branch;
 use super::diagnostics::Diagnostics;
 use super::directive::Handler;
+use super::files::missing_root;
 use super::names::Names;
 use super::proxy::Rule;
 use super::upstream::Upstream;

@@ -13,8 +13,9 @@ mod rewrites;
 mod warnings;
 
 use super::{AdaptError, AdaptedConfig, adapt};
+use crate::Document;
 use crate::adapt_options::AdaptOptions;
-use crate::{Document, SourceEnvironment};
+use crate::environment::SourceEnvironment;
 use twinsite_model::spec::{HeaderEdits, RouteSpec, Scheme};
 
 struct EmptyEnvironment;

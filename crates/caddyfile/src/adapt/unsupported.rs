@@ -1,8 +1,28 @@
 //! Directives that have no translation, each with its remedy.
 
 use super::diagnostics::{Diagnostics, shown};
-use super::order::ORDER;
 use crate::document::Directive;
+
+/// The supported directives, in Caddy's order.
+pub(super) const ORDER: [&str; 17] = [
+    "handle_errors",
+    "root",
+    "header",
+    "request_body",
+    "redir",
+    "rewrite",
+    "uri",
+    "try_files",
+    "basic_auth",
+    "request_header",
+    "encode",
+    "handle",
+    "route",
+    "error",
+    "respond",
+    "reverse_proxy",
+    "file_server",
+];
 
 /// Records an error, or a warning if the directive has no effect on requests. Always returns `None`.
 pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Option<T> {

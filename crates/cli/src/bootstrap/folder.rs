@@ -1,6 +1,7 @@
 //! The cluster folder on the operator's machine. Writing it again updates it to the specification, and keeps
 //! all keys and all files that the operator may have edited.
 
+use super::error::ClusterFolderError;
 use crate::client_file::ClientFile;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -11,8 +12,7 @@ use twinsite_agents::NodeRuntime;
 use twinsite_certificates::{CertificateAuthority, IssuanceError, IssuedCertificate};
 use twinsite_consensus::TokioRuntime;
 use twinsite_host::certificate_status::CertificateStatus;
-use twinsite_host::config::TlsConfig;
-use twinsite_host::config::read_cluster_text;
+use twinsite_host::config::{TlsConfig, read_cluster_text};
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{self, NodeSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, Generation, NodeName, PersonName, Principal, Role};
@@ -54,76 +54,6 @@ pub struct GeneratedFiles {
     pub hosts: Vec<(NodeSpec, PathBuf)>,
     /// Client file of the folder's owner.
     pub client: PathBuf,
-}
-
-/// Why the cluster folder cannot be read or written.
-#[derive(Debug, thiserror::Error)]
-pub enum ClusterFolderError {
-    /// The authority's key has a password.
-    #[error("{}: the key has a password; remove it with `openssl pkey -in FILE -out NEW-FILE`", .0.display())]
-    EncryptedKey(PathBuf),
-    /// A file or folder cannot be read or written.
-    #[error("{}: {source}; check the free space and the permissions", path.display())]
-    File {
-        /// The file or folder.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// A specification already exists, and the operator may have edited it.
-    #[error(
-        "{} already exists; edit it and run `twinsite init --spec` with it, or choose another folder with --out",
-        .0.display()
-    )]
-    Exists(PathBuf),
-    /// The certificate authority is damaged or belongs to another cluster.
-    #[error("{}: {source}; if the certificate authority is lost, create the cluster in another folder", path.display())]
-    Authority {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: IssuanceError,
-    },
-    /// A certificate cannot be issued.
-    #[error(transparent)]
-    Certificate(#[from] IssuanceError),
-    /// The generation file written by `backup` is damaged.
-    #[error("{}: write the number of the last generation, as `twinsite backup` does", .0.display())]
-    NoGeneration(PathBuf),
-    /// The folder has no certificate authority.
-    #[error("{}: not found; this command needs the folder with the CA key, as created by `twinsite init`", .0.display())]
-    NoAuthority(PathBuf),
-    /// The certificate authority expires soon and was created by another tool.
-    #[error("{}: expires on {ends}, and twinsite did not create it; renew it with the tool that did", path.display())]
-    OtherAuthority {
-        /// The file.
-        path: PathBuf,
-        /// The expiry date.
-        ends: String,
-    },
-    /// No node or user of this name has a certificate.
-    #[error("{} has no certificate for `{name}`; known names: {known}", root.display())]
-    UnknownHolder {
-        /// The folder.
-        root: PathBuf,
-        /// The name.
-        name: String,
-        /// The known names.
-        known: String,
-    },
-    /// The client file cannot be serialised.
-    #[error("cannot write client.toml: {0}")]
-    Client(#[from] toml::ser::Error),
-    /// The folder has no files for this host.
-    #[error("{} has no host `{name}`; known hosts: {known}", root.display())]
-    UnknownHost {
-        /// The folder.
-        root: PathBuf,
-        /// The name.
-        name: NodeName,
-        /// The known hosts.
-        known: String,
-    },
 }
 
 impl ClusterFolder {

@@ -4,6 +4,7 @@
 //! the hash of the inviter's certificate, and a single-use secret, so that each side authenticates the other.
 //! The host generates its own private key and sends a certificate signing request.
 
+use super::error::{InvitationError, WRONG_MAX};
 use super::folder::{HOST_CERTIFICATE, HOST_KEY, addresses};
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
@@ -24,14 +25,12 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufRead
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-use twinsite_certificates::{CertificateAuthority, IssuanceError, KeyRequest};
+use twinsite_certificates::{CertificateAuthority, KeyRequest};
 use twinsite_model::Principal;
 use twinsite_model::spec::NodeSpec;
 
 /// Timeout for the other side's part of an exchange.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of wrong secrets after which the invitation is cancelled, to stop guessing.
-const WRONG_MAX: u32 = 5;
 /// Size limit of a request. A certificate signing request has about 500 bytes.
 const REQUEST_BYTES_MAX: u64 = 16 * 1024;
 /// Size limit of the reply. A specification may have two million bytes.
@@ -85,52 +84,6 @@ impl FromStr for InvitationToken {
             certificate: certificate.try_into().map_err(|_| InvalidInvitationToken)?,
         })
     }
-}
-
-/// Why a host did not get its files.
-#[derive(Debug, thiserror::Error)]
-pub enum InvitationError {
-    /// The listen address cannot be bound.
-    #[error("cannot listen on {at}: {source}; choose another address or port with --listen")]
-    Listen {
-        /// The address.
-        at: SocketAddr,
-        /// The cause.
-        source: io::Error,
-    },
-    /// No host joined in time.
-    #[error("no host joined within {}; invite again", humantime::format_duration(*.0))]
-    Nobody(Duration),
-    /// Too many wrong tokens were presented.
-    #[error(
-        "invitation cancelled after {WRONG_MAX} wrong tokens; check which hosts can reach this address, then invite again"
-    )]
-    Guessed,
-    /// The inviter is unreachable.
-    #[error(
-        "{at}: {why}; is `twinsite invite` still waiting there, and does the firewall let this host reach it?"
-    )]
-    Unreachable {
-        /// The address.
-        at: SocketAddr,
-        /// The cause.
-        why: String,
-    },
-    /// The server's certificate does not match the token.
-    #[error("the server at {0} did not issue this token, so no data was sent or written; invite again")]
-    Stranger(SocketAddr),
-    /// The token was already used, or belongs to another invitation.
-    #[error("refused: {0}")]
-    Refused(String),
-    /// The reply is malformed.
-    #[error("invalid message: {0}; run the same version of twinsite on both sides")]
-    Unclear(String),
-    /// A certificate cannot be issued.
-    #[error(transparent)]
-    Certificate(#[from] IssuanceError),
-    /// Random number generation or the TLS setup failed.
-    #[error("cannot prepare TLS: {0}")]
-    Tls(String),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -11,6 +11,7 @@
 
 mod comments;
 mod draft;
+mod error;
 mod folder;
 mod invitation;
 mod renewal;
@@ -20,7 +21,9 @@ mod tests;
 
 pub(crate) use comments::update_text;
 pub(crate) use draft::{FloatingIpDraft, SiteValues, SpecDraft};
-pub(crate) use folder::{ClusterFolder, ClusterFolderError, GeneratedFiles, HOST_FILES, write_atomically};
-pub(crate) use invitation::{Invitation, InvitationError, InvitationToken, accept};
+pub(crate) use error::ClusterFolderError;
+pub(crate) use error::InvitationError;
+pub(crate) use folder::{ClusterFolder, GeneratedFiles, HOST_FILES, write_atomically};
+pub(crate) use invitation::{Invitation, InvitationToken, accept};
 pub(crate) use renewal::RenewedCertificate;
 pub(crate) use service::MeetingService;

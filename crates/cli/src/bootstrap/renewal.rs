@@ -1,6 +1,7 @@
 //! Renews the certificates signed by the cluster's CA, and keeps the list of issued certificates.
 
-use super::folder::{ClusterFolder, ClusterFolderError, PLAIN, addresses, folder, read, write};
+use super::error::ClusterFolderError;
+use super::folder::{ClusterFolder, PLAIN, addresses, folder, read, write};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::PathBuf;

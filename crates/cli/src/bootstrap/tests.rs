@@ -1,8 +1,7 @@
 //! Tests of the files that a cluster's folder writes, keeps and renews.
 
-use super::folder::{
-    ClusterFolder, ClusterFolderError, GeneratedFiles, HOST_CERTIFICATE, HOST_FILES, HOST_KEY, read,
-};
+use super::error::ClusterFolderError;
+use super::folder::{ClusterFolder, GeneratedFiles, HOST_CERTIFICATE, HOST_FILES, HOST_KEY, read};
 use crate::client_file::ClientFile;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

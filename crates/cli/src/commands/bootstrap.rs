@@ -1,8 +1,8 @@
 //! `twinsite init`, `invite`, `join` and `certificates issue`: creates a cluster and adds hosts and users to it.
 
 use super::arguments::{ClientArguments, duration};
-use super::certificates::client_file;
-use super::connect::connect;
+use super::certificates_arguments::CertifyArguments;
+use super::connect::{client_file, connect};
 use crate::bootstrap::{
     ClusterFolder, FloatingIpDraft, GeneratedFiles, HOST_FILES, Invitation, InvitationToken, MeetingService,
     SiteValues, SpecDraft, accept, update_text, write_atomically,
@@ -18,9 +18,7 @@ use std::path::{Path, PathBuf};
 use twinsite_api::Client;
 use twinsite_host::config::{parse_cluster, read_cluster, read_cluster_text};
 use twinsite_model::spec::{self, ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
-use twinsite_model::{
-    ClusterName, Generation, InterfaceName, NodeName, PersonName, Principal, Profile, Role,
-};
+use twinsite_model::{ClusterName, Generation, InterfaceName, NodeName, PersonName, Principal, Profile};
 use twinsite_text::shell_path;
 
 /// Default port on which an invitation listens.
@@ -177,26 +175,6 @@ less. The new cluster starts in the next generation, so that Redis and the meeti
 newer.")]
 pub struct RestoreArguments {
     /// Cluster folder as saved by the last `twinsite backup`
-    #[arg(long, value_name = "FOLDER", default_value = "meet")]
-    pub folder: PathBuf,
-}
-
-/// `certificates issue`.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  twinsite certificates issue eva --role viewer --folder meet     has read-only access
-  twinsite certificates issue ada --role operator --folder meet   may move addresses, drain, pause, rehearse
-  twinsite certificates issue bob --role admin --folder meet      may also change specification and members
-
-Give the printed folder to the user, who passes `--client FOLDER/client.toml` to every command.")]
-pub struct CertifyArguments {
-    /// Name of the user or program, as recorded in the journal
-    #[arg(value_name = "NAME")]
-    pub name: PersonName,
-    /// Role that sets the certificate's permissions
-    #[arg(long, value_name = "viewer|operator|admin")]
-    pub role: Role,
-    /// Cluster folder created by `twinsite init`
     #[arg(long, value_name = "FOLDER", default_value = "meet")]
     pub folder: PathBuf,
 }

@@ -3,7 +3,7 @@
 use super::certificates_arguments::{
     CertificateListArguments, CertificatesCommand, InstallArguments, RenewArguments,
 };
-use super::connect::connect;
+use super::connect::{agreed_spec, client_file, connect};
 use crate::bootstrap::{ClusterFolder, RenewedCertificate};
 use crate::client_file::{ClientFile, client};
 use crate::error::{CliError, Exit};
@@ -17,7 +17,6 @@ use twinsite_host::certificate_status::{CertificateStatus, day};
 use twinsite_host::config::{read_cluster, read_node};
 use twinsite_host::identity::TlsCredentials;
 use twinsite_host::live_credentials::{self, CredentialFiles};
-use twinsite_model::spec::{self, ClusterSpec};
 use twinsite_model::{Principal, WallTime};
 
 /// `twinsite certificates`.
@@ -29,21 +28,6 @@ pub(super) async fn run(command: &CertificatesCommand) -> Result<Exit, CliError>
         CertificatesCommand::Withdraw(arguments) => super::certificates_withdraw::run(arguments).await,
         CertificatesCommand::Install(arguments) => install(arguments),
     }
-}
-
-/// Returns the named client file, or else that of an admin in the cluster folder.
-pub(super) fn client_file(folder: &ClusterFolder, named: Option<&Path>) -> Result<ClientFile, CliError> {
-    match (named, folder.admin()) {
-        (None, Some(admin)) => ClientFile::find(Some(&admin)),
-        (named, _) => ClientFile::find(named),
-    }
-}
-
-/// Returns the cluster's committed specification.
-pub(super) async fn agreed_spec(client: &Client) -> Result<ClusterSpec, CliError> {
-    let state = client.state().await?.state.unwrap_or_default();
-    spec::from_json(state.spec_json.as_bytes())
-        .map_err(|error| CliError::Usage(format!("cannot parse the cluster's specification: {error}")))
 }
 
 async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {

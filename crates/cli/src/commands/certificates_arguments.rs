@@ -3,6 +3,7 @@
 use super::arguments::ClientArguments;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
+use twinsite_model::{PersonName, Role};
 
 /// `certificates`.
 #[derive(Debug, Subcommand)]
@@ -13,7 +14,7 @@ pub enum CertificatesCommand {
   twinsite certificates list --folder meet         include user certificates from the cluster folder")]
     List(CertificateListArguments),
     /// Issue a client certificate for a user or program, as viewer, operator or admin
-    Issue(super::bootstrap::CertifyArguments),
+    Issue(CertifyArguments),
     /// Renew the certificates of all nodes and users; running nodes load theirs without a restart
     Renew(RenewArguments),
     /// Revoke one certificate, or all of a holder, so that every node rejects them
@@ -91,4 +92,24 @@ pub struct InstallArguments {
     /// Node configuration file
     #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]
     pub config: PathBuf,
+}
+
+/// `certificates issue`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite certificates issue eva --role viewer --folder meet     has read-only access
+  twinsite certificates issue ada --role operator --folder meet   may move addresses, drain, pause, rehearse
+  twinsite certificates issue bob --role admin --folder meet      may also change specification and members
+
+Give the printed folder to the user, who passes `--client FOLDER/client.toml` to every command.")]
+pub struct CertifyArguments {
+    /// Name of the user or program, as recorded in the journal
+    #[arg(value_name = "NAME")]
+    pub name: PersonName,
+    /// Role that sets the certificate's permissions
+    #[arg(long, value_name = "viewer|operator|admin")]
+    pub role: Role,
+    /// Cluster folder created by `twinsite init`
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
 }

@@ -1,7 +1,7 @@
 //! `twinsite certificates withdraw`. The cluster knows only the certificates of its nodes; its folder lists the others.
 
-use super::certificates::{agreed_spec, client_file};
 use super::certificates_arguments::WithdrawArguments;
+use super::connect::{agreed_spec, client_file};
 use crate::bootstrap::ClusterFolder;
 use crate::client_file::{ClientFile, client};
 use crate::error::{CliError, Exit};

@@ -1,6 +1,7 @@
 //! `twinsite check`: preflight checks to run before a node starts.
 
 mod files;
+mod findings;
 mod host;
 mod network;
 mod redis;
@@ -8,6 +9,7 @@ mod user;
 
 use super::arguments::CheckArguments;
 use crate::error::{CliError, Exit};
+use findings::Findings;
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -18,8 +20,7 @@ use twinsite_floating_ip::{
 use twinsite_host::config::{self, HostConfig};
 use twinsite_host::identity::TlsCredentials;
 use twinsite_host::{certificate_status, live_credentials};
-use twinsite_model::spec::DnsProviderKind;
-use twinsite_model::spec::validate;
+use twinsite_model::spec::{DnsProviderKind, validate};
 use twinsite_model::timing::Inequality;
 use twinsite_model::{FloatingIpName, InterfaceName, Profile, Timing};
 use twinsite_node::tasks::{ProviderClients, TlsProbe, destination, may_hold};
@@ -27,21 +28,6 @@ use twinsite_proxy::{CertificateFinding, Descriptors, check_certificates};
 
 /// Timeout for each provider call.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Problems and warnings, one line each.
-#[derive(Debug, Default)]
-struct Findings {
-    /// A node cannot start or take part, or a requested feature does not work.
-    problems: Vec<String>,
-    warnings: Vec<String>,
-}
-
-impl Findings {
-    fn add(&mut self, more: Self) {
-        self.problems.extend(more.problems);
-        self.warnings.extend(more.warnings);
-    }
-}
 
 /// Checks the configuration, or only the timings of a profile.
 pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {

@@ -1,9 +1,12 @@
 //! Connects a command to the cluster.
 
 use super::arguments::ClientArguments;
+use crate::bootstrap::ClusterFolder;
 use crate::client_file::{ClientFile, client};
 use crate::error::CliError;
+use std::path::Path;
 use twinsite_api::{ApiError, Client, ErrorReason};
+use twinsite_model::spec::{self, ClusterSpec};
 
 /// Creates a client from the named or default client file.
 pub(super) fn connect(arguments: &ClientArguments) -> Result<Client, CliError> {
@@ -22,4 +25,19 @@ pub(super) fn is_out_of_reach(error: &ApiError) -> bool {
         error.reason,
         ErrorReason::NoQuorum | ErrorReason::Unavailable | ErrorReason::NotLeader | ErrorReason::Busy
     )
+}
+
+/// Returns the named client file, or else that of an admin in the cluster folder.
+pub(super) fn client_file(folder: &ClusterFolder, named: Option<&Path>) -> Result<ClientFile, CliError> {
+    match (named, folder.admin()) {
+        (None, Some(admin)) => ClientFile::find(Some(&admin)),
+        (named, _) => ClientFile::find(named),
+    }
+}
+
+/// Returns the cluster's committed specification.
+pub(super) async fn agreed_spec(client: &Client) -> Result<ClusterSpec, CliError> {
+    let state = client.state().await?.state.unwrap_or_default();
+    spec::from_json(state.spec_json.as_bytes())
+        .map_err(|error| CliError::Usage(format!("cannot parse the cluster's specification: {error}")))
 }

@@ -2,9 +2,8 @@
 
 use super::arguments::QueryArguments;
 use super::bootstrap::{hand_over_files, read_folder_spec, sync_folder};
-use super::certificates::{agreed_spec, client_file};
 use super::confirm::confirm;
-use super::connect::connect;
+use super::connect::{agreed_spec, client_file, connect};
 use super::maintenance_arguments::{AddArguments, MembersCommand, RemoveArguments, ReplaceArguments};
 use super::outcome::{done, node_id};
 use super::quorum::read;

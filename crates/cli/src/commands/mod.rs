@@ -50,7 +50,7 @@ mod reverted;
 mod rto;
 mod schema;
 #[cfg(test)]
-pub(crate) mod screens;
+mod screens;
 mod server_certificates;
 mod sessions;
 mod sessions_arguments;
@@ -72,6 +72,7 @@ use crate::error::{CODE_DISTURBED, CliError, Exit};
 use crate::runtime::runtime;
 use certificates_arguments::CertificatesCommand;
 use clap::CommandFactory;
+use connect::client_file;
 use maintenance_arguments::MembersCommand;
 use std::io;
 use std::process::ExitCode;
@@ -151,8 +152,7 @@ fn enter_cluster_network(command: &CliCommand) -> Result<(), CliError> {
         other => return tree::client_of(other).map_or(Ok(()), connect::enter_cluster_namespace),
     };
     // The command itself reports an unusable file.
-    certificates::client_file(&ClusterFolder::at(folder), client.client.as_deref())
-        .map_or(Ok(()), |file| file.enter())
+    client_file(&ClusterFolder::at(folder), client.client.as_deref()).map_or(Ok(()), |file| file.enter())
 }
 
 async fn run_async(command: CliCommand) -> Result<Exit, CliError> {

@@ -2,19 +2,13 @@
 
 use super::tree::CliArguments;
 use super::{explain, moves, redis};
+use crate::format::NOW_MS;
 use clap::CommandFactory;
-use std::time::{Duration, SystemTime};
 use twinsite_api::v1;
 
-const NOW_MS: u64 = 1_800_000_000_000;
 const MINUTE_MS: u64 = 60_000;
 const TOKEN: Option<v1::Token> = Some(v1::Token { generation: 1, epoch: 4 });
 const NODES: [(u64, &str, &str); 3] = [(1, "gra-1", "gra"), (2, "sbg-1", "sbg"), (3, "wit-1", "wit")];
-
-/// Returns the fixed time from which this crate's tests count ages.
-pub(crate) fn now() -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_millis(NOW_MS)
-}
 
 /// Compares a screen with its file, without the spaces that tables leave at the end of a line.
 pub(super) fn assert_screen(name: &str, screen: &str) {

@@ -6,11 +6,9 @@ use super::arguments::{
     ExplainArguments, MeetingArguments, MoveArguments, NodeArguments, PauseArguments, QueryArguments,
     RecoverArguments, SimArguments, StatusArguments, WatchArguments,
 };
-use super::bootstrap::{
-    BackupArguments, CertifyArguments, InitArguments, InviteArguments, JoinArguments, RestoreArguments,
-};
+use super::bootstrap::{BackupArguments, InitArguments, InviteArguments, JoinArguments, RestoreArguments};
 use super::bundle::BundleArguments;
-use super::certificates_arguments::CertificatesCommand;
+use super::certificates_arguments::{CertificatesCommand, CertifyArguments};
 use super::cleanup::CleanupArguments;
 use super::console::ConsoleArguments;
 use super::drill_arguments::DrillCommand;

@@ -1,6 +1,6 @@
 //! Each floating IP: its owner, the external probes, and the forecast of a failover.
 
-use super::{Fact, Severity, Sources, counted, duration};
+use super::sources::{Fact, Severity, Sources, counted, duration};
 use serde::Serialize;
 use twinsite_api::v1;
 

@@ -1,6 +1,6 @@
 //! Conditions that need an operator, each with its remedy.
 
-use super::{Observations, Severity, Sources, duration};
+use super::sources::{Observations, Severity, Sources, duration};
 use serde::Serialize;
 use twinsite_api::v1;
 

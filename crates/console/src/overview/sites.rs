@@ -1,6 +1,6 @@
 //! The parts of the cluster: sites with their nodes and upstreams, links, Redis and certificates.
 
-use super::{Fact, Observations, Severity, Sources, counted, duration};
+use super::sources::{Fact, Observations, Severity, Sources, counted, duration};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use twinsite_api::v1;

@@ -1,5 +1,6 @@
+use super::Overview;
 use super::problems::Repair;
-use super::{NodeView, Observations, Overview, Severity};
+use super::sources::{NodeView, Observations, Severity};
 use crate::terminal;
 use std::net::SocketAddr;
 use twinsite_api::v1;

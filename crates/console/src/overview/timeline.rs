@@ -1,6 +1,6 @@
 //! The last moves, Redis switches and drills.
 
-use super::{Fact, Severity, Sources};
+use super::sources::{Fact, Severity, Sources};
 use serde::Serialize;
 use std::cmp::Reverse;
 use twinsite_api::{convert, v1};

@@ -1,7 +1,7 @@
 //! Whether clients reach a candidate. Delivered traffic outweighs probes, and a far observer outweighs a near one.
 
+use super::finding::{Evidence, Finding, Grade, Impact};
 use super::observer::{Distance, Observer, Probe};
-use super::{Evidence, Finding, Grade, Impact};
 use crate::report::{FloatingIpView, OutsideView, PathQuality};
 use crate::view::View;
 use std::collections::BTreeMap;

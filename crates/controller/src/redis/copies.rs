@@ -4,9 +4,10 @@
 //! tell a lost server from one that is cut off or still loading. So only an operator may discard a silent server's data
 //! in favour of an empty or stale copy.
 
-use super::{COUNTS_WITHIN, best, has_followed, last_primary_contact, server};
-use crate::report::RedisServerView;
+use super::servers::{COUNTS_WITHIN, has_followed, is_at_owner, last_primary_contact, server, servers};
+use crate::report::{RedisRole, RedisServerView};
 use crate::view::View;
+use std::cmp::Reverse;
 use std::time::Duration;
 use twinsite_model::{DisabledRule, DisabledRules, NodeId, NodeName, RedisMode, RedisPrimary};
 
@@ -94,4 +95,26 @@ pub(super) fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
         view.name(node)
     );
     Some((node, why))
+}
+
+/// Returns the server with the most data. First choice is the last primary, then the most advanced replica
+/// that followed it closely. Next is the last primary's disk, because replicas of a solo primary are stale.
+pub(super) fn best(view: &View<'_>, last: Option<&RedisPrimary>) -> Option<(NodeId, RedisServerView)> {
+    let rank = |(node, server): &(NodeId, RedisServerView)| {
+        let kind = match (last, server.part) {
+            (Some(last), RedisRole::Primary { .. }) if last.life == server.life => (3, 0),
+            (Some(last), RedisRole::Replica { .. })
+                if last.mode == RedisMode::Paired
+                    && server.keys > 0
+                    && has_followed(view, last, (*node, *server), COUNTS_WITHIN) =>
+            {
+                (2, server.offset)
+            }
+            (Some(last), _) if last.node == *node && server.keys > 0 => (1, 0),
+            _ => (0, 0),
+        };
+        let is_good = last.is_some_and(|last| is_good(view, last, (*node, *server)));
+        (is_good, kind, server.keys, is_at_owner(view, *node), Reverse(*node))
+    };
+    servers(view).max_by_key(rank)
 }

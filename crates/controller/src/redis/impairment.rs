@@ -3,7 +3,8 @@
 //! A primary is healthy when it accepts a write and the endpoint on the owner's host reaches it. Only a
 //! difference changes the primary: a replica without the fault must exist.
 
-use super::{copies, follows_closely, server, servers};
+use super::copies;
+use super::servers::{follows_closely, server, servers};
 use crate::notice::Alarm;
 use crate::report::{NodeReport, RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments};
 use crate::view::View;

@@ -11,6 +11,7 @@ mod cluster_api;
 mod conditions;
 mod error;
 mod faults;
+mod health;
 mod hosts;
 mod journal;
 mod operator_view;
@@ -35,6 +36,7 @@ pub use spans::{GapSpan, NodeSpans, PhaseSpan, Spans};
 
 use crate::audit::Audit;
 use crate::scenario::{LeaderRequirement, NetworkRequirement, Scenario, StoreRequirement};
+use health::wait_healthy;
 use report::disturbs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -93,7 +95,7 @@ pub async fn make_ready(
     timeout: Duration,
 ) -> Result<ClusterStatus, EngineError> {
     backend.wait_healthy(timeout).await?;
-    let healthy = conditions::wait_healthy(backend, api, timeout).await?;
+    let healthy = wait_healthy(backend, api, timeout).await?;
     run::arrange_leader(leader, api, backend.layout(), healthy).await
 }
 

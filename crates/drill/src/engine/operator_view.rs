@@ -11,14 +11,6 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Maximum age of the last recorded failure while clients still fail. A download may take its timeout to fail.
 const STILL_FAILING: Duration = REQUEST_TIMEOUT.saturating_mul(2);
 
-/// The samples of a run.
-#[derive(Debug, Default)]
-pub(super) struct OperatorViews {
-    pub(super) samples: Vec<OperatorView>,
-    /// Time of the last check whether a sample is needed.
-    checked: Option<Instant>,
-}
-
 impl Run<'_> {
     /// Returns the information that an operator has now, or `None` without a quorum.
     pub(super) async fn operator_view(&mut self) -> Option<OperatorView> {

@@ -1,10 +1,10 @@
 //! The sequence of a run: steps, return phase and report.
 
+use super::health::wait_healthy;
 use super::report::{RunReport, TimelineEntry};
 use super::run::{QUIET_BEFORE, Run, TEND_EVERY};
 use super::{ClusterStatus, DrillEvent, EngineError, hosts, phases, spans};
-use crate::audit;
-use crate::audit::Audit;
+use crate::audit::{self, Audit};
 use crate::check::Check;
 use crate::scenario::{Condition, ReturnMethod};
 use crate::time::{since, wall_now, whole_ms};
@@ -288,7 +288,7 @@ impl Run<'_> {
         if self.redis_refuses {
             self.backend.set_redis_replica(false).await?;
         }
-        super::conditions::wait_healthy(self.backend, self.api, timeout).await?;
+        wait_healthy(self.backend, self.api, timeout).await?;
         if let Some(spec) = self.spec_before.take() {
             self.call_with_retry(|api| api.apply(&spec)).await?;
         }

@@ -1,11 +1,12 @@
 //! One run of a scenario.
 
+use super::health::wait_healthy;
 use super::journal::Journal;
-use super::operator_view::OperatorViews;
 use super::roles::Roles;
 use super::{ClusterApi, ClusterStatus, DrillBackend, EngineError};
 use crate::audit::StoreFollower;
 use crate::audit::liveness::History;
+use crate::audit::reporting::OperatorView;
 use crate::scenario::{Condition, LeaderRequirement, Scenario};
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
@@ -81,7 +82,7 @@ impl<'a> Run<'a> {
         on_progress("waiting until the cluster is healthy", None);
         let health_timeout = scenario.way_back.within.in_timing(&timing);
         backend.wait_healthy(health_timeout).await?;
-        let healthy = super::conditions::wait_healthy(backend, api, health_timeout).await?;
+        let healthy = wait_healthy(backend, api, health_timeout).await?;
         on_progress("checking the guards", None);
         let before = arrange_leader(scenario.guards.leader, api, &layout, healthy).await?;
         // Failovers of an earlier run must not count against the breaker.
@@ -231,3 +232,11 @@ pub(super) struct Circumstances {
 
 /// Time limit for a healthy cluster to connect all participants and return responses that identify their node.
 pub(super) const WARM_UP_MAX: Duration = Duration::from_secs(20);
+
+/// The samples of a run.
+#[derive(Debug, Default)]
+pub(super) struct OperatorViews {
+    pub(super) samples: Vec<OperatorView>,
+    /// Time of the last check whether a sample is needed.
+    pub(super) checked: Option<Instant>,
+}

@@ -10,6 +10,7 @@ mod removal;
 pub use removal::{installed_rules, remove_rules};
 
 use super::LIT_AT_MOST;
+use super::layers::UnblockWindow;
 use super::nftables::{self, Batch, Change};
 use super::placement::{OWN_PREFIX, Placement, TableSharing};
 use super::rule_set::{Period, RuleSet};
@@ -48,17 +49,6 @@ pub(super) enum UnblockError {
     /// The kernel rejected the request.
     #[error("the kernel's packet filter: {0}")]
     Refused(#[from] io::Error),
-}
-
-/// The window for which an address is unblocked.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct UnblockWindow {
-    /// Timeout on the kernel's monotonic clock, counted from the write; `None` for no timeout.
-    pub(super) timeout: Option<Duration>,
-    /// Deadline on the wall clock, in nanoseconds since 1970.
-    pub(super) deadline: u64,
-    /// An earlier deadline in the rules may stay if it is at least this one, because the timeout comes first.
-    pub(super) deadline_min: u64,
 }
 
 /// Returns an address's window immediately before the write; `None` if the address must not be unblocked.

@@ -28,8 +28,6 @@ use tokio::sync::oneshot;
 use twinsite_machine::raise_thread_priority;
 use twinsite_model::{HardwareAddress, Token};
 
-/// Longest window for which an address is unblocked. A frozen holder's kernel keeps answering for this long.
-pub const LIT_AT_MOST: Duration = Duration::from_millis(160);
 /// Interval between refreshes of the address's lifetime, which may be as short as a second.
 const ADDRESS_EVERY: Duration = Duration::from_millis(250);
 

@@ -2,14 +2,13 @@
 
 use super::address::{AddressHandle, Interface};
 use super::announce::LinkWatch;
-use super::layers::Layers;
-use crate::clock::{Lease, boot_now};
-use std::io;
+use super::layers::{Layers, remaining};
+use crate::clock::Lease;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 /// Timeout for the kernel to add the local route of a new address.
 const DELIVERED_TIMEOUT: Duration = Duration::from_millis(500);
@@ -125,9 +124,4 @@ impl InterfaceAddress {
     pub(super) fn ip(&self) -> IpAddr {
         self.address.ip()
     }
-}
-
-/// Returns the remaining time of a lease.
-pub(super) fn remaining(lease: &Lease) -> Duration {
-    if lease.holds() { lease.until().since(boot_now()) } else { Duration::ZERO }
 }

@@ -1,9 +1,6 @@
 //! The layers of the dead-man switch, which block an address when its holder fails to.
 
-use super::LIT_AT_MOST;
-use super::firewall::UnblockWindow;
-use super::interface_address::remaining;
-use crate::clock::Lease;
+use crate::clock::{Lease, boot_now};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Minimum remaining lease for unblocking, because a kernel tick lasts up to ten milliseconds.
@@ -15,6 +12,8 @@ const EXPIRY_DELAY_MAX: Duration = Duration::from_millis(1_100);
 const LIFETIME_MAX: u32 = 10;
 /// A wall-clock deadline that never passes.
 const NEVER: u64 = u64::MAX;
+/// Longest window for which an address is unblocked. A frozen holder's kernel keeps answering for this long.
+pub const LIT_AT_MOST: Duration = Duration::from_millis(160);
 
 /// One layer of the dead-man switch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +63,22 @@ impl Layers {
         let seconds = u32::try_from(rest.saturating_sub(EXPIRY_DELAY_MAX).as_secs()).unwrap_or(u32::MAX);
         self.lifetime.then_some(seconds.clamp(1, LIFETIME_MAX))
     }
+}
+
+/// The window for which an address is unblocked.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct UnblockWindow {
+    /// Timeout on the kernel's monotonic clock, counted from the write; `None` for no timeout.
+    pub(super) timeout: Option<Duration>,
+    /// Deadline on the wall clock, in nanoseconds since 1970.
+    pub(super) deadline: u64,
+    /// An earlier deadline in the rules may stay if it is at least this one, because the timeout comes first.
+    pub(super) deadline_min: u64,
+}
+
+/// Returns the remaining time of a lease.
+pub(super) fn remaining(lease: &Lease) -> Duration {
+    if lease.holds() { lease.until().since(boot_now()) } else { Duration::ZERO }
 }
 
 #[cfg(test)]

@@ -5,12 +5,12 @@
 //! The group handles only the regular case. It returns an address to its own thread (`firewall_refresher.rs`) when the
 //! lease ends, another program changes a rule, or a transaction fails.
 
-use super::firewall::{Firewall, UnblockWindow, unblock_together};
+use super::firewall::{Firewall, unblock_together};
+use super::layers::UnblockWindow;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::io;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 use twinsite_machine::raise_thread_priority;
 
 /// Interval between refreshes of a window. Several may be late before the window expires.

@@ -1,6 +1,6 @@
 //! Arbitrary withdrawn certificates.
 
-use super::{text, wall};
+use super::values::{text, wall};
 use crate::certificates::{CertificateSerial, Withdrawal};
 use proptest::collection::btree_map;
 use proptest::prelude::*;

@@ -1,6 +1,6 @@
 //! Arbitrary commands and states of the managed Redis.
 
-use super::{node, text, token, wall};
+use super::values::{node, text, token, wall};
 use crate::ids::Epoch;
 use crate::redis::{
     RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,

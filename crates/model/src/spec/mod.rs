@@ -19,11 +19,13 @@ mod floating_ip;
 pub mod fuzz;
 mod headers;
 mod health;
+mod host_name;
 pub mod media;
 mod parse;
 mod path;
 mod pattern;
 mod policy;
+mod port_range;
 mod proxy;
 mod redis;
 mod regex;
@@ -55,11 +57,12 @@ pub use files::{FileCondition, FileEncoding, FilesSpec};
 pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
 pub use headers::{HeaderEdits, HeaderName, HeaderNameError, HeaderReplacement};
 pub use health::{HealthSpec, PROBES_PER_SECOND_MAX, ProbeKind, ProbeOverrides, ProbeSettings};
-pub use media::{MediaPlan, MediaSpec, PortRange};
-pub use parse::{SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, to_json, to_toml};
+pub use media::{MediaPlan, MediaSpec};
+pub use parse::{SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, to_toml};
 pub use path::{PathGlob, PathGlobError, clean_path, fold_case, matches_wildcards, normalize_path};
 pub use pattern::{Pattern, PatternError};
 pub use policy::PolicySpec;
+pub use port_range::PortRange;
 pub use proxy::ProxySpec;
 pub use redis::{RedisSentinelSpec, RedisServerSpec, RedisSpec};
 pub use regex::{RegexError, RegexPattern};
@@ -282,4 +285,11 @@ impl ClusterSpec {
             ip.sites.iter().collect()
         }
     }
+}
+
+/// Writes a specification, or a part of one, as the log keeps it.
+#[allow(clippy::expect_used)] // see the message
+pub fn to_json(part: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(part)
+        .expect("every key of a specification is text, and no part of it fails to be written")
 }

@@ -1,8 +1,8 @@
 //! Reading and writing the specification.
 
-use super::{ClusterSpec, SPEC_VERSION, sizes, validate};
+use super::{ClusterSpec, SPEC_VERSION, sizes, to_json, validate};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use std::fmt;
 use twinsite_text::{Diagnostic, FileError, KeyPositions, first_lines, parse_toml};
 
@@ -74,13 +74,6 @@ pub fn from_json(text: &[u8]) -> Result<ClusterSpec, SpecError> {
     check_length(text.len())?;
     check_preview(&serde_json::from_slice(text).map_err(SpecError::syntax)?)?;
     validated(serde_json::from_slice(text).map_err(SpecError::syntax)?)
-}
-
-/// Writes a specification, or a part of one, as the log keeps it.
-#[allow(clippy::expect_used)] // see the message
-pub fn to_json(part: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(part)
-        .expect("every key of a specification is text, and no part of it fails to be written")
 }
 
 /// Writes a specification as TOML. Fails for numbers that TOML cannot hold (above 2^63 - 1).

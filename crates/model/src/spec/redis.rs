@@ -1,6 +1,7 @@
 //! The Redis that meeting servers share.
 
 use super::{ClusterSpec, HumanDuration};
+use crate::former_key::FormerKey;
 use crate::ids::{NodeId, NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ const DEFAULT_TIMEOUT: HumanDuration = HumanDuration(Duration::from_secs(5));
 /// cluster selects the primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-#[schemars(transform = crate::schema::FormerKey { former: "patience", current: "timeout" })]
+#[schemars(transform = FormerKey { former: "patience", current: "timeout" })]
 pub struct RedisSpec {
     /// `redis://HOST:PORT` or `rediss://HOST:PORT`, without credentials: those come from files of each node.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -2,6 +2,7 @@
 
 use super::server::ServerName;
 use crate::format::Format;
+use crate::former_key::FormerKey;
 use crate::ids::{NodeId, NodeName, SiteName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -71,7 +72,7 @@ impl NodeKind {
 /// One node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(transform = crate::schema::FormerKey { former: "server", current: "provider_server" })]
+#[schemars(transform = FormerKey { former: "server", current: "provider_server" })]
 pub struct NodeSpec {
     /// The node's id. It must never be reused within a cluster.
     pub id: NodeId,

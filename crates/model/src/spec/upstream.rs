@@ -2,6 +2,7 @@
 
 use super::{HumanDuration, PortRange, ProbeOverrides};
 use crate::format::Format;
+use crate::former_key::FormerKey;
 use crate::ids::{SiteName, UpstreamName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -85,7 +86,7 @@ pub enum ProxyProtocol {
 /// Verification of an upstream's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-#[schemars(transform = crate::schema::FormerKey { former: "authorities", current: "ca_file" })]
+#[schemars(transform = FormerKey { former: "authorities", current: "ca_file" })]
 pub struct UpstreamTlsSpec {
     /// Whether the certificate must be valid. If false, traffic is encrypted but the upstream is not authenticated.
     pub verify: bool,

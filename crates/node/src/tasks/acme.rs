@@ -7,20 +7,17 @@ mod link;
 use super::proposer;
 use super::shared::NodeShared;
 use futures_util::FutureExt;
+use keys::{CHECK_INTERVAL, serving_nodes};
 use link::NodeLink;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use twinsite_acme::CertificateIssuer;
 use twinsite_model::acme::{AcmeCommand, HostNames, choose_issuer};
 use twinsite_model::spec::AcmeSpec;
-use twinsite_model::{Command, Event, Format, NodeId, State};
-
-/// Interval between checks of the state.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+use twinsite_model::{Command, Event, Format};
 
 /// Starts the tasks.
 pub(super) fn start(shared: &Arc<NodeShared>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
@@ -48,12 +45,6 @@ pub(super) fn report(events: &[Event]) {
             _ => {}
         }
     }
-}
-
-/// Returns the serving nodes, sorted by id.
-fn serving_nodes(state: &State) -> BTreeSet<NodeId> {
-    let nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
-    nodes.filter(|node| node.kind.serves()).map(|node| node.id).collect()
 }
 
 async fn appoint_issuer(shared: Arc<NodeShared>) {

@@ -3,14 +3,10 @@
 use super::{Exchange, UpstreamRequest};
 use crate::outcomes::{ABANDONED_AFTER, Outcome};
 use crate::room_name::parameter;
-use crate::streams::DEFAULT_TIMEOUT;
-use crate::table::{Route, Upstream};
+use crate::table::{Route, Upstream, stretched};
 use http::header;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// Wait after which a request without a response head counts as unanswered, although its client stays.
-const UNANSWERED_AFTER: Duration = Duration::from_secs(10);
 
 /// Counts its request as abandoned if it is dropped before the exchange has ended.
 pub(super) struct AbandonGuard<'a> {
@@ -24,16 +20,6 @@ impl Drop for AbandonGuard<'_> {
             self.exchange.record_abandoned();
         }
     }
-}
-
-/// Stretches a wait for a route with a long `response_timeout`, because its operator expects slow responses.
-fn stretched(wait: Duration, response_timeout: Duration) -> Duration {
-    wait.mul_f64(response_timeout.div_duration_f64(DEFAULT_TIMEOUT).max(1.0))
-}
-
-/// Returns the wait after which a route's request is overdue.
-pub(crate) fn overdue_after(eject_latency: Option<Duration>, response_timeout: Duration) -> Duration {
-    eject_latency.unwrap_or_else(|| stretched(UNANSWERED_AFTER, response_timeout))
 }
 
 impl Exchange {

@@ -1,6 +1,7 @@
 //! Writes a request to an upstream: the head, then the body as it arrives.
 
-use crate::upload::{BodyError, RequestBody, Upload};
+use crate::client_body::BodyError;
+use crate::upload::{RequestBody, Upload};
 use crate::upstream_headers::UpstreamHeaders;
 use bytes::Bytes;
 use http::Method;

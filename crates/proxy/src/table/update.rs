@@ -2,6 +2,7 @@
 
 use super::tiers::UpstreamSet;
 use super::{Route, RoutingTable, Upstream};
+use crate::http1::IDLE_MAX;
 use crate::request_stats::StatsRegistry;
 use crate::tls::{CertificateSources, Challenges};
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,7 +98,7 @@ impl RoutingTable {
             id: rendezvous::score(of.name.as_str(), spec.cluster.as_str().as_bytes()),
             target: Arc::new(ConnectTarget::of(of)),
             weight: of.weight,
-            idle_max: of.keep_alive_timeout.map_or(crate::pool::IDLE_MAX, |timeout| timeout.0),
+            idle_max: of.keep_alive_timeout.map_or(IDLE_MAX, |timeout| timeout.0),
             slots: of.connections_max.map(|max| {
                 let known = self.upstream(&of.name).and_then(|known| known.slots.clone());
                 known

@@ -14,9 +14,9 @@ pub use sentinel::primary_by_sentinels;
 pub use server::{RedisCredentials, RedisServer, RedisStream};
 
 use crate::pin::{NodeConnections, PIN_BATCH_MAX, PinUpdate, RoomPin, sortable};
+use crate::runtime::BoxFuture;
 use crate::store::{
-    BoxFuture, LoadCursor, PinPage, PinStore, PlaceRequest, Placement, StoreDownReason, StoreError,
-    StoreStatus,
+    LoadCursor, PinPage, PinStore, PlaceRequest, Placement, StoreDownReason, StoreError, StoreStatus,
 };
 use connection::{ConnectionManager, StoreConnection};
 use redis::{FromRedisValue, ScriptInvocation, Value};

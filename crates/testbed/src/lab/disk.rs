@@ -1,7 +1,9 @@
 //! A node's own in-memory file system, which can be filled to test a full disk. Slow disks are not supported,
 //! because they need a device mapper or a kernel controller that not every machine has.
 
-use super::{LabError, PREFIX, run};
+use super::commands::run;
+use super::error::LabError;
+use super::names::PREFIX;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};

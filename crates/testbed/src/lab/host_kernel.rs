@@ -4,9 +4,11 @@
 //! therefore enters each host once to open them, and afterwards one reader queries all hosts. It needs no
 //! process on the hosts, which may be dead, and never switches namespaces.
 
-use super::{LabError, LabHost, enter};
+use super::commands::enter;
+use super::error::LabError;
+use super::names::LabHost;
 use crate::layout::Layout;
-use crate::measure::kernel::listeners;
+use crate::measure::listeners::listeners;
 use netlink_packet_core::{
     NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload,
 };

@@ -1,7 +1,9 @@
 //! Finds and removes a lab's resources by name: its namespaces, their resolver files and their processes.
 
+use super::commands::run;
+use super::names::{NAMES, PREFIX};
 use super::process_identity::{LOOK_EVERY, ProcessIdentity};
-use super::{NAMES, PREFIX, disk, resolver, run};
+use super::{disk, resolver};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::fs;

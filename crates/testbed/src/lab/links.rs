@@ -5,7 +5,8 @@
 //! One thread forwards all frames, in the namespace of the TAPs. A delay is never too short, and at most a
 //! millisecond too long, which is the timers' resolution.
 
-use super::{LabError, enter};
+use super::commands::enter;
+use super::error::LabError;
 use crate::wan::Direction;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -1,8 +1,10 @@
 //! Cuts a host off, or breaks one part of its network. Except for a route, the faults are outside the host, at
 //! its bridge ports. The host therefore sees no error from its own kernel, and a flush of its rules repairs nothing.
 
+use super::commands::{batch, feed, require_nft};
+use super::error::LabError;
 use super::topology::{GATEWAY_HARDWARE, Segment, default_route};
-use super::{LabError, LabNetwork, NetworkFault, batch, feed, require_nft};
+use super::{LabNetwork, NetworkFault};
 use crate::layout::PEER_PORT;
 use parking_lot::MutexGuard;
 use std::collections::{BTreeMap, BTreeSet};

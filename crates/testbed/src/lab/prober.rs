@@ -11,10 +11,12 @@
 //! On every site's bridge, the prober captures all frames that the site's hosts send with the address as
 //! their source. `measure::hosts` describes the analysis.
 
+use super::commands::enter;
 use super::echo::{Mac, ProbeAddresses, Request, answered, kind};
+use super::error::LabError;
 use super::filter::{CaptureClass, FRAME_BYTES, drop_all, sent_by};
+use super::names::{CLIENTS, INTERFACE, namespace};
 use super::topology::Segment;
-use super::{CLIENTS, INTERFACE, LabError, enter, namespace};
 use crate::layout::Layout;
 use crate::measure::hosts::{HostProbeLog, Probe, ProbeRecording};
 use pnet_datalink::{Channel, ChannelType, Config, NetworkInterface};

@@ -2,7 +2,9 @@
 //!
 //! `ip netns exec` mounts the files in `/etc/netns/NAMESPACE` over those in `/etc`, for its program only.
 
-use super::{LabError, LabHost, enter};
+use super::commands::enter;
+use super::error::LabError;
+use super::names::LabHost;
 use crate::layout::{DOMAIN, Layout};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Packet, PacketFlag, RCODE, ResourceRecord};

@@ -1,7 +1,9 @@
 //! Creates a lab's namespaces, bridges, interfaces and routes.
 
+use super::commands::{batch, feed, run, set};
+use super::error::LabError;
 use super::links::Links;
-use super::{CLIENTS, INTERFACE, LabError, PRIVATE_INTERFACE, batch, feed, members, namespace, run, set};
+use super::names::{CLIENTS, INTERFACE, PRIVATE_INTERFACE, members, namespace};
 use crate::layout::{Family, InterfaceAddress, Layout, host_prefix};
 use std::net::IpAddr;
 use twinsite_model::SiteName;

@@ -1,7 +1,8 @@
 //! A client that fetches a large response from an upstream. It uses every part of the service's path, so it
 //! also fails on a path that passes only small packets, and at an owner that reaches no upstream.
 
-use super::{Client, REQUEST_TIMEOUT, http};
+use super::http;
+use super::plan::{Client, REQUEST_TIMEOUT};
 use crate::layout::Layout;
 use crate::measure::downloads::Download;
 use crate::meeting::LARGE_PATH;

@@ -12,83 +12,24 @@
 mod downloads;
 pub mod http;
 mod participants;
+mod plan;
 mod requests;
 mod sampling;
 
+pub use plan::{LoadPlan, ParticipantEntry, REQUEST_TIMEOUT};
 pub use requests::IDENTITY_PATH;
 
 use crate::layout::Layout;
 use crate::measure::Recorder;
-use std::net::SocketAddr;
+use plan::Client;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-/// How long a client waits for a response or a listener before its request fails.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The settings of the load generator.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LoadPlan {
-    /// Number of keep-alive clients.
-    pub http_clients: usize,
-    /// Each keep-alive client's pause between requests.
-    pub http_pause: Duration,
-    /// The requested path.
-    pub path: String,
-    /// Interval between new connections.
-    pub connect_every: Duration,
-    /// Number of participants.
-    pub participants: usize,
-    /// Number of rooms.
-    pub rooms: usize,
-    /// Interval between a participant's messages.
-    pub say_every: Duration,
-    /// How long a participant waits for an echo before it abandons its WebSocket.
-    pub silence_max: Duration,
-    /// The first pause before a participant reconnects; doubled with every further attempt, ±50 %.
-    pub reconnect: Duration,
-    /// The longest pause before a participant reconnects.
-    pub reconnect_max: Duration,
-    /// The addresses through which participants connect.
-    pub entry: ParticipantEntry,
-    /// Whether participants log in before they join a room, and stay logged in.
-    pub logins: bool,
-}
-
-/// The addresses through which participants connect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Deserialize, serde::Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ParticipantEntry {
-    /// Through the floating address.
-    #[default]
-    Floating,
-    /// Through the floating address and every node's own address, in turn.
-    AllNodes,
-}
 
 /// The running clients. They stop on drop.
 #[derive(Debug)]
 pub struct LoadGenerator {
     client: Client,
-}
-
-/// The state that all clients share.
-#[derive(Debug, Clone)]
-pub(crate) struct Client {
-    floating: SocketAddr,
-    recorder: Arc<Recorder>,
-    stop: CancellationToken,
-    tasks: TaskTracker,
-}
-
-impl Client {
-    /// Runs a task until it ends or the load is stopped.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.stop.clone();
-        self.tasks.spawn(async move { stop.run_until_cancelled(task).await });
-    }
 }
 
 impl LoadGenerator {

@@ -1,6 +1,7 @@
 //! Simulated meeting participants. Each keeps a WebSocket in a room, sends periodic messages and reconnects after a loss.
 
-use super::{Client, LoadPlan, ParticipantEntry, http};
+use super::http;
+use super::plan::{Client, LoadPlan, ParticipantEntry};
 use crate::layout::Layout;
 use crate::measure::{Kind, ResponderIdentity, ResponseRecord, Tunnel};
 use futures_util::{SinkExt, StreamExt};

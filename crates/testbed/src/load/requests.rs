@@ -1,7 +1,7 @@
 //! The HTTP clients: new connections, and browsers with keep-alive.
 
 use super::http::{self, ClientResponse, Failure, KeepAliveConnection};
-use super::{Client, LoadPlan, REQUEST_TIMEOUT};
+use super::plan::{Client, LoadPlan, REQUEST_TIMEOUT};
 use crate::layout::Layout;
 use crate::measure::{self, Kind};
 use std::net::IpAddr;

@@ -1,6 +1,7 @@
 //! Continuously samples the instances' announced addresses and this process's scheduling delay.
 
-use super::{Client, http};
+use super::http;
+use super::plan::Client;
 use crate::layout::Layout;
 use crate::measure::AnnouncedSample;
 use bytes::Bytes;

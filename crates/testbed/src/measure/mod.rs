@@ -21,6 +21,7 @@ pub mod gap;
 pub mod holders;
 pub mod hosts;
 pub mod kernel;
+pub(crate) mod listeners;
 mod recorder;
 pub mod rooms;
 

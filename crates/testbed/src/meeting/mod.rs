@@ -19,12 +19,14 @@
 //!
 //! Rooms exist only in the instance's memory, which is why room affinity is necessary.
 
+mod instance;
 mod logins;
 mod response_mode;
 mod room_socket;
 mod rooms;
 mod routes;
 
+pub use instance::MeetingConfig;
 pub use response_mode::ResponseMode;
 pub use rooms::{PEERS_PER_ROOM_MAX, ROOMS_MAX};
 pub(crate) use routes::LARGE_PATH;
@@ -33,39 +35,20 @@ use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use instance::Instance;
 use logins::Logins;
 use rooms::Rooms;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
-use twinsite_model::UpstreamName;
 
 /// Maximum number of concurrent connections per instance. Further ones wait in the kernel's queue.
 pub const CONNECTIONS_MAX: usize = 4_096;
 /// The longest wait for a request head.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum size of the announced-address file, in bytes. An address is shorter.
-const ANNOUNCED_BYTES_MAX: u64 = 256;
-
-/// The configuration of a meeting instance.
-#[derive(Debug, Clone)]
-pub struct MeetingConfig {
-    /// The listen address.
-    pub listen: SocketAddr,
-    /// The instance's name, which it includes in every message.
-    pub name: UpstreamName,
-    /// The file with the address to announce. It is read at every join.
-    pub announced_file: PathBuf,
-    /// The file with the response mode ([`ResponseMode`]). It is read at every request. Without a file the
-    /// instance responds normally.
-    pub answers_file: Option<PathBuf>,
-    /// The Redis that stores login sessions. Without one, login is not available.
-    pub redis: Option<SocketAddr>,
-}
 
 /// Why an instance cannot run.
 #[derive(Debug, thiserror::Error)]
@@ -88,16 +71,6 @@ pub enum MeetingError {
 pub struct Meeting {
     listener: TcpListener,
     instance: Arc<Instance>,
-}
-
-/// The state that all connections share.
-#[derive(Debug)]
-struct Instance {
-    name: UpstreamName,
-    announced_file: PathBuf,
-    answers_file: Option<PathBuf>,
-    logins: Option<Logins>,
-    rooms: Rooms,
 }
 
 /// Listens and serves until the process ends.
@@ -158,17 +131,6 @@ impl Meeting {
                 drop(permit);
             });
         }
-    }
-}
-
-impl Instance {
-    /// Reads the address to announce from its file. Returns `None` if the file holds no valid address.
-    async fn announced(&self) -> Option<IpAddr> {
-        let size = tokio::fs::metadata(&self.announced_file).await.ok()?.len();
-        if size > ANNOUNCED_BYTES_MAX {
-            return None;
-        }
-        tokio::fs::read_to_string(&self.announced_file).await.ok()?.trim().parse().ok()
     }
 }
 

@@ -1,6 +1,6 @@
 //! One participant's WebSocket: welcome, relay, heartbeat.
 
-use super::Instance;
+use super::instance::Instance;
 use super::rooms::RoomMembership;
 use futures_util::{SinkExt, StreamExt};
 use hyper::upgrade::OnUpgrade;

@@ -1,9 +1,9 @@
 //! The instance's HTTP routes.
 
+use super::instance::Instance;
 use super::response_mode::{Body, ResponseMode};
-use super::room_socket::Participant;
+use super::room_socket::{self, Participant};
 use super::rooms::CapacityError;
-use super::{Instance, room_socket};
 use bytes::Bytes;
 use http::header::{
     CACHE_CONTROL, CONNECTION, CONTENT_TYPE, COOKIE, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,

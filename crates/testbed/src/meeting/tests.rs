@@ -1,11 +1,13 @@
 use super::*;
 use futures_util::{SinkExt, StreamExt};
 use serde_json::Value;
+use std::path::PathBuf;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
+use twinsite_model::UpstreamName;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

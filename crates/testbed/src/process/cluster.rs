@@ -12,6 +12,7 @@ use crate::lab::host_kernel::{self, HostKernel};
 use crate::lab::{self, Disk, LabError, LabNetwork, Prober};
 use crate::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
 use crate::measure::kernel;
+use crate::measure::listeners::listening;
 use crate::meeting::ResponseMode;
 use crate::provider::LabProvider;
 use crate::wan::{self, HolderLookup, Wan};
@@ -564,7 +565,7 @@ fn holder(layout: &Layout, pids: PidTable) -> HolderLookup {
     // The same sockets have the same holder, and finding it walks every descriptor of every process.
     let known: Mutex<(BTreeSet<u64>, Option<SiteName>)> = Mutex::default();
     Arc::new(move || {
-        let sockets = kernel::listening(layout.floating).ok().filter(|sockets| !sockets.is_empty())?;
+        let sockets = listening(layout.floating).ok().filter(|sockets| !sockets.is_empty())?;
         {
             let known = known.lock();
             if known.0 == sockets {

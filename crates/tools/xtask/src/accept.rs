@@ -3,11 +3,11 @@
 
 use crate::child::capture;
 use crate::drills::{self, RUN_TIME};
+use crate::error::{TaskError, describe};
+use crate::folders::{root, target};
 use crate::prerequisites::{self, lab};
 use crate::results::{self, reports};
-use crate::run::{
-    TaskError, about, build, cargo, describe, output, root, run, run_within, settle_disk, target, time_limit,
-};
+use crate::run::{about, build, cargo, output, run, run_within, settle_disk, time_limit};
 use crate::simulate::{timed_sweep, unused_seed};
 use crate::test::{nextest, take_skipped};
 use crate::tools::found;

@@ -3,12 +3,11 @@
 use crate::accept::{machine, revision};
 use crate::child::capture;
 use crate::dist::{build_program, build_tool};
+use crate::error::{TaskError, describe};
+use crate::folders::target;
 use crate::prerequisites::lab;
 use crate::results::{publish_plots, publish_table, reports};
-use crate::run::{
-    TaskError, about, cargo, describe, make_folder, output, run, run_within, settle_disk, target, time_limit,
-    write,
-};
+use crate::run::{about, cargo, make_folder, output, run, run_within, settle_disk, time_limit, write};
 use crate::tools::ensure;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,7 @@
 //! Runs a child process with a deadline.
 
-use crate::run::{TaskError, describe};
+use crate::error::{TaskError, describe};
+use crate::folders::offer_to;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{self, Read, Seek};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -16,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub fn status(command: &mut Command, limit: Duration) -> Result<ExitStatus, TaskError> {
     let program = describe(command);
     let failed = |source| TaskError::Start { program: program.clone(), source };
-    crate::tools::offer_to(command);
+    offer_to(command);
     // The child stays in this process group, so that Ctrl-C reaches it.
     let mut child = command.stdin(Stdio::null()).spawn().map_err(failed)?;
     if let Some(status) = wait(&mut child, limit).map_err(failed)? {

@@ -3,7 +3,9 @@
 //! An instrumented build runs the benchmarks, and its counts guide the real build. Both need the same settings, because the
 //! counts refer to functions by their symbol names.
 
-use crate::run::{TaskError, build, cargo, cargo_home, output, root, run, target};
+use crate::error::TaskError;
+use crate::folders::{cargo_home, root, target};
+use crate::run::{build, cargo, output, run};
 use crate::tools::ensure_all;
 use std::fs;
 use std::path::{Path, PathBuf};

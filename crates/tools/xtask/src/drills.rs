@@ -1,6 +1,7 @@
 //! The drills, read from the files in `scenarios/`.
 
-use crate::run::{TaskError, root, target};
+use crate::error::TaskError;
+use crate::folders::{root, target};
 use serde::Deserialize;
 use std::fs;
 use std::process::Command;

@@ -1,6 +1,8 @@
 //! `cargo xtask fuzz`: coverage-guided fuzzing of the readers in `crates/tools/fuzz/targets`.
 
-use crate::run::{TIME_LIMIT, TaskError, cargo, make_folder, run_within, target};
+use crate::error::TaskError;
+use crate::folders::target;
+use crate::run::{TIME_LIMIT, cargo, make_folder, run_within};
 use crate::tools::{self, CARGO_FUZZ};
 use clap::Args;
 use std::time::Duration;

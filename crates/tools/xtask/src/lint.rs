@@ -1,6 +1,8 @@
 //! `cargo xtask lint`: rustfmt, clippy, TypeScript and cargo-deny.
 
-use crate::run::{TaskError, cargo, cargo_home, root, run, target};
+use crate::error::TaskError;
+use crate::folders::{cargo_home, root, target};
+use crate::run::{cargo, run};
 use crate::tools::{self, CARGO_DENY};
 use std::fs;
 use std::path::Path;

@@ -7,6 +7,8 @@ mod bench;
 mod child;
 mod dist;
 mod drills;
+mod error;
+mod folders;
 mod fuzz;
 mod lint;
 mod package;

@@ -2,7 +2,9 @@
 //! debhelper, like Debian's own packages.
 
 use crate::dist::{build_program, build_tool};
-use crate::run::{TaskError, make_folder, output, root, run, target, write};
+use crate::error::TaskError;
+use crate::folders::{root, target};
+use crate::run::{make_folder, output, run, write};
 use crate::tools::ensure;
 use clap::Args;
 use std::fs;

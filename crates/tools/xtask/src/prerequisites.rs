@@ -1,6 +1,8 @@
 //! The tests' prerequisites other than Rust.
 
-use crate::run::{TaskError, make_folder, output, root, run, target};
+use crate::error::TaskError;
+use crate::folders::{root, target};
+use crate::run::{make_folder, output, run};
 use crate::tools::{CARGO_NEXTEST, ensure, ensure_all, ensure_cargo_tool};
 use std::fs;
 use std::path::Path;

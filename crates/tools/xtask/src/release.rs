@@ -1,7 +1,8 @@
 //! `cargo xtask release`: all files of a release. Build paths and build times are kept out of them.
 
 use crate::dist::{build_program, counts};
-use crate::run::{TaskError, run, write};
+use crate::error::TaskError;
+use crate::run::{run, write};
 use crate::{package, sbom};
 use std::process::Command;
 

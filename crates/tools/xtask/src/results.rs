@@ -1,6 +1,8 @@
 //! Results of long runs: full reports in `target/reports`, and short tables in `docs`.
 
-use crate::run::{TaskError, read, root, target, write};
+use crate::error::TaskError;
+use crate::folders::{root, target};
+use crate::run::{read, write};
 use std::path::PathBuf;
 use std::time::SystemTime;
 

@@ -1,80 +1,14 @@
 //! Helpers that run other programs and report their failures.
 
 use crate::child;
-use rustix::fs::StatVfsMountFlags;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
+use crate::error::{TaskError, describe};
+use crate::folders::root;
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Deadline of a program without a closer one. An optimised build on a slow machine takes half of it.
 pub const TIME_LIMIT: Duration = Duration::from_hours(2);
-
-/// Why a task failed.
-#[derive(Debug, thiserror::Error)]
-pub enum TaskError {
-    /// A program could not be started.
-    #[error("cannot start `{program}`: {source}")]
-    Start {
-        /// The program.
-        program: String,
-        /// The I/O error.
-        source: std::io::Error,
-    },
-    /// A program exited with an error.
-    #[error("`{program}` ended with {status}")]
-    Ended {
-        /// The program and its arguments.
-        program: String,
-        /// The exit status.
-        status: ExitStatus,
-    },
-    /// A program did not exit in time.
-    #[error("`{program}` did not end within {} and was stopped; run it alone to see where it hangs", humantime::format_duration(*limit))]
-    TimedOut {
-        /// The program and its arguments.
-        program: String,
-        /// The time that it had.
-        limit: Duration,
-    },
-    /// Some checks failed.
-    #[error("{0}")]
-    Failed(String),
-    /// A file could not be read or written.
-    #[error("{}: {source}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The I/O error.
-        source: std::io::Error,
-    },
-}
-
-/// The project's top folder.
-pub fn root() -> PathBuf {
-    let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
-    manifest.ancestors().nth(3).unwrap_or(manifest).to_owned()
-}
-
-/// Where cargo puts what it builds.
-pub fn target() -> PathBuf {
-    std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
-}
-
-/// Folder for the files of test clusters: in memory where possible, so that a test that copies much does not delay the Raft log of another.
-pub fn temporary_folder() -> PathBuf {
-    const FREE_BYTES_MIN: u64 = 4 << 30;
-    let memory = Path::new("/dev/shm");
-    let is_usable = rustix::fs::statvfs(memory).is_ok_and(|about| {
-        about.f_bavail * about.f_frsize >= FREE_BYTES_MIN && !about.f_flag.contains(StatVfsMountFlags::NOEXEC)
-    });
-    if is_usable { memory.to_owned() } else { std::env::temp_dir() }
-}
-
-/// Folder of cargo's downloads.
-pub fn cargo_home() -> PathBuf {
-    std::env::var_os("CARGO_HOME")
-        .map_or_else(|| std::env::home_dir().unwrap_or_default().join(".cargo"), PathBuf::from)
-}
 
 /// Creates a folder with its parents.
 pub fn make_folder(path: &Path) -> Result<(), TaskError> {
@@ -150,17 +84,6 @@ pub fn about(expected: Duration) -> String {
 /// dependencies and rebuild them.
 pub fn build() -> Command {
     cargo(&["build", "--workspace", "--profile=quick"])
-}
-
-/// Formats a command as a person would type it in the project's folder.
-pub fn describe(command: &Command) -> String {
-    let program = Path::new(command.get_program());
-    let name = program.file_name().unwrap_or(command.get_program()).to_string_lossy().into_owned();
-    let root = root();
-    command.get_args().fold(name, |line, argument| {
-        let argument = Path::new(argument);
-        line + " " + &argument.strip_prefix(&root).unwrap_or(argument).to_string_lossy()
-    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! The bill of materials of the program, as `CycloneDX` JSON.
 
-use crate::run::{TaskError, cargo, output, read, root};
+use crate::error::TaskError;
+use crate::folders::root;
+use crate::run::{cargo, output, read};
 use serde::Deserialize;
 use serde_json::json;
 use std::process::Command;

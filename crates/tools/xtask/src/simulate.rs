@@ -1,6 +1,8 @@
 //! `cargo xtask sim` and `cargo xtask mistakes`: build and run the simulation.
 
-use crate::run::{TaskError, build, cargo, describe, run as run_program, run_within, target, time_limit};
+use crate::error::{TaskError, describe};
+use crate::folders::target;
+use crate::run::{build, cargo, run as run_program, run_within, time_limit};
 use clap::Args;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::process::Command;

@@ -1,7 +1,9 @@
 //! `cargo xtask test`: fetches the tools of the tests, and calls nextest. `.config/nextest.toml` has the schedule.
 
+use crate::error::TaskError;
+use crate::folders::{target, temporary_folder};
 use crate::prerequisites;
-use crate::run::{TaskError, build, cargo, run, settle_disk, target, temporary_folder};
+use crate::run::{build, cargo, run, settle_disk};
 use clap::Args;
 use std::fs;
 use std::path::PathBuf;

@@ -1,6 +1,8 @@
 //! Fetches missing programs into `target/tools`. Children find them there by `PATH` and `TWINSITE_TOOLS`.
 
-use crate::run::{TaskError, cargo, make_folder, run, target, write};
+use crate::error::TaskError;
+use crate::folders::{folder, search_path, unpacked_root};
+use crate::run::{cargo, make_folder, run, write};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -31,26 +33,6 @@ const UNPACKABLE: [&str; 15] = [
     "redis-tools",
     "stress",
 ];
-
-fn folder() -> PathBuf {
-    target().join("tools")
-}
-
-fn unpacked_root() -> PathBuf {
-    folder().join("root")
-}
-
-/// Returns the folders with programs. An ordinary user's `PATH` lacks `sbin`.
-fn search_path() -> Vec<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into(), folder().join("bin")]).collect()
-}
-
-/// Lets a child find the fetched programs and files.
-pub fn offer_to(command: &mut Command) {
-    command.envs(std::env::join_paths(search_path()).map(|path| ("PATH", path)));
-    command.env("TWINSITE_TOOLS", unpacked_root());
-}
 
 /// Whether a program, or a file with an absolute path, is installed or fetched.
 pub fn found(name: &str) -> bool {

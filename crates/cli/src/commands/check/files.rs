@@ -1,6 +1,6 @@
 //! Checks the files with secrets, and the directories that routes publish.
 
-use super::Findings;
+use super::findings::Findings;
 use std::path::Path;
 use twinsite_host::config::HostConfig;
 use twinsite_model::spec::{RouteSpec, matches_wildcards};

@@ -1,6 +1,6 @@
 //! Read-only checks of a node's host: addresses, free ports, files and folders.
 
-use super::Findings;
+use super::findings::Findings;
 use super::user::EffectiveUser;
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Checks whether this host can use the servers of the managed Redis.
 
-use super::Findings;
+use super::findings::Findings;
 use std::time::Duration;
 use twinsite_host::config::HostConfig;
 use twinsite_node::tasks::{redis_failure, redis_server};

@@ -1,6 +1,7 @@
 //! Renders the meeting server's `config.js` by filling the adjacent template with the instance's settings.
 
-use super::{CliError, Fragment, RenderInput};
+use super::CliError;
+use super::input::{Fragment, RenderInput};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,6 +1,7 @@
 //! nftables rules for one host. They only close the cluster's internal ports and leave other firewall rules unchanged.
 
-use super::{CliError, Fragment, Host, RenderInput};
+use super::CliError;
+use super::input::{Fragment, Host, RenderInput};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};

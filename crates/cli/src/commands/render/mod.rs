@@ -3,6 +3,7 @@
 mod arguments;
 mod config_js;
 mod firewall;
+mod input;
 mod prometheus;
 mod systemd;
 
@@ -10,28 +11,9 @@ pub(super) use arguments::RenderCommand;
 
 use crate::error::{CliError, Exit};
 use crate::output;
-use arguments::RenderArguments;
+use input::{Fragment, RenderInput};
 use std::fs;
-use std::path::{Path, PathBuf};
-use twinsite_host::config::{NodeConfig, read_cluster, read_node};
-use twinsite_model::ClusterSpec;
-use twinsite_model::spec::{MediaPlan, NodeSpec, UpstreamSpec};
-
-/// A generated file.
-struct Fragment {
-    /// Default installation path.
-    path: PathBuf,
-    text: String,
-}
-
-/// Inputs from which the files are generated.
-struct RenderInput {
-    cluster_file: PathBuf,
-    spec: ClusterSpec,
-    /// Configuration of a node that delivers announcements to instances, if a file was given.
-    node: Option<NodeConfig>,
-    config_file: Option<PathBuf>,
-}
+use std::path::Path;
 
 /// `twinsite render`.
 pub(super) fn run(command: &RenderCommand) -> Result<Exit, CliError> {
@@ -65,70 +47,6 @@ fn write(folder: &Path, fragments: &[Fragment]) -> Result<(), CliError> {
         output::line(&path.display().to_string())?;
     }
     Ok(())
-}
-
-/// The host of a node or of a meeting instance.
-enum Host<'a> {
-    Node(&'a NodeSpec),
-    Upstream(&'a UpstreamSpec),
-}
-
-impl RenderInput {
-    fn read(source: &RenderArguments) -> Result<Self, CliError> {
-        let node = source.config.as_deref().map(read_node).transpose()?;
-        let named = source.cluster.clone().or_else(|| node.as_ref().map(|node| node.cluster_file.clone()));
-        let cluster_file = named.unwrap_or_else(|| {
-            let here = PathBuf::from("cluster.toml");
-            if here.exists() { here } else { PathBuf::from("/etc/twinsite/cluster.toml") }
-        });
-        let spec = read_cluster(&cluster_file)?;
-        let config_file = source.config.as_deref().map(std::path::absolute).transpose();
-        let config_file =
-            config_file.map_err(|source| CliError::System { what: "find the current folder", source })?;
-        Ok(Self { cluster_file, spec, node, config_file })
-    }
-
-    fn upstream(&self, name: &str) -> Result<&UpstreamSpec, CliError> {
-        let known = self.spec.upstreams.iter().find(|upstream| upstream.name.as_str() == name);
-        known.ok_or_else(|| self.unknown(name, "upstream", self.upstream_names()))
-    }
-
-    fn host(&self, name: &str) -> Result<Host<'_>, CliError> {
-        let node = self.spec.nodes.iter().find(|node| node.name.as_str() == name).map(Host::Node);
-        let upstream = self.spec.upstreams.iter().find(|upstream| upstream.name.as_str() == name);
-        let nodes = self.spec.nodes.iter().map(|node| node.name.to_string());
-        node.or(upstream.map(Host::Upstream)).ok_or_else(|| {
-            self.unknown(name, "node or upstream", nodes.chain(self.upstream_names()).collect())
-        })
-    }
-
-    fn upstream_names(&self) -> Vec<String> {
-        self.spec.upstreams.iter().map(|upstream| upstream.name.to_string()).collect()
-    }
-
-    fn unknown(&self, name: &str, what: &str, known: Vec<String>) -> CliError {
-        let (file, known) = (self.cluster_file.display(), known.join(", "));
-        CliError::Usage(format!("{file}: there is no {what} `{name}`; name one of: {known}"))
-    }
-
-    fn plan(&self) -> Result<MediaPlan, CliError> {
-        MediaPlan::of(&self.spec).map_err(|error| {
-            CliError::Usage(format!(
-                "{}: {error}; enlarge `media.ports`, or write `media_ports` for each upstream",
-                self.cluster_file.display()
-            ))
-        })
-    }
-
-    /// Returns the file from which an instance reads the address to announce.
-    fn announced_file(&self, upstream: &UpstreamSpec) -> PathBuf {
-        let instances = self.node.iter().flat_map(|node| &node.instances);
-        let mut files = instances.filter(|instance| instance.upstream == upstream.name);
-        files.next().map_or_else(
-            || Path::new("/run/twinsite/announced").join(upstream.name.as_str()),
-            |instance| instance.announced_file.clone(),
-        )
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Prometheus scrape configuration for the nodes.
 
-use super::{Fragment, RenderInput};
+use super::input::{Fragment, RenderInput};
 use serde_json::json;
 use std::net::SocketAddr;
 

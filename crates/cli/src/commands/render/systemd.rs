@@ -1,7 +1,7 @@
 //! systemd units. A node and its guardian get the packaged units with this host's paths. An instance gets a
 //! unit that starts it with its announced address.
 
-use super::{Fragment, Host, RenderInput};
+use super::input::{Fragment, Host, RenderInput};
 use std::net::IpAddr;
 use std::path::Path;
 use twinsite_model::spec::UpstreamSpec;

@@ -1,5 +1,6 @@
 //! Renders the example configuration. End-to-end tests check that `nft` and Node accept the output.
 
+use super::arguments::RenderArguments;
 use super::*;
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/example");

@@ -2,7 +2,8 @@
 
 mod lets_encrypt;
 
-use super::{DAY, Findings, HOUR, MS, is_host_name};
+use super::findings::{DAY, Findings, HOUR, MS};
+use super::is_host_name;
 use crate::acme::{CERTIFICATES_MAX, HOSTS_MAX};
 use crate::spec::{AcmeSpec, ChallengeKind, ClusterSpec, is_public_host};
 use std::collections::BTreeSet;

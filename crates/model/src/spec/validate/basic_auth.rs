@@ -1,6 +1,6 @@
 //! Passwords of a route.
 
-use super::Findings;
+use super::findings::Findings;
 use crate::spec::BasicAuthSpec;
 use std::ops::RangeInclusive;
 

@@ -1,6 +1,6 @@
 //! Certificates, and their presence if TLS is used.
 
-use super::{Findings, key, unique};
+use super::findings::{Findings, key, unique};
 use crate::spec::ClusterSpec;
 
 /// Maximum number of certificates. Each handshake searches them by name, and each node reads them all.

@@ -1,8 +1,8 @@
 //! The match conditions of a route.
 
-use super::Findings;
+use super::findings::Findings;
 use super::rewrites::{check_rewrites, check_root, check_try_files};
-use super::routes::{EDITS_MAX, check_hosts, is_token};
+use super::syntax::{EDITS_MAX, check_hosts, is_token};
 use crate::spec::MatchSpec;
 
 /// Maximum nesting of `not` and `all`.

@@ -1,7 +1,8 @@
 //! Error pages of a route.
 
-use super::routes::EDITS_MAX;
-use super::{Findings, rewrites};
+use super::findings::Findings;
+use super::rewrites;
+use super::syntax::EDITS_MAX;
 use crate::spec::ErrorPageSpec;
 
 pub(super) fn check(key: &str, pages: &[ErrorPageSpec], findings: &mut Findings) {

@@ -1,6 +1,6 @@
 //! Floating IPs.
 
-use super::{DAY, FLOATING_IPS_MAX, Findings, SECOND, key, unique, unusable};
+use super::findings::{DAY, FLOATING_IPS_MAX, Findings, SECOND, key, unique, unusable};
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec, NodeSpec, OnQuorumUnknown, ProviderKind};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};

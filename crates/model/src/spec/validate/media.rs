@@ -1,7 +1,8 @@
 //! Ports for media.
 
-use super::{Findings, key};
-use crate::spec::media::{MEDIA_PORTS_MIN, MediaPlan, PortRange};
+use super::findings::{Findings, key};
+use crate::spec::media::{MEDIA_PORTS_MIN, MediaPlan};
+use crate::spec::port_range::PortRange;
 use crate::spec::{AnnounceMode, ClusterSpec, ProviderKind};
 use std::net::SocketAddr;
 

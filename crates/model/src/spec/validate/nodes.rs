@@ -1,6 +1,6 @@
 //! Nodes and votes.
 
-use super::{Findings, NODES, key, unique, unusable};
+use super::findings::{Findings, NODES, key, unique, unusable};
 use crate::spec::{ClusterSpec, NodeKind, NodeSpec};
 use std::net::SocketAddr;
 

@@ -1,6 +1,7 @@
 //! Health checks, sessions, policy and proxy limits.
 
-use super::{DAY, Findings, HOUR, MINUTE, MS, SECOND, upstreams};
+use super::findings::{DAY, Findings, HOUR, MINUTE, MS, SECOND};
+use super::syntax::host_and_port;
 use crate::spec::{
     ClusterSpec, DrillsSpec, HealthSpec, PolicySpec, ProbeOverrides, ProxySpec, SessionStoreKind,
     SessionsSpec,
@@ -101,7 +102,7 @@ fn redis_url(url: &str) -> Result<(), &'static str> {
         return Err("it has a query or a fragment");
     }
     let (place, database) = rest.split_once('/').unwrap_or((rest, ""));
-    upstreams::host_and_port(place)?;
+    host_and_port(place)?;
     let number = database.is_empty() || database.parse::<u16>().is_ok();
     if number { Ok(()) } else { Err("the database is not a number") }
 }

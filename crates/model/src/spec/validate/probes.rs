@@ -1,8 +1,8 @@
 //! Probe settings, in `[health]` and at an upstream.
 
-use super::Findings;
-use super::routes::path_pattern;
-use super::upstreams::{host_and_port, is_host_name};
+use super::findings::Findings;
+use super::syntax::{host_and_port, path_pattern};
+use crate::spec::host_name::is_host_name;
 use crate::spec::{ProbeKind, ProbeOverrides};
 
 /// Maximum number of expected status codes.

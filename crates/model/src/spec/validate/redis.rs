@@ -1,6 +1,7 @@
 //! The Redis that meeting servers share.
 
-use super::{Findings, MINUTE, SECOND, policies, unique};
+use super::findings::{Findings, MINUTE, SECOND, unique};
+use super::policies;
 use crate::spec::{ClusterSpec, RedisServerSpec};
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! Rewrites and static files.
 
-use super::Findings;
+use super::findings::Findings;
 use crate::spec::{FilesSpec, RewriteAction, RewriteSpec, Template};
 use std::path::Path;
 

@@ -1,16 +1,11 @@
 //! Routes.
 
-use super::upstreams::is_host_name;
-use super::{
-    DAY, Findings, HOUR, MINUTE, MS, ROUTE_HOSTS_MAX, ROUTES_MAX, SECOND, conditions, key, rewrites, unique,
-};
+use super::findings::{DAY, Findings, HOUR, MINUTE, MS, ROUTES_MAX, SECOND, key, unique};
+use super::syntax::{EDITS_MAX, check_hosts, is_token, path_pattern};
+use super::{conditions, rewrites};
 use crate::ids::UpstreamName;
-use crate::spec::template::is_token_byte;
 use crate::spec::{Balance, ClusterSpec, PathGlob, RouteSpec, Sticky, Template, Variable};
 use std::collections::BTreeSet;
-
-/// Maximum number of match conditions, or of header changes, in a route.
-pub(super) const EDITS_MAX: usize = 100;
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("route", spec.routes.len(), 0..=ROUTES_MAX);
@@ -123,24 +118,6 @@ fn check_room_path(key: &str, route: &RouteSpec, findings: &mut Findings) {
     }
 }
 
-/// Whether a text can name a method, a header or a protocol.
-pub(super) fn is_token(text: &str) -> bool {
-    (1..=64).contains(&text.len()) && text.bytes().all(is_token_byte)
-}
-
-pub(super) fn check_hosts(key: &str, hosts: &[String], findings: &mut Findings) {
-    for host in hosts.iter().filter(|host| !is_host_pattern(host)) {
-        findings.add(
-            key,
-            format!("`{}` is not a host name", host.escape_debug()),
-            "write a name or an address without a port, `*.example.org` for all subdomains, or `*` for any host",
-        );
-    }
-    if hosts.len() > ROUTE_HOSTS_MAX {
-        findings.add(key, format!("more than {ROUTE_HOSTS_MAX} hosts"), "split the route");
-    }
-}
-
 /// Checks the keys that change or serve a path.
 fn check_path_handling(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
     if route.normalize_path
@@ -247,33 +224,6 @@ fn check_direct_response(key: &impl Fn(&str) -> String, route: &RouteSpec, findi
             "the route responds directly and uses no upstream",
             "remove `upstreams`, `room_query`, `room_path` and `sticky`, or remove `redirect` or `respond`",
         );
-    }
-}
-
-fn is_host_pattern(host: &str) -> bool {
-    host == "*"
-        || is_host_name(host.strip_prefix("*.").unwrap_or(host))
-        || host
-            .strip_prefix('[')
-            .and_then(|h| h.strip_suffix(']'))
-            .is_some_and(|h| h.parse::<std::net::Ipv6Addr>().is_ok())
-}
-
-/// Checks a path, or a path prefix that ends with `*`.
-pub fn path_pattern(path: &str) -> Result<(), &'static str> {
-    let fixed = path.strip_suffix('*').unwrap_or(path);
-    if !path.starts_with('/') {
-        Err("a path begins with `/`")
-    } else if path.len() > 1_024 {
-        Err("it is longer than 1024 bytes")
-    } else if fixed.contains('*') {
-        Err("`*` is allowed at the end only")
-    } else if fixed.contains(['?', '#']) {
-        Err("a path has no query and no fragment")
-    } else if !fixed.bytes().all(|b| b.is_ascii_graphic()) {
-        Err("spaces and characters beyond ASCII must be percent-encoded")
-    } else {
-        Ok(())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Sites.
 
-use super::{Finding, Findings, SITES, is_host_name, key, unique, unusable};
+use super::findings::{Finding, Findings, SITES, key, unique, unusable};
+use super::is_host_name;
 use crate::spec::{AnnounceMode, ClusterSpec};
 use std::net::IpAddr;
 

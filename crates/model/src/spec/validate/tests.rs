@@ -4,7 +4,8 @@ mod redis;
 mod rewrites;
 mod routes;
 
-use super::{Finding, check, introduced, warnings};
+use super::findings::Finding;
+use super::{check, introduced, warnings};
 use crate::ids::{InterfaceName, NodeId, SiteName};
 use crate::samples::{sound_spec as spec, upstream};
 use crate::spec::{

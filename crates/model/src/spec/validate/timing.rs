@@ -1,6 +1,6 @@
 //! The timings of the lease and of elections.
 
-use super::{Findings, MINUTE, MS};
+use super::findings::{Findings, MINUTE, MS};
 use crate::spec::{ClusterSpec, HumanDuration};
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {

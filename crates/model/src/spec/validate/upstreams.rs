@@ -1,11 +1,13 @@
 //! Upstreams.
 
-use super::{Findings, HOUR, MS, UPSTREAMS_MAX, key, unique};
+use super::findings::{Findings, HOUR, MS, UPSTREAMS_MAX, key, unique};
+use super::syntax::host_and_port;
+use crate::spec::host_name::is_host_name;
 use crate::spec::upstream::{address_holders, unix_socket};
 use crate::spec::{
     AnnounceMode, ClusterSpec, HumanDuration, PROBES_PER_SECOND_MAX, UpstreamProtocol, UpstreamSpec,
 };
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 /// Maximum number of dynamic upstreams. Each can stand for 64 others.
 const DYNAMIC_MAX: usize = 100;
@@ -166,37 +168,4 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
     }
-}
-
-/// Checks `HOST:PORT`.
-pub fn host_and_port(address: &str) -> Result<(), &'static str> {
-    let (host, port) = address.rsplit_once(':').ok_or("the port is missing")?;
-    let digits = !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
-    if !digits || port.starts_with('0') || port.parse::<u16>().is_err() {
-        return Err("the port is not a number from 1 to 65535");
-    }
-    if let Some(inner) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        let v6: Ipv6Addr = inner.parse().map_err(|_| "there is no IPv6 address in the brackets")?;
-        return usable(v6.into());
-    }
-    if host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
-        let v4: std::net::Ipv4Addr = host.parse().map_err(|_| "the host is not an IPv4 address")?;
-        return usable(v4.into());
-    }
-    if is_host_name(host) { Ok(()) } else { Err("the host is neither an address nor a name") }
-}
-
-fn usable(address: IpAddr) -> Result<(), &'static str> {
-    super::unusable(address).map_or(Ok(()), Err)
-}
-
-/// Whether this is the name of a host: labels of letters, digits and `-`, joined by dots.
-pub fn is_host_name(host: &str) -> bool {
-    let label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-            && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
-    };
-    (1..=253).contains(&host.len()) && host.split('.').all(label)
 }

@@ -1,6 +1,7 @@
 //! Calls of the public API that list, renew and import server certificates.
 
-use super::{keys, link, serving_nodes};
+use super::keys::{self, serving_nodes};
+use super::link;
 use crate::tasks::api::NodeBackend;
 use crate::tasks::api_convert::node_name;
 use std::collections::BTreeSet;

@@ -1,18 +1,18 @@
 //! Copies private keys between the serving nodes. A new key is sent before its record is committed, and a node
 //! that missed it fetches it.
 
-use super::{CHECK_INTERVAL, serving_nodes};
 use crate::peer::on_store;
 use crate::tasks::proposer;
 use crate::tasks::shared::NodeShared;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use twinsite_acme::PrivateKey;
-use twinsite_model::NodeId;
 use twinsite_model::acme::KeyId;
+use twinsite_model::{NodeId, State};
 
 /// Timeout of one call to another node. API clients wait 1.5 s for a call that includes it.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_millis(900);
@@ -94,4 +94,13 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
             (verified, next_sweep) = (BTreeSet::new(), Instant::now() + SWEEP_INTERVAL);
         }
     }
+}
+
+/// Interval between checks of the state.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns the serving nodes, sorted by id.
+pub(super) fn serving_nodes(state: &State) -> BTreeSet<NodeId> {
+    let nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
+    nodes.filter(|node| node.kind.serves()).map(|node| node.id).collect()
 }

@@ -1,6 +1,6 @@
 //! The cluster as the certificate issuer uses it.
 
-use super::keys::{self, CALL_TIMEOUT};
+use super::keys::{self, CALL_TIMEOUT, serving_nodes};
 use crate::peer::{CertificateStatus, PeerError};
 use crate::tasks::proposer;
 use crate::tasks::shared::NodeShared;
@@ -34,11 +34,7 @@ pub(super) async fn statuses(shared: &NodeShared) -> BTreeMap<NodeId, Certificat
         };
         Ok((node, status))
     };
-    join_all(super::serving_nodes(&shared.raft.state()).into_iter().map(query))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
+    join_all(serving_nodes(&shared.raft.state()).into_iter().map(query)).await.into_iter().flatten().collect()
 }
 
 impl NodeLink {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::layout::{MEETING_PORT, PEER_PORT};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 /// Sizes of a request and its echo: within one packet, and several full packets.

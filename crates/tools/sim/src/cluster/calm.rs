@@ -2,7 +2,7 @@
 
 use super::node::Node;
 use super::plan::Plan;
-use super::run::Run;
+use super::report::Run;
 use super::run_seed::SimulationRun;
 use super::watch::Watches;
 use crate::clock::{MS, TrueTime};

@@ -1,9 +1,9 @@
 //! The floating IP driver of a simulated node. It uses the machine's kernel, with a delay for every operation.
 
-use super::SeededBug;
 use super::guardian::Guardian;
 use super::kernel::Kernel;
 use super::obstacles::Obstacle;
+use super::seeded_bug::SeededBug;
 use crate::runtime::{Executor, SimRuntime};
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! A cluster with many edge nodes. As real processes, a hundred of them need more than a small machine.
 
-use super::run::Run;
+use super::report::Run;
 use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime};
 use crate::runtime::Executor;

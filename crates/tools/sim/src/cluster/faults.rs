@@ -1,12 +1,12 @@
 //! Injection and repair of faults.
 
-use super::SeededBug;
 use super::disk::SimDisk;
+use super::fault_kinds::ClusterFault;
 use super::node::Node;
 use super::obstacles::Obstacle;
 use super::pending::{FaultRepair, RESTART_MAX, Replacement};
-use super::plan::ClusterFault;
 use super::run_seed::SimulationRun;
+use super::seeded_bug::SeededBug;
 use crate::clock::{MS, TrueTime, nanos};
 use crate::runtime::Executor;
 use std::collections::BTreeSet;

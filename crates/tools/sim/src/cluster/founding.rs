@@ -3,12 +3,12 @@
 //! A second founding begins again with the first tokens and revisions, which the checks of an ordinary run forbid.
 //! It therefore has a short run of its own, before the ordinary run of the seed.
 
-use super::SeededBug;
 use super::disk::SimDisk;
 use super::pending::{FaultRepair, RESTART_MAX};
 use super::plan::Plan;
-use super::run::{Run, SeedReport};
+use super::report::{Run, SeedReport};
 use super::run_seed::SimulationRun;
+use super::seeded_bug::SeededBug;
 use crate::clock::{MS, TrueTime, nanos};
 use crate::runtime::{Executor, Raft};
 use crate::violation::Rule;

@@ -1,7 +1,7 @@
 //! The rule that the headline is never good while clients fail, and never critical while all are served.
 
+use super::fault_kinds::ClusterFault;
 use super::obstacles::Obstacle;
-use super::plan::ClusterFault;
 use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime, nanos};
 use crate::runtime::{Executor, SimRuntime, spawn};

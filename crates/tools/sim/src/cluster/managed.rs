@@ -1,8 +1,8 @@
 //! The simulated managed Redis: servers on some hosts, an endpoint on every serving host, and their faults.
 
+use super::fault_kinds::ManagedRedisFault;
 use super::managed_check::DurabilityChecker;
 use super::managed_endpoints::{Endpoint, EndpointEvents};
-use super::managed_impairments::RedisImpairment;
 use super::managed_servers::{HostRedis, Server, Servers};
 use super::net::{Net, NetHandle};
 use super::node::Node;
@@ -27,39 +27,6 @@ pub(super) struct ManagedPlan {
     pub(super) lag_max: Duration,
     /// Mean interval between writes through each endpoint.
     pub(super) write_every: Duration,
-}
-
-/// A fault that affects only the managed Redis.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ManagedRedisFault {
-    /// A server is killed and restarted.
-    ServerKilled,
-    /// A server hangs.
-    ServerHangs,
-    /// An endpoint is killed and restarted.
-    EndpointKilled,
-    /// An endpoint hangs.
-    EndpointHangs,
-    /// An operator requests a switchover of the primary.
-    Switched,
-    /// A server keeps running, but cannot serve clients or keep up.
-    Impaired(RedisImpairment),
-}
-
-impl ManagedRedisFault {
-    pub(super) const ALL: [Self; 5] =
-        [Self::ServerKilled, Self::ServerHangs, Self::EndpointKilled, Self::EndpointHangs, Self::Switched];
-
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::ServerKilled => "managed Redis servers that were killed",
-            Self::ServerHangs => "managed Redis servers that hung",
-            Self::EndpointKilled => "Redis endpoints that were killed",
-            Self::EndpointHangs => "Redis endpoints that hung",
-            Self::Switched => "changes of the primary Redis that a person wanted",
-            Self::Impaired(which) => which.name(),
-        }
-    }
 }
 
 /// A host that serves.

@@ -1,6 +1,6 @@
 //! Injects faults into the managed Redis.
 
-use super::managed::ManagedRedisFault;
+use super::fault_kinds::ManagedRedisFault;
 use super::operators::operate;
 use super::pending::{FaultRepair, RESTART_MAX};
 use super::run_seed::SimulationRun;

@@ -2,115 +2,20 @@
 
 mod bad_copies;
 
-use super::SeededBug;
-use super::managed::ManagedRedisFault;
+use super::fault_kinds::RedisImpairment;
 use super::managed_servers::Server;
 use super::pending::{FaultRepair, RESTART_MAX};
-use super::plan::{ClusterFault, Plan};
 use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime};
 use crate::runtime::Executor;
 use crate::violation::Rule;
 use std::sync::Arc;
-use twinsite_model::{DisabledRule, NodeId, RedisMode, State};
+use twinsite_model::{NodeId, RedisMode, State};
 
 /// Time within which the owner's clients must be able to write again.
 const RECOVERY_MAX: TrueTime = 15_000 * MS;
 /// Maximum duration of an impairment among other faults. It exceeds every limit on a replica's lag.
 const DURATION_MAX: TrueTime = 12_000 * MS;
-
-/// A fault of a server that still responds to its node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RedisImpairment {
-    /// The disk of one server is full.
-    DiskFull,
-    /// The disks of all servers are full.
-    AllDisksFull,
-    /// Every server's disk fails while that server is the primary.
-    PrimaryDiskFails,
-    /// All servers are at `maxmemory`.
-    MemoryFull,
-    /// One host does not reach a server. The nodes still reach each other.
-    Unreached,
-    /// A replica stays linked, but receives old bytes.
-    ReplicaLags,
-    /// A server restarts without its files, and cannot synchronise.
-    Emptied,
-    /// A server keeps its data, but cannot synchronise.
-    Unsynchronised,
-}
-
-impl RedisImpairment {
-    const BAD_COPIES: [Self; 2] = [Self::Emptied, Self::Unsynchronised];
-    const OF_SERVICE: [Self; 6] = [
-        Self::DiskFull,
-        Self::AllDisksFull,
-        Self::PrimaryDiskFails,
-        Self::MemoryFull,
-        Self::Unreached,
-        Self::ReplicaLags,
-    ];
-
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::DiskFull | Self::AllDisksFull | Self::PrimaryDiskFails | Self::MemoryFull => {
-                "managed Redis servers that rejected writes"
-            }
-            Self::Unreached => "managed Redis servers that a host did not reach",
-            Self::ReplicaLags => "Redis replicas that received old bytes",
-            Self::Emptied | Self::Unsynchronised => {
-                "Redis servers that were emptied or could not synchronise"
-            }
-        }
-    }
-
-    /// Returns the impairment that exposes a seeded bug, if the bug needs one.
-    pub(super) const fn exposing(bug: SeededBug) -> Option<Self> {
-        let SeededBug::Rule(rule) = bug else { return None };
-        Some(match rule {
-            DisabledRule::RedisDiskIgnored => Self::DiskFull,
-            DisabledRule::RedisUnreachedStays => Self::Unreached,
-            DisabledRule::RedisSuccessorUnchecked => Self::AllDisksFull,
-            DisabledRule::RedisMovesForMemory => Self::MemoryFull,
-            DisabledRule::RedisTakeoversUnlimited => Self::PrimaryDiskFails,
-            DisabledRule::RedisLagIgnored | DisabledRule::RedisLossFromContact => Self::ReplicaLags,
-            DisabledRule::RedisStaleTakesOver => Self::Unsynchronised,
-            DisabledRule::RedisSilentCopyIgnored => Self::Emptied,
-            _ => return None,
-        })
-    }
-
-    const fn fault(self) -> ClusterFault {
-        ClusterFault::Managed(ManagedRedisFault::Impaired(self))
-    }
-
-    /// Adds impairments to a plan with a managed Redis. One of them may replace the plan's unrepaired fault.
-    pub(super) fn add_to(plan: &mut Plan, random: &mut fastrand::Rng) {
-        if plan.managed.is_none() {
-            return;
-        }
-        plan.misfortunes
-            .extend(Self::OF_SERVICE.into_iter().filter(|_| random.u32(..3) == 0).map(Self::fault));
-        if plan.lasting.is_some() && random.bool() {
-            Self::OF_SERVICE[random.usize(..Self::OF_SERVICE.len())].make_lasting(plan);
-        }
-    }
-
-    /// Adds empty and stale servers to a third of the plans with a managed Redis.
-    pub(super) fn add_bad_copies_to(plan: &mut Plan, random: &mut fastrand::Rng) {
-        if plan.managed.is_some() && random.u32(..3) == 1 {
-            plan.misfortunes.extend(Self::BAD_COPIES.map(Self::fault));
-            if plan.lasting.is_some() {
-                Self::BAD_COPIES[random.usize(..Self::BAD_COPIES.len())].make_lasting(plan);
-            }
-        }
-    }
-
-    /// Makes this the plan's only fault. Drills are disabled, because the primary would follow their moves.
-    pub(super) const fn make_lasting(self, plan: &mut Plan) {
-        (plan.lasting, plan.drills) = (Some(self.fault()), 0);
-    }
-}
 
 impl SimulationRun {
     /// Impairs a random server for a while.
@@ -253,6 +158,9 @@ impl SimulationRun {
 mod tests {
     use super::*;
     use crate::cluster::Run;
+    use crate::cluster::SeededBug;
+    use crate::cluster::plan::Plan;
+    use twinsite_model::DisabledRule;
 
     /// Otherwise a check that always fails would detect the seeded bugs too.
     #[test]

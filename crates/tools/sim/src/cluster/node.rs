@@ -1,11 +1,11 @@
 //! A machine with its node. Consensus, controller and agents are real; everything below them is simulated.
 
-use super::SeededBug;
 use super::disk::SimDisk;
 use super::guardian::Guardian;
 use super::kernel::Kernel;
 use super::net::{Net, NetHandle};
 use super::process::{NodeHandles, ProcessStart, begin};
+use super::seeded_bug::SeededBug;
 use crate::runtime::{Executor, MachineId, ProcessId, Raft, spawn};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;

@@ -1,9 +1,9 @@
 //! Simulated clients and operators: placing rooms, reading, moving addresses, and replacing lost machines.
 
-use super::SeededBug;
 use super::node::Node;
 use super::pending::{Replacement, RequestOutcome};
 use super::run_seed::SimulationRun;
+use super::seeded_bug::SeededBug;
 use crate::clock::{MS, TrueTime};
 use crate::runtime::{Executor, ProcessId, Raft, SimRuntime, spawn};
 use crate::violation::Rule;

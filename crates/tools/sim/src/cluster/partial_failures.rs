@@ -1,10 +1,9 @@
 //! Faults in which every process runs. The checks ask what a client gets, and whether the cluster admits it.
 
-use super::SeededBug;
+use super::fault_kinds::PartialFailure;
 use super::obstacles::Obstacle;
 use super::paths::HostProbes;
 use super::pending::FaultRepair;
-use super::plan::{ClusterFault, Plan};
 use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime, nanos};
 use crate::runtime::{Executor, Raft};
@@ -15,7 +14,7 @@ use twinsite_agents::PATH_CHECK_INTERVAL;
 use twinsite_controller::Alarm;
 use twinsite_controller::report::report_interval;
 use twinsite_model::spec::{FloatingIpSpec, NodeKind};
-use twinsite_model::{DisabledRule, FloatingIpName, NodeId, Reason};
+use twinsite_model::{FloatingIpName, NodeId, Reason};
 
 /// Longest time for which a partial failure lasts among random faults. It exceeds the delays of moves and of the headline.
 const RANDOM_MAX: TrueTime = 12_000 * MS;
@@ -25,98 +24,6 @@ const MOVE_MAX: Duration = Duration::from_secs(15);
 const WATCHED: TrueTime = 22_000 * MS;
 /// Length of a carrier's flap.
 const FLAP: TrueTime = 500 * MS;
-
-/// A partial failure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum PartialFailure {
-    /// One host has an obstacle.
-    One(Obstacle),
-    /// All possible owners have the same obstacle.
-    All(Obstacle),
-    /// One host has the first obstacle. Another has the second, or all others if it is harmless.
-    Two(Obstacle, Obstacle),
-    /// Whichever host holds the address has an obstacle.
-    Following(Obstacle),
-    /// Only the observer beyond the router has an obstacle.
-    Witness(Obstacle),
-    /// A host loses its carrier for half a second.
-    Flap,
-}
-
-const ALL: [PartialFailure; 27] = [
-    PartialFailure::One(Obstacle::NoCarrier),
-    PartialFailure::One(Obstacle::NoRoute),
-    PartialFailure::One(Obstacle::GatewayDrops),
-    PartialFailure::One(Obstacle::BlackHole),
-    PartialFailure::One(Obstacle::NoUpstreams),
-    PartialFailure::One(Obstacle::Full),
-    PartialFailure::All(Obstacle::NoCarrier),
-    PartialFailure::All(Obstacle::NoRoute),
-    PartialFailure::All(Obstacle::GatewayDrops),
-    PartialFailure::All(Obstacle::NoUpstreams),
-    PartialFailure::Flap,
-    PartialFailure::One(Obstacle::BansWitness),
-    PartialFailure::One(Obstacle::WrongClock),
-    PartialFailure::All(Obstacle::HidesOwnAddress),
-    PartialFailure::All(Obstacle::TargetDead),
-    PartialFailure::Two(Obstacle::NoUpstreams, Obstacle::HidesOwnAddress),
-    PartialFailure::Two(Obstacle::NoCarrier, Obstacle::HidesOwnAddress),
-    PartialFailure::Two(Obstacle::NoRoute, Obstacle::Unmeasured),
-    PartialFailure::Two(Obstacle::NoRoute, Obstacle::TargetDead),
-    PartialFailure::Two(Obstacle::NoUpstreams, Obstacle::NoCarrier),
-    PartialFailure::Two(Obstacle::GatewayDrops, Obstacle::NoUpstreams),
-    PartialFailure::Two(Obstacle::BlackHole, Obstacle::NoRoute),
-    PartialFailure::Following(Obstacle::NoUpstreams),
-    PartialFailure::Following(Obstacle::GatewayDrops),
-    PartialFailure::Witness(Obstacle::GatewayDrops),
-    PartialFailure::Witness(Obstacle::LossyProbes),
-    PartialFailure::Witness(Obstacle::NoCarrier),
-];
-
-impl PartialFailure {
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::One(obstacle) => obstacle.name(),
-            Self::All(_) => "obstacles at all hosts",
-            Self::Two(..) => "pairs of obstacles",
-            Self::Following(_) => "obstacles that followed the owner",
-            Self::Witness(_) => "obstacles at the witness",
-            Self::Flap => "carriers that flapped",
-        }
-    }
-
-    /// Adds partial failures to a plan. `random` is their own generator, so that the other draws of a seed stay.
-    pub(super) fn add_to(plan: &mut Plan, random: &mut fastrand::Rng) {
-        plan.host_probes =
-            [HostProbes::None, HostProbes::Refused, HostProbes::Answered, HostProbes::OnlyTarget]
-                [random.usize(..4)];
-        if random.u32(..3) == 0 {
-            plan.misfortunes
-                .extend(ALL.into_iter().filter(|_| random.u32(..4) == 0).map(ClusterFault::Partial));
-        }
-        if plan.lasting.is_none() && random.u32(..5) == 0 {
-            plan.lasting = Some(ClusterFault::Partial(ALL[random.usize(..ALL.len())]));
-        }
-    }
-
-    /// Returns the lasting fault that shows a seeded bug, if it needs one.
-    pub(super) const fn exposing(bug: SeededBug) -> Option<Self> {
-        let SeededBug::Rule(rule) = bug else { return None };
-        Some(match rule {
-            DisabledRule::OwnPathIgnored => Self::One(Obstacle::NoCarrier),
-            DisabledRule::OwnProbesIgnored => Self::One(Obstacle::NoUpstreams),
-            DisabledRule::LossIgnored => Self::One(Obstacle::BlackHole),
-            DisabledRule::FarObserversIgnored => Self::One(Obstacle::GatewayDrops),
-            DisabledRule::FullNodeCountsAsBroken => Self::One(Obstacle::Full),
-            DisabledRule::MovesWithoutDifference => Self::All(Obstacle::NoRoute),
-            DisabledRule::GreenWithoutOutsideView => Self::All(Obstacle::GatewayDrops),
-            DisabledRule::DifferenceActsAtOnce => Self::Flap,
-            DisabledRule::BackOffIgnored => Self::Following(Obstacle::NoUpstreams),
-            DisabledRule::ObserverAlwaysTrusted => Self::Witness(Obstacle::GatewayDrops),
-            _ => return None,
-        })
-    }
-}
 
 impl SimulationRun {
     /// Injects a partial failure, of which the main part is at this host.
@@ -275,13 +182,15 @@ impl SimulationRun {
 mod tests {
     use super::*;
     use crate::cluster::Run;
+    use crate::cluster::fault_kinds::{ClusterFault, PARTIAL_FAILURES};
+    use crate::cluster::plan::Plan;
 
     /// Random seeds draw each failure too rarely to check a change of the grades.
     #[test]
     #[ignore = "takes a minute"]
     fn every_lasting_partial_failure_is_handled() {
         let rounds = if twinsite_test_support::is_strict() { 6 } else { 1 };
-        let violations = (1..).zip(ALL.repeat(rounds)).filter_map(|(seed, failure)| {
+        let violations = (1..).zip(PARTIAL_FAILURES.repeat(rounds)).filter_map(|(seed, failure)| {
             let run = Run::of(seed);
             let make_lasting = |plan: &mut Plan| {
                 let drawn = Plan::draw(&mut fastrand::Rng::with_seed(seed), false);

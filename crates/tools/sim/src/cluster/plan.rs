@@ -1,15 +1,16 @@
 //! The plan of one seed: the cluster, the faults and their rate, and the network conditions.
 
-use super::SeededBug;
 use super::disk::DiskBehaviour;
 use super::driver::KernelLatency;
-use super::managed::{ManagedPlan, ManagedRedisFault, specify};
-use super::managed_impairments::RedisImpairment;
+use super::fault_kinds::{
+    ClusterFault, ManagedRedisFault, PARTIAL_FAILURES, PartialFailure, RedisImpairment,
+};
+use super::managed::{ManagedPlan, specify};
 use super::net::NetworkConditions;
 use super::obstacles::Obstacle;
-use super::partial_failures::PartialFailure;
 use super::paths::HostProbes;
 use super::provider::ProviderBehaviour;
+use super::seeded_bug::SeededBug;
 use crate::clock::{TrueTime, nanos};
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -25,99 +26,6 @@ const MS: TrueTime = 1_000_000;
 const WIDE_DELAY_MAX: TrueTime = 160 * MS;
 /// Maximum jitter between distant sites.
 const WIDE_MORE_MAX: TrueTime = 60 * MS;
-
-/// A fault that can be injected into a cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ClusterFault {
-    /// A process crashes and is restarted. Its guardian reports the crash.
-    Crash,
-    /// All processes crash.
-    CrashOfAll,
-    /// A machine loses power, so no release is sent.
-    PowerLoss,
-    /// A whole site loses power.
-    SiteLoss,
-    /// A process is shut down gracefully and restarted.
-    Restart,
-    /// SIGSTOP and SIGCONT.
-    Freeze,
-    /// A machine is suspended; its boot clock keeps counting.
-    Suspend,
-    /// A machine is paused together with its clock.
-    GuestPause,
-    /// A clock changes its rate.
-    Drift,
-    /// A wall clock is set wrong, or corrected.
-    WallClock,
-    /// The link between two nodes is cut in one direction.
-    OneWayCut,
-    /// One node is cut off from all the others.
-    Isolation,
-    /// A site is cut off from everything else.
-    SiteIsolation,
-    /// The network is partitioned in two.
-    Split,
-    /// The network is partitioned in two, but one node reaches both sides.
-    Bridge,
-    /// Each node reaches only its two neighbours.
-    Ring,
-    /// A disk sync takes longer than the voters' lease.
-    SlowDisk,
-    /// A disk is full.
-    FullDisk,
-    /// A disk is gone with everything on it, and the machine joins again under a new id.
-    LostDisk,
-    /// All machines but one are lost, and an operator recovers the cluster from the survivor.
-    Disaster,
-    /// Upstreams fail: one, or all of a site.
-    Upstreams,
-    /// The provider is unreachable from one site, or from all.
-    ProviderAway,
-    /// An operator moves an address in the provider's console.
-    MovedByHand,
-    /// A node shuts down gracefully and restarts with a newer binary.
-    Upgrade,
-    /// A bit of a disk has flipped, and the machine joins again under a new id.
-    FlippedBit,
-    /// An instance's announcement file is edited or deleted manually.
-    TouchedFile,
-    /// External clients get no response from an otherwise healthy host.
-    Obstacle(Obstacle),
-    /// A fault on the way of clients, at one host or at all.
-    Partial(PartialFailure),
-    /// The Redis restarts without its data.
-    RedisEmptied,
-    /// The Redis is killed, and its replica takes its place without the last writes.
-    RedisPromoted,
-    /// The Redis hangs.
-    RedisHangs,
-    /// The Redis rejects writes.
-    RedisRefuses,
-    /// A fault of the managed Redis.
-    Managed(ManagedRedisFault),
-}
-
-impl ClusterFault {
-    /// Whether clients must be served even if the fault is never repaired.
-    const fn may_last(self) -> bool {
-        !self.is_of_redis()
-            && !matches!(
-                self,
-                Self::CrashOfAll
-                    | Self::LostDisk
-                    | Self::Disaster
-                    | Self::MovedByHand
-                    | Self::Upgrade
-                    | Self::FlippedBit
-                    | Self::TouchedFile
-                    | Self::Managed(_)
-            )
-    }
-
-    const fn is_of_redis(self) -> bool {
-        matches!(self, Self::RedisEmptied | Self::RedisPromoted | Self::RedisHangs | Self::RedisRefuses)
-    }
-}
 
 /// The session store, its timings, and the rate of client visits.
 #[derive(Debug, Clone, Copy)]
@@ -532,6 +440,71 @@ impl Plan {
         specify(Arc::make_mut(&mut self.spec));
         let ms = Duration::from_millis;
         Self { managed: Some(ManagedPlan { lag_max: ms(800), write_every: ms(60) }), ..self }
+    }
+}
+
+impl SeededBug {
+    /// Whether the bug can only appear with a managed Redis.
+    pub(super) const fn is_about_managed_redis(self) -> bool {
+        RedisImpairment::exposing(self).is_some()
+            || matches!(
+                self,
+                Self::AnswerAfterPermit
+                    | Self::Rule(
+                        DisabledRule::RedisNotWaitedFor
+                            | DisabledRule::RedisLifeIgnored
+                            | DisabledRule::PermitFromReceipt
+                            | DisabledRule::PermitAfterStop
+                            | DisabledRule::EndpointNotWaitedFor
+                    )
+            )
+    }
+}
+
+impl RedisImpairment {
+    /// Adds impairments to a plan with a managed Redis. One of them may replace the plan's unrepaired fault.
+    pub(super) fn add_to(plan: &mut Plan, random: &mut fastrand::Rng) {
+        if plan.managed.is_none() {
+            return;
+        }
+        plan.misfortunes
+            .extend(Self::OF_SERVICE.into_iter().filter(|_| random.u32(..3) == 0).map(Self::fault));
+        if plan.lasting.is_some() && random.bool() {
+            Self::OF_SERVICE[random.usize(..Self::OF_SERVICE.len())].make_lasting(plan);
+        }
+    }
+
+    /// Adds empty and stale servers to a third of the plans with a managed Redis.
+    pub(super) fn add_bad_copies_to(plan: &mut Plan, random: &mut fastrand::Rng) {
+        if plan.managed.is_some() && random.u32(..3) == 1 {
+            plan.misfortunes.extend(Self::BAD_COPIES.map(Self::fault));
+            if plan.lasting.is_some() {
+                Self::BAD_COPIES[random.usize(..Self::BAD_COPIES.len())].make_lasting(plan);
+            }
+        }
+    }
+
+    /// Makes this the plan's only fault. Drills are disabled, because the primary would follow their moves.
+    pub(super) const fn make_lasting(self, plan: &mut Plan) {
+        (plan.lasting, plan.drills) = (Some(self.fault()), 0);
+    }
+}
+
+impl PartialFailure {
+    /// Adds partial failures to a plan. `random` is their own generator, so that the other draws of a seed stay.
+    pub(super) fn add_to(plan: &mut Plan, random: &mut fastrand::Rng) {
+        plan.host_probes =
+            [HostProbes::None, HostProbes::Refused, HostProbes::Answered, HostProbes::OnlyTarget]
+                [random.usize(..4)];
+        if random.u32(..3) == 0 {
+            plan.misfortunes.extend(
+                PARTIAL_FAILURES.into_iter().filter(|_| random.u32(..4) == 0).map(ClusterFault::Partial),
+            );
+        }
+        if plan.lasting.is_none() && random.u32(..5) == 0 {
+            plan.lasting =
+                Some(ClusterFault::Partial(PARTIAL_FAILURES[random.usize(..PARTIAL_FAILURES.len())]));
+        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! One incarnation of a node: the real consensus, controller and agents, wired as in production, on a simulated machine.
 
-use super::SeededBug;
 use super::driver::{KernelLatency, tools};
 use super::external_probes::{SimExternalProbes, probe};
 use super::guardian::Guardian;
@@ -9,9 +8,11 @@ use super::kernel::Kernel;
 use super::managed_servers::{HostRedis, LocalRedisControl};
 use super::net::{MessageHandlers, NetHandle};
 use super::paths::{HostProbes, PathMonitor};
-use super::probe_model::{ProbeModel, SimProbes};
+use super::probe_model::ProbeModel;
+use super::probes::SimProbes;
 use super::provider::SimProvider;
 use super::rooms::{Meetings, Rooms};
+use super::seeded_bug::SeededBug;
 use super::watch::Watches;
 use crate::runtime::{Executor, JoinHandle, ProcessId, Raft, SimRuntime};
 use futures_util::future::BoxFuture;

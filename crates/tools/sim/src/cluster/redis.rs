@@ -1,8 +1,8 @@
 //! A simulated Redis with an asynchronous replica: its faults, and the delivery of commands.
 
-use super::SeededBug;
 use super::net::Net;
 use super::redis_data::{Answer, Call, Data, DisabledScriptRules, ScriptCommand};
+use super::seeded_bug::SeededBug;
 use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use parking_lot::{Mutex, MutexGuard};

@@ -1,7 +1,7 @@
 //! Situations that random seeds once found. Each test injects its own faults, and asserts that its situation occurred.
 
 use super::plan::Plan;
-use super::run::Run;
+use super::report::Run;
 use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime};
 use crate::runtime::{Executor, spawn};

@@ -1,26 +1,28 @@
 //! The run of one seed: faults are injected, then all are healed, and the cluster must converge.
 
 use super::addresses::OwnershipChecker;
+use super::announced;
 use super::disk::SimDisk;
+use super::fault_kinds::{ClusterFault, ManagedRedisFault};
 use super::headlines::HeadlineChecker;
 use super::instances::{Files, WriteRecord};
 use super::liveness::LivenessChecker;
-use super::managed::{ManagedRedisFault, SimManagedRedis};
+use super::managed::SimManagedRedis;
 use super::net::Net;
 use super::node::Node;
 use super::oracle::{Fence, Oracle};
 use super::pending::{Disaster, FaultRepair, Replacement, RequestOutcome};
-use super::plan::{ClusterFault, Plan};
+use super::plan::Plan;
 use super::probe_model::ProbeModel;
 use super::process::ProcessStart;
 use super::provider::SimProvider;
 use super::redis::Redis;
 use super::redis_data::DisabledScriptRules;
+use super::report::{COUNTED, Run, SeedReport};
 use super::room_log::RoomLog;
 use super::rooms::Meetings;
-use super::run::{COUNTED, Run, SeedReport};
+use super::seeded_bug::SeededBug;
 use super::watch::Watches;
-use super::{SeededBug, announced};
 use crate::clock::{MS, TrueTime, nanos};
 use crate::runtime::Executor;
 use crate::trace::Trace;

@@ -1,6 +1,6 @@
 //! Shrinks a failing run to a minimal set of faults.
 
-use super::run::Run;
+use super::report::Run;
 use crate::violation::Rule;
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! Checks the watch API: each watcher sees every change of its node once, in order, with the same events as all others.
 
-use super::SeededBug;
+use super::seeded_bug::SeededBug;
 use crate::runtime::Raft;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};

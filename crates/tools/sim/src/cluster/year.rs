@@ -2,7 +2,7 @@
 //!
 //! The checks that keep a history are off, because their memory would hide that of the nodes.
 
-use super::run::Run;
+use super::report::Run;
 use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime};
 use crate::runtime::{Executor, SimRuntime, spawn};

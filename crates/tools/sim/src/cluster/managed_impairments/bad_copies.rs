@@ -1,8 +1,7 @@
 //! Runs in which one server of the managed Redis has the only good copy. `managed_check` judges every appointment.
 
-use super::RedisImpairment;
 use crate::clock::{MS, TrueTime};
-use crate::cluster::managed::ManagedRedisFault;
+use crate::cluster::fault_kinds::{ManagedRedisFault, RedisImpairment};
 use crate::cluster::managed_check::DISCARDED_MAX;
 use crate::cluster::run_seed::SimulationRun;
 use crate::runtime::Executor;

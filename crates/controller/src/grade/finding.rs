@@ -1,0 +1,108 @@
+//! A grade, with its evidence and its impact on clients.
+
+use crate::report::PathFault;
+use twinsite_model::{DisabledRule, DisabledRules};
+
+/// How well a candidate serves an address, or would. The worst comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Grade {
+    /// It can serve no client.
+    Dead,
+    /// Some clients or ports fail, or only indirect evidence speaks against it.
+    Impaired,
+    /// The evidence is missing or inconclusive.
+    Unknown,
+    /// The owner serves, or a standby passes every check.
+    Good,
+}
+
+impl Grade {
+    /// Returns the name in the API.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Dead => "dead",
+            Self::Impaired => "impaired",
+            Self::Unknown => "unknown",
+            Self::Good => "good",
+        }
+    }
+}
+
+/// The source of a finding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Evidence {
+    /// The host's own checks of its path to clients.
+    Path(PathFault),
+    /// Probes by other nodes get no response.
+    Silence,
+    /// The same, but the fault may lie with the observers, or with a network that all hosts share.
+    UnlocatedSilence,
+    /// Many large probes by other nodes fail.
+    Loss,
+    /// The node's own checks of ports, certificates and interface.
+    Unable,
+    /// The node's own check of the files of its routes.
+    Files,
+    /// The node's own probes of the upstreams.
+    Upstreams,
+    /// The verdicts on the upstreams of its site.
+    Site,
+}
+
+impl Evidence {
+    pub(crate) const fn is_from_observers(self) -> bool {
+        matches!(self, Self::Silence | Self::UnlocatedSilence | Self::Loss)
+    }
+
+    /// Whether both concern the same part of a client's way.
+    pub(super) fn is_like(self, other: Self) -> bool {
+        let is_inbound = |it: Self| it.is_from_observers() || matches!(it, Self::Path(_));
+        self == other || (is_inbound(self) && is_inbound(other))
+    }
+
+    pub(super) fn is_disabled(self) -> bool {
+        DisabledRules::for_thread().has(match self {
+            Self::Path(_) => DisabledRule::OwnPathIgnored,
+            Self::Silence | Self::UnlocatedSilence => DisabledRule::SilenceMovesNothing,
+            Self::Loss => DisabledRule::LossIgnored,
+            Self::Unable => DisabledRule::UnableOwnerStays,
+            Self::Upstreams => DisabledRule::OwnProbesIgnored,
+            Self::Files | Self::Site => return false,
+        })
+    }
+}
+
+/// The effect on the clients of an owner. The worst comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Impact {
+    NotServed,
+    PortSilent(u16),
+    Lossy,
+    Unconfirmed,
+    Served,
+}
+
+/// A reason why a candidate is not good.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Finding {
+    pub(crate) grade: Grade,
+    pub(crate) evidence: Evidence,
+    pub(crate) impact: Impact,
+    /// The cause, in one line.
+    pub(crate) why: String,
+}
+
+impl Finding {
+    pub(super) fn new(grade: Grade, evidence: Evidence, impact: Impact, why: impl Into<String>) -> Self {
+        Self { grade, evidence, impact, why: why.into() }
+    }
+
+    pub(super) fn unknown(why: &str) -> Self {
+        Self::new(Grade::Unknown, Evidence::UnlocatedSilence, Impact::Unconfirmed, why)
+    }
+
+    /// Whether the node itself is at fault. The health of a site has its own safety rule and alarm.
+    pub(crate) fn is_node_fault(&self) -> bool {
+        self.grade <= Grade::Impaired && self.evidence != Evidence::Site && self.impact != Impact::Unconfirmed
+    }
+}

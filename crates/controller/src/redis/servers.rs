@@ -1,0 +1,54 @@
+//! Compares the servers of the managed Redis, as their nodes report them.
+
+use crate::report::{RedisRole, RedisServerView};
+use crate::view::View;
+use std::time::Duration;
+use twinsite_model::{BootTime, NodeId, RedisPrimary};
+
+/// A replica that has been silent for longer does not count for its primary (`min-replicas-max-lag`).
+pub(super) const COUNTS_WITHIN: Duration = Duration::from_secs(3);
+
+/// Returns a node's Redis server from its fresh report.
+pub(super) fn server(view: &View<'_>, node: NodeId) -> Option<RedisServerView> {
+    view.spec.redis_server(node)?;
+    view.fresh_report(node)?.redis.server
+}
+
+pub(super) fn servers<'v>(view: &'v View<'_>) -> impl Iterator<Item = (NodeId, RedisServerView)> + 'v {
+    view.spec.nodes.iter().filter_map(|node| Some((node.id, server(view, node.id)?)))
+}
+
+/// Whether a node is at the site of the first floating IP's owner, where the meetings are.
+pub(super) fn is_at_owner(view: &View<'_>, node: NodeId) -> bool {
+    let owner = view.spec.floating_ips.first().and_then(|ip| view.owner(&ip.name));
+    owner.is_some_and(|owner| view.site_of(owner.node) == view.site_of(node))
+}
+
+/// Whether a replica received data during this primary's time, or within `shortly` before it. Otherwise its
+/// offset belongs to another primary's history and is meaningless.
+pub(super) fn has_followed(
+    view: &View<'_>,
+    last: &RedisPrimary,
+    (node, server): (NodeId, RedisServerView),
+    shortly: Duration,
+) -> bool {
+    let primary_for = view.wall.since(last.since) + shortly;
+    let heard = last_primary_contact(view, node, server);
+    server.offset > 0 && heard.is_some_and(|heard| view.now.since(heard) < primary_for)
+}
+
+/// Whether a server is a replica that has just received data.
+pub(super) fn follows_closely(server: RedisServerView) -> bool {
+    server.part == RedisRole::Replica { linked: true }
+        && server.silence.is_some_and(|silence| silence <= COUNTS_WITHIN)
+}
+
+/// Returns a lower bound on a replica's last contact with its primary. The data that it received then may be much older.
+pub(super) fn last_primary_contact(
+    view: &View<'_>,
+    node: NodeId,
+    server: RedisServerView,
+) -> Option<BootTime> {
+    let (seen, server) = view.leader_term.redis_last_seen(node, server.life)?;
+    Some(seen - server.silence?)
+}

@@ -1,0 +1,41 @@
+//! The response bytes that wait for an HTTP/1.1 client.
+
+use http::Response;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+
+/// Bytes that a request sends past hyper, after all that hyper has buffered.
+///
+/// The request and the stream run in one task. The lock is taken only after a flush was requested.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    pub(crate) is_pending: AtomicBool,
+    pub(crate) bytes: Mutex<Vec<u8>>,
+}
+
+impl Outbox {
+    /// Queues an interim response.
+    pub(crate) fn send_interim(&self, cx: &Context<'_>, response: &Response<()>) {
+        let mut bytes = self.bytes.lock();
+        let status = response.status();
+        let reason = status.canonical_reason().unwrap_or_default();
+        bytes.extend(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).bytes());
+        for (name, value) in response.headers() {
+            bytes.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
+        }
+        bytes.extend(b"\r\n");
+        self.request_flush(cx);
+    }
+
+    /// Makes [`Self::poll_flushed`] wait until all earlier output has reached the socket.
+    pub(crate) fn request_flush(&self, cx: &Context<'_>) {
+        self.is_pending.store(true, Ordering::Relaxed);
+        cx.waker().wake_by_ref();
+    }
+
+    /// Ready once the output has reached the socket. The stream wakes the task then.
+    pub(crate) fn poll_flushed(&self) -> Poll<()> {
+        if self.is_pending.load(Ordering::Relaxed) { Poll::Pending } else { Poll::Ready(()) }
+    }
+}

@@ -1,0 +1,32 @@
+//! Settings of the endpoint.
+
+use std::time::Duration;
+use twinsite_model::BootTime;
+
+/// Settings of an endpoint.
+#[derive(Debug, Clone, Copy)]
+pub struct RedisEndpointOptions {
+    /// Command timeout. A command that exceeds it gets a retryable error.
+    pub timeout: Duration,
+    /// Time that a server may owe a reply before the connection is replaced.
+    pub response_timeout: Duration,
+    /// Maximum bytes of waiting commands per database.
+    pub waiting_bytes_max: usize,
+    /// Maximum age of the cached `GET` replies that are served while no server is available. `None` disables the cache.
+    pub serve_stale: Option<Duration>,
+    /// This machine's clock, against which permits expire.
+    pub clock: fn() -> BootTime,
+}
+
+impl RedisEndpointOptions {
+    /// Returns the default settings.
+    pub fn new(clock: fn() -> BootTime) -> Self {
+        Self {
+            timeout: Duration::from_secs(5),
+            response_timeout: Duration::from_secs(1),
+            waiting_bytes_max: 64 * 1024 * 1024,
+            serve_stale: None,
+            clock,
+        }
+    }
+}
