@@ -138,8 +138,8 @@ impl Drop for DebianContainer {
 
 /// Returns the init process of the container that `keeper` runs. Never returns a process that is still in the
 /// host's namespaces, because commands run there would change the host.
-fn first_process(keeper: u32) -> Option<u32> {
-    let children = fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).ok()?;
+fn first_process(supervisor: u32) -> Option<u32> {
+    let children = fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children")).ok()?;
     let child = children.split_whitespace().next()?.parse().ok()?;
     let status = fs::read_to_string(format!("/proc/{child}/status")).ok()?;
     let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;

@@ -220,16 +220,16 @@ async fn a_data_directory_from_an_old_backup_is_named_as_the_cause() {
     let node = lab.cluster.layout().nodes.last().unwrap().clone();
     let process = TestCluster::node(&node.name);
     let data = lab.cluster.directory().join(node.name.as_str()).join("data");
-    let life = |status: &serde_json::Value| {
+    let incarnation = |status: &serde_json::Value| {
         status["nodes"].as_array().unwrap().last().unwrap()["incarnation"].clone()
     };
     lab.cluster.kill(&process).await.unwrap();
     let backup = ["lives", "consensus.redb", "consensus.commits"]
         .map(|file| (data.join(file), fs::read(data.join(file)).unwrap()));
     for _ in 0..2 {
-        let before = life(&lab.wait("a status", SOON, |_| true));
+        let before = incarnation(&lab.wait("a status", SOON, |_| true));
         lab.cluster.start_process(&process).unwrap();
-        lab.wait("the restart", SOON, |status| life(status) != before);
+        lab.wait("the restart", SOON, |status| incarnation(status) != before);
         lab.cluster.kill(&process).await.unwrap();
     }
     for (file, content) in backup {

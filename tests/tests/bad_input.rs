@@ -183,12 +183,12 @@ fn a_file_that_this_user_may_not_read() {
 #[test]
 fn an_operator_without_a_valid_certificate() {
     let node = LoneNode::standard();
-    let stranger = CertificateAuthority::new(&node.layout.cluster)
+    let outsider = CertificateAuthority::new(&node.layout.cluster)
         .unwrap()
         .person(Role::Admin, &PersonName::new("eve").unwrap())
         .unwrap();
-    node.write("eve.pem", &stranger.certificate);
-    node.write("eve.key", &stranger.key);
+    node.write("eve.pem", &outsider.certificate);
+    node.write("eve.key", &outsider.key);
     let mut guardian = node.spawn("guardian");
     let mut process = node.spawn("node");
     node.wait_until_listening();

@@ -158,10 +158,10 @@ fn an_address_conflict_is_reported() {
     }
     let running = LabFixture::start(&[]);
     let owner = running.lab.owner();
-    let stranger = running.layout.instances[0].name.to_string();
+    let outsider = running.layout.instances[0].name.to_string();
     let floating = format!("{}/32", running.layout.floating.ip());
-    let hardware = running.lab.run_on(&stranger, "cat /sys/class/net/eth0/address").trim().to_owned();
-    running.lab.run_on(&stranger, &format!("ip address add {floating} dev eth0"));
+    let hardware = running.lab.run_on(&outsider, "cat /sys/class/net/eth0/address").trim().to_owned();
+    running.lab.run_on(&outsider, &format!("ip address add {floating} dev eth0"));
     // A conflict is detected at the next probe, or when a node acquires the address, as here.
     let to = if owner.starts_with("gra") { "sbg" } else { "gra" };
     let moved = running.lab.ask(&["switchover", "--to", to]);

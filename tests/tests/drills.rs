@@ -326,7 +326,11 @@ fn a_running_drill_excludes_others_and_can_be_aborted() {
     assert_eq!(aborted.code, 0, "{aborted:?}");
     assert_eq!(running.code(), Some(1));
     gone("processes of the drill", || {
-        processes.iter().filter(|life| life.is_alive()).map(|life| format!("{life:?}")).collect()
+        processes
+            .iter()
+            .filter(|incarnation| incarnation.is_alive())
+            .map(|incarnation| format!("{incarnation:?}"))
+            .collect()
     });
     let report = reports.ask(&["report", "--format", "json"]).json();
     assert_eq!(report["verdict"], "aborted", "{report:#}");
@@ -358,7 +362,11 @@ fn ctrl_c_aborts_cleanly_and_a_second_one_exits() {
     interrupt(&running);
     assert_eq!(running.code(), Some(1));
     gone("processes", || {
-        processes.iter().filter(|life| life.is_alive()).map(|life| format!("{life:?}")).collect()
+        processes
+            .iter()
+            .filter(|incarnation| incarnation.is_alive())
+            .map(|incarnation| format!("{incarnation:?}"))
+            .collect()
     });
 }
 
@@ -387,7 +395,11 @@ fn a_lab_is_cleaned_up_after_a_killed_runner() {
     kill_process(Pid::from_child(&running.child), Signal::KILL).unwrap();
     running.child.wait().unwrap();
     gone("processes", || {
-        processes.iter().filter(|life| life.is_alive()).map(|life| format!("{life:?}")).collect()
+        processes
+            .iter()
+            .filter(|incarnation| incarnation.is_alive())
+            .map(|incarnation| format!("{incarnation:?}"))
+            .collect()
     });
     gone("namespaces", || lab_namespaces(pid));
     gone("mounts", mounts);

@@ -89,18 +89,18 @@ fn mistakes_cost_no_move(api: SimulatedProvider, provider: ProviderKind, keys: &
         lab.done("kill", &[node]);
         lab.done("start", &[node]);
     }
-    let trouble = |node: &Value| node["trouble"].as_str().unwrap_or_default().to_owned();
+    let failure = |node: &Value| node["trouble"].as_str().unwrap_or_default().to_owned();
 
     apply(&lab, provider, "203.0.113");
     wait_for_nodes(&lab, "the wrong secret is reported", |node| {
-        trouble(node).contains("assword") || trouble(node).contains("expired")
+        failure(node).contains("assword") || failure(node).contains("expired")
     });
     if api == SimulatedProvider::HetznerRobot {
         assert_eq!(simulator.view().calls, 5, "each host has tried the password once");
     }
     let rejected = simulator.view().refused;
     write("secret", "right");
-    wait_for_nodes(&lab, "the wrong server is reported", |node| trouble(node).contains("203.0.113."));
+    wait_for_nodes(&lab, "the wrong server is reported", |node| failure(node).contains("203.0.113."));
     retry("a rejected move", SOON, || if simulator.view().refused > rejected { Ok(()) } else { Err("none") });
     apply(&lab, provider, "192.0.2");
     wait_for_nodes(&lab, "the first move", |node| node["node"].is_string() && node["trouble"].is_null());

@@ -40,14 +40,14 @@ fn responding_node() -> Option<String> {
 /// Probes the address continuously. Reports the nodes that responded, and the number of failed probes.
 struct Client {
     over: Arc<AtomicBool>,
-    asks: JoinHandle<(Vec<String>, u32)>,
+    thread: JoinHandle<(Vec<String>, u32)>,
 }
 
 impl Client {
     fn start(lab: &PersistentLab) -> Self {
         let (over, namespace) = (Arc::new(AtomicBool::new(false)), lab.namespace("clients"));
         let ends = Arc::clone(&over);
-        let asks = std::thread::spawn(move || {
+        let thread = std::thread::spawn(move || {
             in_namespace(&namespace, move || {
                 let (mut answered, mut silent) = (Vec::new(), 0);
                 while !ends.load(Ordering::Relaxed) {
@@ -61,12 +61,12 @@ impl Client {
                 (answered, silent)
             })
         });
-        Self { over, asks }
+        Self { over, thread }
     }
 
     fn end(self) -> (Vec<String>, u32) {
         self.over.store(true, Ordering::Relaxed);
-        self.asks.join().unwrap()
+        self.thread.join().unwrap()
     }
 }
 

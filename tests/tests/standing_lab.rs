@@ -23,7 +23,7 @@ const SOON: Duration = Duration::from_secs(60);
 /// Directory in which labs are registered.
 const ROOT: &str = "/run/twinsite-lab";
 
-fn keeper_pid(lab: &Lab) -> u32 {
+fn supervisor_pid(lab: &Lab) -> u32 {
     u32::try_from(lab.up["pid"].as_u64().unwrap()).unwrap()
 }
 
@@ -34,7 +34,7 @@ fn lab_status(lab: &Lab) -> Value {
 
 /// The processes that the status of the lab lists.
 fn process_ids(lab: &Lab) -> Vec<ProcessIdentity> {
-    processes(&lab_status(lab)).iter().map(|process| life(&process["pid"])).collect()
+    processes(&lab_status(lab)).iter().map(|process| incarnation(&process["pid"])).collect()
 }
 
 #[track_caller]
@@ -44,7 +44,7 @@ fn assert_whole(lab: &Lab) {
     lab.ask(&["status"]).assert_success();
 }
 
-fn life(pid: &Value) -> ProcessIdentity {
+fn incarnation(pid: &Value) -> ProcessIdentity {
     ProcessIdentity::of(u32::try_from(pid.as_u64().unwrap()).unwrap()).unwrap()
 }
 
@@ -73,7 +73,7 @@ fn link<'a>(status: &'a Value, from: &str, to: &str) -> &'a Value {
 #[track_caller]
 fn assert_gone(name: &str, pid: u32, lived: &[ProcessIdentity]) {
     assert_eq!(lab_namespaces(pid), Vec::<String>::new());
-    let alive: Vec<_> = lived.iter().filter(|life| life.is_alive()).collect();
+    let alive: Vec<_> = lived.iter().filter(|incarnation| incarnation.is_alive()).collect();
     assert!(alive.is_empty(), "{alive:?}");
     assert_eq!(ProcessState::of(pid), ProcessState::Gone);
     for path in [Path::new(ROOT).join(name), Path::new(ROOT).join(format!("{name}.log"))] {
@@ -87,7 +87,7 @@ fn a_lab_is_created_inspected_entered_broken_and_removed() {
         return;
     }
     let lab = Lab::up("whole", &[], &[]);
-    let (name, pid) = (lab.name.clone(), keeper_pid(&lab));
+    let (name, pid) = (lab.name.clone(), supervisor_pid(&lab));
     let status = lab_status(&lab);
     assert_eq!((&status["state"], &status["pid"]), (&Value::from("up"), &lab.up["pid"]));
     assert_whole(&lab);
@@ -299,9 +299,11 @@ fn a_killed_lab_is_reported_and_can_be_removed() {
         return;
     }
     let lab = Lab::up("killed", &["--nodes-per-site", "1", "--instances-per-site", "1"], &[]);
-    let (name, pid, lived) = (lab.name.clone(), keeper_pid(&lab), process_ids(&lab));
+    let (name, pid, lived) = (lab.name.clone(), supervisor_pid(&lab), process_ids(&lab));
     kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), Signal::KILL).unwrap();
-    wait_until("all its processes have ended with it", SOON, || lived.iter().all(|life| !life.is_alive()));
+    wait_until("all its processes have ended with it", SOON, || {
+        lived.iter().all(|incarnation| !incarnation.is_alive())
+    });
     assert!(!lab_namespaces(pid).is_empty(), "nobody was there to remove them");
     let output = lab.control("status", &[]);
     output.assert_one_line(&[&name, "is gone", "lab down"]);
@@ -381,7 +383,7 @@ fn two_labs_and_a_demo_do_not_touch_each_other() {
     }
     let lived = process_ids(&one);
     assert!(one.done("down", &[]).contains("is down"));
-    assert_gone(&one.name, keeper_pid(&one), &lived);
+    assert_gone(&one.name, supervisor_pid(&one), &lived);
     assert_whole(&two);
     assert!(!lab_namespaces(demo.id()).is_empty(), "the demo goes on");
     kill_process(Pid::from_child(&demo), Signal::INT).unwrap();

@@ -61,12 +61,12 @@ async fn foreign_certificates_get_no_answer(lab: &TestCluster) {
     let node = lab.cluster.layout().nodes[0].clone();
     let (api, peer) = (lab.cluster.layout().api(&node), SocketAddr::new(node.ip, PEER_PORT));
     // The names are correct, but the CA is unknown.
-    let stranger = CertificateAuthority::new(&lab.cluster.layout().cluster).unwrap();
+    let outsider = CertificateAuthority::new(&lab.cluster.layout().cluster).unwrap();
     let identity =
         |made: twinsite_certificates::IssuedCertificate| Identity::from_pem(made.certificate, made.key);
-    let node_elsewhere = || identity(stranger.node(NodeId(1), &[node.ip]).unwrap());
+    let node_elsewhere = || identity(outsider.node(NodeId(1), &[node.ip]).unwrap());
     let admin_elsewhere =
-        || identity(stranger.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap());
+        || identity(outsider.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap());
     for (at, what) in [(peer, OF_NODES[0]), (peer, OF_NODES[1]), (api, OF_PEOPLE)] {
         for who in [None, Some(node_elsewhere()), Some(admin_elsewhere())] {
             let refused = ask(lab, at, who, what).await.unwrap_err();
@@ -171,7 +171,7 @@ async fn a_flood_of_connections_keeps_no_operator_out(lab: &TestCluster) {
     let at = |port| layout.nodes.iter().map(move |node| SocketAddr::new(node.ip, port)).collect::<Vec<_>>();
     let ports = [at(PEER_PORT), layout.nodes.iter().map(|node| layout.api(node)).collect()].concat();
     let until = Instant::now() + FLOOD;
-    let strangers: Vec<_> = (1..=2)
+    let outsiders: Vec<_> = (1..=2)
         .map(|number| {
             tokio::spawn(flood(format!("127.99.0.{number}:0").parse().unwrap(), ports.clone(), until))
         })
@@ -182,8 +182,8 @@ async fn a_flood_of_connections_keeps_no_operator_out(lab: &TestCluster) {
         assert_eq!(status["floating_ips"][0]["owner"]["token"], before["floating_ips"][0]["owner"]["token"]);
         assert!(began.elapsed() < time_limit(Duration::from_secs(5)), "{:?}", began.elapsed());
     }
-    for stranger in strangers {
-        let opened = stranger.await.unwrap();
+    for outsider in outsiders {
+        let opened = outsider.await.unwrap();
         assert!(opened > 1_000, "that is no flood: {opened}");
     }
     lab.wait("everybody hears everybody", SOON, all_are_reporting);

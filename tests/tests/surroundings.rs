@@ -85,9 +85,9 @@ async fn a_node_without_a_valid_certificate() {
     let home = lab.cluster.directory().join(place.name.as_str());
     let files = ["ca.pem", "node.pem", "node.key"];
     let good: Vec<_> = files.iter().map(|file| fs::read(home.join(file)).unwrap()).collect();
-    let stranger = CertificateAuthority::new(&layout.cluster).unwrap();
-    let identity = stranger.node(place.id, &layout.addresses_of(&place)).unwrap();
-    for (file, text) in files.iter().zip([stranger.pem(), &identity.certificate, &identity.key]) {
+    let outsider = CertificateAuthority::new(&layout.cluster).unwrap();
+    let identity = outsider.node(place.id, &layout.addresses_of(&place)).unwrap();
+    for (file, text) in files.iter().zip([outsider.pem(), &identity.certificate, &identity.key]) {
         fs::write(home.join(file), text).unwrap();
     }
     let beyond = length(&log(&lab, &place));

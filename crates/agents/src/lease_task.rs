@@ -116,13 +116,13 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 Some(input) = inputs.recv() => input,
                 Ok(()) = self.assigned_driver.changed(), if !changing => {
                     changing = true;
-                    LeaseClientInput::LetGo
+                    LeaseClientInput::Release
                 }
                 token = cannot_hold(&mut self.failed) => {
                     if holder.token() != Some(token) {
                         continue;
                     }
-                    LeaseClientInput::LetGo
+                    LeaseClientInput::Release
                 }
                 Ok(()) = watch.owner.changed() => LeaseClientInput::State { owner: watch.owner.borrow_and_update().clone() },
                 Ok(()) = watch.leader.changed() => {
@@ -140,7 +140,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             stopping = self.step(&mut holder, input, &results).or(stopping);
             if changing || self.ip_driver.is_none() {
                 // Without a usable driver, any token assigned meanwhile must be given up.
-                stopping = self.step(&mut holder, LeaseClientInput::LetGo, &results).or(stopping);
+                stopping = self.step(&mut holder, LeaseClientInput::Release, &results).or(stopping);
             }
             if changing && stopping.is_none() {
                 self.switch_driver();

@@ -48,7 +48,7 @@ pub struct StateReconciler<M: NodeRuntime, P: PeerRpc, S: NodeHooks> {
     node_context: NodeContext<M, P>,
     /// Time of the last known quorum.
     quorum: QuorumWatch,
-    surroundings: S,
+    hooks: S,
     ip_supervisor: FloatingIpSupervisor<M>,
     /// Revision of the specification that was last applied.
     configured: Option<Revision>,
@@ -58,11 +58,11 @@ pub struct StateReconciler<M: NodeRuntime, P: PeerRpc, S: NodeHooks> {
 
 impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     /// Creates the task without starting it.
-    pub fn new(node_context: NodeContext<M, P>, quorum: QuorumWatch, surroundings: S) -> Self {
+    pub fn new(node_context: NodeContext<M, P>, quorum: QuorumWatch, hooks: S) -> Self {
         Self {
             node_context,
             quorum,
-            surroundings,
+            hooks,
             ip_supervisor: FloatingIpSupervisor::default(),
             configured: None,
             draining: BTreeMap::new(),
@@ -95,7 +95,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     }
 
     fn begin(&mut self, state: &Arc<State>) {
-        self.surroundings.begin(state);
+        self.hooks.begin(state);
         self.reconcile(state, None);
     }
 
@@ -111,7 +111,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                 (last, events) = (None, Vec::new());
                 self.begin(&change.state);
             } else {
-                self.surroundings.publish(&change);
+                self.hooks.publish(&change);
                 events.extend_from_slice(&change.events);
                 last = Some(change);
             }
@@ -131,11 +131,11 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         let new_spec = state.spec.as_ref().filter(|_| self.configured != Some(state.spec_changed()));
         if let Some(spec) = new_spec {
             self.configured = Some(state.spec_changed());
-            self.surroundings.configure(spec);
-            self.ip_supervisor.reconcile(spec, &self.node_context, |ip| self.surroundings.driver_deps(ip));
+            self.hooks.configure(spec);
+            self.ip_supervisor.reconcile(spec, &self.node_context, |ip| self.hooks.driver_deps(ip));
         }
         self.node_context.raft.set_election_order(&election_order(state));
-        self.surroundings.follow(state, events.unwrap_or_default());
+        self.hooks.follow(state, events.unwrap_or_default());
         if let Some(spec) = new_spec {
             self.ip_supervisor.reconcile_ports(spec);
         }
@@ -150,7 +150,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             let goes_on = token_to_drain(state, ip, me) == Some(*token);
             if !goes_on {
                 stop.cancel();
-                self.surroundings.undrain(ip);
+                self.hooks.undrain(ip);
                 if let Some(ip_driver) = ip_driver.of(ip) {
                     ip_driver.set_drained(None);
                 }
@@ -162,7 +162,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             let (Some(token), Some(ip_driver)) = (token, ip_driver.of(ip)) else { continue };
             let stop = CancellationToken::new();
             self.draining.insert(ip.clone(), (token, stop.clone()));
-            let empty = self.surroundings.drain(ip);
+            let empty = self.hooks.drain(ip);
             let report_soon = Arc::clone(&self.node_context.report_soon);
             let drain = drain(ip.clone(), token, ip_driver, empty, report_soon, stop);
             drop(M::spawn(self.node_context.supervisor.transient("a drain", drain)));

@@ -98,7 +98,7 @@ impl SingleNode {
 
     /// Commits the test's incarnation for `node`.
     pub(crate) async fn record_incarnation(&self, node: NodeId) {
-        self.commit(Command::RecordLife {
+        self.commit(Command::RecordIncarnation {
             node,
             incarnation: self.incarnation,
             format_max: Format::NEWEST,

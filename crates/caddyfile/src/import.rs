@@ -15,15 +15,15 @@ const WORDS_MAX: usize = 100_000;
 
 /// The defined snippets and the number of words imported so far.
 pub(crate) struct Imports<'s> {
-    surroundings: &'s dyn SourceEnvironment,
+    environment: &'s dyn SourceEnvironment,
     snippets: BTreeMap<String, Vec<Word>>,
     imported: usize,
     unset: &'s mut Vec<UnsetVariable>,
 }
 
 impl<'s> Imports<'s> {
-    pub(crate) fn new(surroundings: &'s dyn SourceEnvironment, unset: &'s mut Vec<UnsetVariable>) -> Self {
-        Self { surroundings, snippets: BTreeMap::new(), imported: 0, unset }
+    pub(crate) fn new(environment: &'s dyn SourceEnvironment, unset: &'s mut Vec<UnsetVariable>) -> Self {
+        Self { environment, snippets: BTreeMap::new(), imported: 0, unset }
     }
 
     /// Defines a snippet for later imports.
@@ -72,12 +72,12 @@ impl<'s> Imports<'s> {
     }
 
     fn files(&mut self, name: &Word) -> Result<Vec<Word>, CaddyfileError> {
-        let files = self.surroundings.files(&name.text, &name.place.file);
+        let files = self.environment.files(&name.text, &name.place.file);
         let files =
             files.map_err(|why| SyntaxErrorKind::Import { name: name.text.clone(), why }.at(&name.place))?;
         let mut words = Vec::new();
         for (file, content) in files {
-            let characters = text::characters(&Arc::from(file), &content, self.surroundings, self.unset)?;
+            let characters = text::characters(&Arc::from(file), &content, self.environment, self.unset)?;
             words.extend(lexer::words(&characters)?);
         }
         Ok(words)

@@ -17,8 +17,8 @@ pub(crate) struct Parser<'s> {
 }
 
 impl<'s> Parser<'s> {
-    pub(crate) fn new(surroundings: &'s dyn SourceEnvironment, unset: &'s mut Vec<UnsetVariable>) -> Self {
-        Self { imports: Imports::new(surroundings, unset), words: VecDeque::new() }
+    pub(crate) fn new(environment: &'s dyn SourceEnvironment, unset: &'s mut Vec<UnsetVariable>) -> Self {
+        Self { imports: Imports::new(environment, unset), words: VecDeque::new() }
     }
 
     /// Parses all words.

@@ -50,7 +50,7 @@ impl fmt::Display for UnsetVariable {
 pub(crate) fn characters(
     file: &Arc<str>,
     text: &str,
-    surroundings: &dyn SourceEnvironment,
+    environment: &dyn SourceEnvironment,
     unset: &mut Vec<UnsetVariable>,
 ) -> Result<Vec<Character>, CaddyfileError> {
     let mut all = Vec::with_capacity(text.len().min(BYTES_MAX));
@@ -64,7 +64,7 @@ pub(crate) fn characters(
     while let Some(is) = rest.chars().next() {
         if let Some(named) = rest.strip_prefix("{$") {
             let end = named.find('}').ok_or_else(|| SyntaxErrorKind::VariableWithoutEnd.at(&place))?;
-            let value = value(&named[..end], surroundings).unwrap_or_else(|| {
+            let value = value(&named[..end], environment).unwrap_or_else(|| {
                 let name: String = named[..end].chars().take(80).flat_map(char::escape_debug).collect();
                 if context != Context::Comment
                     && unset.len() < UNSET_MAX
@@ -93,10 +93,10 @@ pub(crate) fn characters(
 }
 
 /// Returns the value of a variable, or else its default.
-fn value(named: &str, surroundings: &dyn SourceEnvironment) -> Option<String> {
+fn value(named: &str, environment: &dyn SourceEnvironment) -> Option<String> {
     let (name, default) =
         named.split_once(':').map_or((named, None), |(name, default)| (name, Some(default)));
-    surroundings.variable(name).or_else(|| default.map(str::to_owned))
+    environment.variable(name).or_else(|| default.map(str::to_owned))
 }
 
 /// The kind of text at a position of a line, as far as it tells comments apart.

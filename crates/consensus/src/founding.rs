@@ -26,8 +26,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     /// Founds the cluster, unless this node or a peer has a history.
     pub(crate) async fn found<T: Transport>(&self, plan: &FoundingPlan, peers: &[Peer<RT, T>]) {
-        let asks = !DisabledRules::for_thread().has(DisabledRule::FoundsWithoutAsking);
-        if self.history() == LogHistory::Empty && asks && !self.wait_for_empty_majority(plan, peers).await {
+        let queries_peers = !DisabledRules::for_thread().has(DisabledRule::FoundsWithoutAsking);
+        if self.history() == LogHistory::Empty
+            && queries_peers
+            && !self.wait_for_empty_majority(plan, peers).await
+        {
             tracing::info!("bootstrap skipped: a peer has a history");
             return;
         }

@@ -59,8 +59,8 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         alarms.extend(obstacle.map(|obstacle| Alarm::NotServed { ip: ip.name.clone(), obstacle }));
         let seen =
             view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id)?.floating_ips.get(&ip.name));
-        let strangers = seen.filter_map(|seen| seen.stranger);
-        alarms.extend(strangers.map(|hardware| Alarm::AddressConflict { ip: ip.name.clone(), hardware }));
+        let foreign_hosts = seen.filter_map(|seen| seen.foreign_host);
+        alarms.extend(foreign_hosts.map(|hardware| Alarm::AddressConflict { ip: ip.name.clone(), hardware }));
         let unable = provider_calls::unable(view, &ip.name);
         alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable { ip: ip.name.clone(), node }));
         alarms.extend(view.spec.candidates(ip).filter_map(|node| node_unable(view, ip, node.id)));
@@ -158,7 +158,7 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
         return None;
     }
     let PlacementDecision::Blocked(blocked) = placement::decide(view, ip) else { return None };
-    if !blocked.cause.dark {
+    if !blocked.cause.unserved {
         return None;
     }
     let forbids = |rule| blocked.rules.iter().any(|result| result.rule == rule && !result.holds());
@@ -167,7 +167,7 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
         Obstacle::Paused
     } else if forbids(SafetyRule::BreakerClosed) {
         Obstacle::Policy
-    } else if failed.lives.is_empty() {
+    } else if failed.incarnations.is_empty() {
         Obstacle::NoCandidate
     } else {
         let replaced = view.state.earlier_specs.back().map(|earlier| earlier.until);

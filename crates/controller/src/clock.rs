@@ -52,12 +52,12 @@ impl ClusterClock {
 
     /// Updates the estimate from the state and this node's clocks.
     pub(crate) fn observe(&mut self, now: BootTime, wall: WallTime, state: &State, me: NodeId, leads: bool) {
-        let seen = (state.clock_corrections, state.nodes.get(&me).map(|life| life.incarnation));
-        let (corrections, life) = std::mem::replace(&mut self.seen, seen);
+        let seen = (state.clock_corrections, state.nodes.get(&me).map(|recorded| recorded.incarnation));
+        let (corrections, recorded) = std::mem::replace(&mut self.seen, seen);
         let can_correct = state.format >= Format::FOUNDING;
         let is_corrected = corrections != seen.0;
         // The state's time is current after these commands: a correction, the new format, and a follower's own start.
-        let has_joined = can_correct && !leads && life != seen.1;
+        let has_joined = can_correct && !leads && recorded != seen.1;
         let is_current = is_corrected || can_correct != self.can_correct || has_joined;
         let anchor = match self.anchor {
             // The stored state does not show how long the node was down, so a node begins with its wall clock.

@@ -402,8 +402,8 @@ impl Controller {
             let Some((_, report)) = leader_term.report(node) else { return };
             let holds = report.floating_ips.get(ip).and_then(|view| view.held) == Some(owner.token);
             let granted = leader_term.lease_manager.last_grant(ip, owner.token).is_some();
-            let same_life = report.incarnation == owner.incarnation;
-            if holds || owner.revoked || !granted || !same_life {
+            let same_incarnation = report.incarnation == owner.incarnation;
+            if holds || owner.revoked || !granted || !same_incarnation {
                 leader_term.unattached.remove(ip);
             } else if leader_term.unattached.get(ip).is_none_or(|(token, _)| *token != owner.token) {
                 leader_term.unattached.insert(ip.clone(), (owner.token, now));

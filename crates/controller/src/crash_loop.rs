@@ -7,7 +7,7 @@ use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, Owner, Reason};
 
 /// An owner that exits within this time after a takeover counts as killed by it.
-const SHORT_LIFE: Duration = Duration::from_mins(1);
+const SHORT_RUN: Duration = Duration::from_mins(1);
 /// Longest time that the address waits for a voter with another version.
 const VOTERS_WAIT: Duration = Duration::from_secs(30);
 
@@ -27,8 +27,8 @@ pub(crate) fn fatal_version<'a>(
         return None;
     }
     let replaced_at = made.steps.first()?.started;
-    let short = ended.since(owner.since) < SHORT_LIFE && replaced_at.since(before.since) < SHORT_LIFE;
-    short.then(|| view.state.nodes.get(&owner.node).map(|life| life.version.as_str())).flatten()
+    let short = ended.since(owner.since) < SHORT_RUN && replaced_at.since(before.since) < SHORT_RUN;
+    short.then(|| view.state.nodes.get(&owner.node).map(|recorded| recorded.version.as_str())).flatten()
 }
 
 const fn program_ended(reason: Reason) -> bool {
@@ -38,7 +38,7 @@ const fn program_ended(reason: Reason) -> bool {
 /// Returns the previous owner, if it was lost. `breaker reset` clears that record.
 fn replaced<'a>(view: &View<'a>, ip: &FloatingIpSpec, owner: &Owner) -> Option<&'a Owner> {
     let before = view.state.move_to(&ip.name, owner)?.from.as_ref()?;
-    let lost = view.state.lost_lives.get(&before.node)?;
+    let lost = view.state.lost_incarnations.get(&before.node)?;
     (lost.incarnation >= before.incarnation).then_some(before)
 }
 
@@ -56,7 +56,8 @@ pub(crate) fn waits_until(
         .last_grant(&ip.name, owner.token)
         .unwrap_or(view.leader_term.elected_at);
     let until = last_seen + VOTERS_WAIT;
-    let runs_another_version = |node| view.state.nodes.get(&node).is_some_and(|life| life.version != fatal);
+    let runs_another_version =
+        |node| view.state.nodes.get(&node).is_some_and(|recorded| recorded.version != fatal);
     let mut missing =
         view.spec.candidates(ip).filter(|node| node.kind.votes() && view.fresh_report(node.id).is_none());
     (view.now < until && missing.any(|node| runs_another_version(node.id))).then_some(until)

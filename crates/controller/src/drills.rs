@@ -34,8 +34,8 @@ pub(crate) fn forbidden(view: &View<'_>, me: NodeId, timeout: Duration) -> Optio
 /// Ends a drill that has timed out or whose runner has restarted, so that no drill blocks indefinitely.
 pub(crate) fn expiry(view: &View<'_>) -> Option<(Subject, Command)> {
     let drill = view.state.drill.as_ref()?;
-    let life = view.state.nodes.get(&drill.runner).map(|life| life.incarnation);
-    let gone = life != Some(drill.incarnation);
+    let recorded = view.state.nodes.get(&drill.runner).map(|recorded| recorded.incarnation);
+    let gone = recorded != Some(drill.incarnation);
     (gone || view.wall() >= drill.until).then(|| {
         let (drill, outcome) = (drill.id, DrillOutcome::Abandoned);
         (Subject::Drill, Command::EndDrill { drill, outcome, summary: String::new() })

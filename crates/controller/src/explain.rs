@@ -126,7 +126,7 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
     let ranked = placement::ranked(view, ip, Preference { near, last: owner, ..Preference::default() });
-    let urgency = MoveUrgency { automatic: true, dark: true, reason: Reason::OwnerSilent };
+    let urgency = MoveUrgency { automatic: true, unserved: true, reason: Reason::OwnerSilent };
     let (mut forbidden, mut why) = (Vec::new(), Vec::new());
     if view.spec.policy.observe_only {
         why.push("observe_only is set: moves are only logged".to_owned());

@@ -15,7 +15,8 @@ fn common_format(view: &View<'_>, newest: Format) -> Option<Format> {
     if DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly) {
         return Some(newest);
     }
-    let lives = view.spec.nodes.iter().map(|node| view.state.nodes.get(&node.id));
-    let common = lives.map(|life| life.map_or(Format::FIRST, |life| life.format_max)).min()?;
+    let incarnations = view.spec.nodes.iter().map(|node| view.state.nodes.get(&node.id));
+    let common =
+        incarnations.map(|recorded| recorded.map_or(Format::FIRST, |recorded| recorded.format_max)).min()?;
     Some(common.min(newest))
 }

@@ -119,7 +119,7 @@ impl InMemoryCluster {
 
     /// Returns the report of a node that has applied the whole log, holds its addresses, and drains them immediately.
     pub fn basic_report(&mut self, node: NodeId) -> NodeReport {
-        let incarnation = self.state.nodes.get(&node).map_or(Incarnation(0), |life| life.incarnation);
+        let incarnation = self.state.nodes.get(&node).map_or(Incarnation(0), |recorded| recorded.incarnation);
         let mut report = NodeReport::empty(node, incarnation, self.next_number());
         report.applied = self.state.revision;
         for (ip, entry) in &self.state.floating_ips {
@@ -136,7 +136,7 @@ impl InMemoryCluster {
 
 /// The command that records a start of a node.
 pub fn start_command(node: NodeId, incarnation: Incarnation) -> Command {
-    Command::RecordLife {
+    Command::RecordIncarnation {
         node,
         incarnation,
         format_max: Format::NEWEST,

@@ -197,8 +197,8 @@ impl Journal<'_> {
         let Some(node) = self.view.node(self.operation.target) else {
             return Fitness::Gone("the target is not in the specification any more".to_owned());
         };
-        let life = self.view.state.nodes.get(&node.id).map(|life| life.incarnation);
-        if life != Some(self.operation.target_incarnation) {
+        let recorded = self.view.state.nodes.get(&node.id).map(|recorded| recorded.incarnation);
+        if recorded != Some(self.operation.target_incarnation) {
             return Fitness::Gone(format!("{} lives another life", node.name));
         }
         let ended = self.view.leader_term.has_ended(node.id, self.operation.target_incarnation);
@@ -269,7 +269,7 @@ impl Journal<'_> {
             last: old.map(|old| old.node),
             ..Preference::default()
         };
-        let urgency = MoveUrgency { automatic: false, dark: true, reason: self.operation.reason };
+        let urgency = MoveUrgency { automatic: false, unserved: true, reason: self.operation.reason };
         let fit = placement::ranked(view, self.ip, preference).into_iter().filter(|node| {
             let wrong_site = leaves && Some(&node.site) == old_site;
             rules::absent(view, node).is_none() && !wrong_site

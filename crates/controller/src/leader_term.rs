@@ -31,7 +31,7 @@ pub(crate) struct LeaderTerm {
     pub(crate) caught_up: bool,
     reports: BTreeMap<NodeId, (BootTime, NodeReport)>,
     /// The latest incarnation of each node whose exit its guardian reported.
-    ended_lives: BTreeMap<NodeId, Incarnation>,
+    ended_incarnations: BTreeMap<NodeId, Incarnation>,
     pub(crate) opinions: HealthVotes,
     proposals: BTreeMap<ProposalId, PendingProposal>,
     busy: BTreeMap<Subject, u32>,
@@ -99,7 +99,7 @@ pub(crate) enum Subject {
     /// The choice of the primary Redis.
     Redis,
     /// A node's incarnation.
-    Life(NodeId),
+    Incarnation(NodeId),
     /// Verdicts.
     Verdicts,
     /// The announced addresses.
@@ -173,7 +173,7 @@ impl LeaderTerm {
             lease_manager,
             caught_up: false,
             reports: BTreeMap::new(),
-            ended_lives: BTreeMap::new(),
+            ended_incarnations: BTreeMap::new(),
             opinions: HealthVotes::default(),
             proposals: BTreeMap::new(),
             busy: BTreeMap::new(),
@@ -260,14 +260,14 @@ impl LeaderTerm {
     }
 
     /// Records that a guardian reported the exit of an incarnation.
-    pub(crate) fn record_exit(&mut self, node: NodeId, life: Incarnation) {
-        let newest = self.ended_lives.entry(node).or_insert(life);
-        *newest = life.max(*newest);
+    pub(crate) fn record_exit(&mut self, node: NodeId, incarnation: Incarnation) {
+        let newest = self.ended_incarnations.entry(node).or_insert(incarnation);
+        *newest = incarnation.max(*newest);
     }
 
     /// Whether a guardian reported the exit of this incarnation.
-    pub(crate) fn has_ended(&self, node: NodeId, life: Incarnation) -> bool {
-        self.ended_lives.get(&node).is_some_and(|ended| life <= *ended)
+    pub(crate) fn has_ended(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.ended_incarnations.get(&node).is_some_and(|ended| incarnation <= *ended)
     }
 
     /// Returns the latest report of a node, with its arrival time.
@@ -374,9 +374,9 @@ impl LeaderTerm {
     pub(crate) fn redis_last_seen(
         &self,
         node: NodeId,
-        life: RedisIncarnation,
+        incarnation: RedisIncarnation,
     ) -> Option<(BootTime, RedisServerView)> {
-        self.redis_servers.get(&node).copied().filter(|(_, server)| server.life == life)
+        self.redis_servers.get(&node).copied().filter(|(_, server)| server.incarnation == incarnation)
     }
 
     /// Whether a proposal on this subject is allowed now.

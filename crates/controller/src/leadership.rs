@@ -134,7 +134,11 @@ impl TransferPlanner {
                 self.well_since.remove(&voter.id);
                 continue;
             };
-            if self.well_since.get(&voter.id).is_none_or(|(life, _)| *life != report.incarnation) {
+            if self
+                .well_since
+                .get(&voter.id)
+                .is_none_or(|(incarnation, _)| *incarnation != report.incarnation)
+            {
                 self.well_since.insert(voter.id, (report.incarnation, view.now));
             }
         }

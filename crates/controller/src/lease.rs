@@ -61,7 +61,7 @@ pub enum LeaseClientInput {
     /// up much of the lease.
     NewLeader,
     /// The address cannot be held here, so give up the token. A new token may be assigned later.
-    LetGo,
+    Release,
     /// The node is shutting down, so release the address.
     Shutdown,
     /// Time has passed: [`LeaseClient::next_wake`] is due.
@@ -185,7 +185,7 @@ impl LeaseClient {
             LeaseClientInput::Refused { token, seq, why } => self.refused(token, seq, why, &mut out),
             LeaseClientInput::Suspended { gap } => self.suspended(now, gap, &mut out),
             LeaseClientInput::Stopped { token, number } => self.stopped(token, number),
-            LeaseClientInput::LetGo => self.end(&mut out),
+            LeaseClientInput::Release => self.end(&mut out),
             LeaseClientInput::Shutdown => {
                 self.shutting_down = true;
                 self.end(&mut out);
@@ -209,8 +209,10 @@ impl LeaseClient {
 
     /// Returns the owner if it is this incarnation.
     fn mine<'o>(&self, owner: Option<&'o Owner>) -> Option<&'o Owner> {
-        let any_life = self.faults.has(DisabledRule::OldIncarnationRenews);
-        owner.filter(|owner| owner.node == self.node && (any_life || owner.incarnation == self.incarnation))
+        let any_incarnation = self.faults.has(DisabledRule::OldIncarnationRenews);
+        owner.filter(|owner| {
+            owner.node == self.node && (any_incarnation || owner.incarnation == self.incarnation)
+        })
     }
 
     fn state(&mut self, owner: Option<&Owner>, out: &mut Vec<LeaseClientAction>) {
@@ -484,10 +486,10 @@ mod tests {
         assert!(matches!(&actions[..], [LeaseClientAction::SendRenew(renewal)] if renewal.seq == 1));
         let lease = Duration::from_millis(320);
         holder.step(at(1_001), LeaseClientInput::Granted { token, seq: 1, lease });
-        let out = holder.step(at(1_002), LeaseClientInput::LetGo);
+        let out = holder.step(at(1_002), LeaseClientInput::Release);
         let stop = LeaseClientAction::Stop { token, number: 1, why: LeaseStopReason::Planned };
         assert_eq!(out, [stop], "nothing is said before it is gone");
-        assert_eq!(holder.step(at(1_003), LeaseClientInput::LetGo), [], "once");
+        assert_eq!(holder.step(at(1_003), LeaseClientInput::Release), [], "once");
         assert_eq!(holder.step(at(1_003), mine(1)), [], "the same token is not taken again");
         let out = holder.step(at(1_004), LeaseClientInput::Stopped { token, number: 1 });
         assert!(matches!(&out[..], [LeaseClientAction::SendReleased(release)] if release.token == token));

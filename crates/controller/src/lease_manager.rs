@@ -228,10 +228,10 @@ impl LeaseManager {
 
     fn check(&self, state: &State, renewal: &Renewal) -> Result<(), RenewalRefusal> {
         let owner = state.owner(&renewal.ip).ok_or(RenewalRefusal::NotOwner)?;
-        let other_life_allowed = self.faults.has(DisabledRule::OldIncarnationRenews)
+        let other_incarnation_allowed = self.faults.has(DisabledRule::OldIncarnationRenews)
             && owner.node == renewal.node
             && owner.token == renewal.token;
-        if !is_owner(owner, renewal) && !other_life_allowed {
+        if !is_owner(owner, renewal) && !other_incarnation_allowed {
             return Err(RenewalRefusal::NotOwner);
         }
         if owner.revoked && !self.faults.has(DisabledRule::GrantAfterRevoke) {
@@ -266,9 +266,9 @@ impl LeaseManager {
     pub(crate) fn released(&mut self, release: &Release) -> bool {
         let memory = self.addresses.entry(release.ip.clone()).or_default();
         // After a graceful release, the guardian also reports when the process exits. The first report counts.
-        let life = (release.token, release.incarnation);
-        let is_news = !memory.released.contains_key(&life);
-        memory.released.entry(life).or_insert(release.by);
+        let incarnation = (release.token, release.incarnation);
+        let is_news = !memory.released.contains_key(&incarnation);
+        memory.released.entry(incarnation).or_insert(release.by);
         is_news
     }
 

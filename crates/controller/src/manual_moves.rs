@@ -65,7 +65,7 @@ pub(crate) fn choose(
         MoveKind::Forced { .. } => OperationKind::Forced,
     };
     let mut choice = Choice { kind, target: None, refusal: forbidden(view, owner, request.kind) };
-    let urgency = MoveUrgency { automatic: false, dark: gone, reason: Reason::Operator };
+    let urgency = MoveUrgency { automatic: false, unserved: gone, reason: Reason::Operator };
     let mut unfit = Vec::new();
     for node in wanted {
         let ready = request.overrides.contains(&SafetyRule::TargetReady);

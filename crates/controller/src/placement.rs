@@ -29,7 +29,7 @@ pub(crate) struct Cause {
     pub(crate) reason: Reason,
     pub(crate) evidence: Vec<String>,
     /// Whether the address is unserved, or soon will be.
-    pub(crate) dark: bool,
+    pub(crate) unserved: bool,
     /// The fault of a running owner, with the only candidates that may replace it.
     difference: Option<Difference>,
 }
@@ -37,17 +37,17 @@ pub(crate) struct Cause {
 impl Cause {
     /// A reason to move an unserved address.
     fn unserved(reason: Reason, line: String) -> Self {
-        Self { reason, evidence: vec![line], dark: true, difference: None }
+        Self { reason, evidence: vec![line], unserved: true, difference: None }
     }
 
     /// A reason to move an address from an owner that serves.
     fn served(reason: Reason, line: String) -> Self {
-        Self { reason, evidence: vec![line], dark: false, difference: None }
+        Self { reason, evidence: vec![line], unserved: false, difference: None }
     }
 
     /// Whether the address, or one of its ports, serves no client.
     fn is_outage(&self) -> bool {
-        self.dark || self.difference.as_ref().is_some_and(|found| found.finding.impact < Impact::Lossy)
+        self.unserved || self.difference.as_ref().is_some_and(|found| found.finding.impact < Impact::Lossy)
     }
 }
 
@@ -129,8 +129,9 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     {
         return PlacementDecision::CalledOff(*at + CALLED_OFF);
     }
-    if let Some(until) =
-        owner.filter(|_| cause.dark).and_then(|owner| crash_loop::waits_until(view, ip, owner, cause.reason))
+    if let Some(until) = owner
+        .filter(|_| cause.unserved)
+        .and_then(|owner| crash_loop::waits_until(view, ip, owner, cause.reason))
     {
         return PlacementDecision::Listen(until);
     }
@@ -170,8 +171,8 @@ fn after_crash(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, cause: Cause
     if !ip.provider.is_routed() || cause.reason != Reason::OwnerReleased {
         return Ok(cause);
     }
-    let life = view.state.nodes.get(&owner.node).map(|life| life.incarnation);
-    if life.is_some_and(|life| life > owner.incarnation) {
+    let recorded = view.state.nodes.get(&owner.node).map(|recorded| recorded.incarnation);
+    if recorded.is_some_and(|recorded| recorded > owner.incarnation) {
         let line = format!("{} lives again after a crash", view.name(owner.node));
         return Ok(Cause::unserved(Reason::OwnerRestarted, line));
     }
@@ -226,8 +227,8 @@ pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) ->
         }
         None => {}
     }
-    let life = view.state.nodes.get(&owner.node).map(|life| life.incarnation);
-    if life.is_some_and(|life| life > owner.incarnation) {
+    let recorded = view.state.nodes.get(&owner.node).map(|recorded| recorded.incarnation);
+    if recorded.is_some_and(|recorded| recorded > owner.incarnation) {
         return Ok(Cause::unserved(Reason::OwnerRestarted, format!("{name} lives a later life")));
     }
     let silent_at = view.silent_at(&ip.name, owner);
@@ -288,7 +289,7 @@ fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cau
     let mut nodes = view.spec.nodes.iter().filter(|node| node.site == *preferred && node.kind.may_own());
     let node_well = nodes.any(|node| {
         rules::unfit(view, ip, node).is_none()
-            && view.state.nodes.get(&node.id).is_some_and(|life| long_ago(life.since))
+            && view.state.nodes.get(&node.id).is_some_and(|incarnation| long_ago(incarnation.since))
     });
     (well && node_well).then(|| {
         Cause::served(
@@ -310,7 +311,7 @@ pub(crate) fn ranked<'a>(
     let failures = failures(view, ip);
     let failed = |node: &&NodeSpec| has_failed(view, &failures, node);
     let failed_sites: BTreeSet<_> = view.spec.nodes.iter().filter(failed).map(|node| &node.site).collect();
-    let version = |node: &NodeSpec| view.state.nodes.get(&node.id).map(|life| life.version.as_str());
+    let version = |node: &NodeSpec| view.state.nodes.get(&node.id).map(|recorded| recorded.version.as_str());
     let rank = |node: &NodeSpec| {
         let listed = sites.iter().position(|site| **site == node.site)?;
         let away = preference.near.is_some_and(|near| *near != node.site);
@@ -354,8 +355,8 @@ fn failures(view: &View<'_>, ip: &FloatingIpSpec) -> FailedOwners {
 
 /// Whether the current incarnation of a node is among the failed owners.
 fn has_failed(view: &View<'_>, failures: &FailedOwners, node: &NodeSpec) -> bool {
-    let life = view.state.nodes.get(&node.id).map(|life| life.incarnation);
-    life.is_some_and(|life| failures.contains(node.id, life))
+    let recorded = view.state.nodes.get(&node.id).map(|recorded| recorded.incarnation);
+    recorded.is_some_and(|recorded| failures.contains(node.id, recorded))
         && !DisabledRules::for_thread().has(DisabledRule::FailedOwnersForgotten)
 }
 
@@ -389,7 +390,7 @@ fn choose(
             continue;
         }
         let obstacle = match cause.difference {
-            _ if cause.dark => rules::absent(view, node),
+            _ if cause.unserved => rules::absent(view, node),
             Some(_) => rules::absent(view, node).or_else(|| rules::unprepared(view, node)),
             None => rules::unfit(view, ip, node),
         };
@@ -401,7 +402,7 @@ fn choose(
             continue;
         }
         let kind = kind_of(cause.reason, owner_node == Some(node.id));
-        let urgency = MoveUrgency { automatic: true, dark: cause.is_outage(), reason: cause.reason };
+        let urgency = MoveUrgency { automatic: true, unserved: cause.is_outage(), reason: cause.reason };
         let Some(candidate) = candidate(view, ip, node, kind, urgency, &[]) else { continue };
         if candidate.passes() {
             return Ok(candidate);
@@ -421,11 +422,11 @@ fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &Nod
             node.name
         ));
     }
-    if cause.dark && can_hold(view, ip, node) {
+    if cause.unserved && can_hold(view, ip, node) {
         return None;
     }
     let failures = failures(view, ip);
-    let next = if cause.dark { failures.next_hold() } else { failures.next_reach() };
+    let next = if cause.unserved { failures.next_hold() } else { failures.next_reach() };
     (has_failed(view, &failures, node) && view.wall() < next).then(|| {
         format!("{} was assigned the address but did not serve it; it is tried again at {next}", node.name)
     })

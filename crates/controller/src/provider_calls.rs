@@ -68,9 +68,10 @@ fn track_call(
         );
     }
     let owned = view.owner(ip).is_some_and(|owner| owner.token == call.token && !owner.revoked);
-    let lives = view.state.nodes.get(&call.by).is_some_and(|life| life.incarnation == call.incarnation);
+    let incarnations =
+        view.state.nodes.get(&call.by).is_some_and(|recorded| recorded.incarnation == call.incarnation);
     let silent = view.settled() && view.fresh_report(call.by).is_none();
-    if !owned || !lives || silent || view.now >= over {
+    if !owned || !incarnations || silent || view.now >= over {
         return NextAction::propose([Command::RecallProviderCall { ip: ip.clone(), call: call.id }]);
     }
     NextAction::wait(Some(over), format!("{} to call the provider", view.name(call.by)))
@@ -238,11 +239,11 @@ fn compare(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, last: ProviderCa
     let Some(by) = able.get(last.0 as usize % able.len().max(1)).copied() else {
         return NextAction::default();
     };
-    let Some(life) = view.state.nodes.get(&by) else { return NextAction::default() };
+    let Some(recorded) = view.state.nodes.get(&by) else { return NextAction::default() };
     NextAction::propose([Command::SendProviderCall {
         ip: ip.clone(),
         by,
-        incarnation: life.incarnation,
+        incarnation: recorded.incarnation,
         token: owner.token,
         to: owner.node,
         timeout: view.timing.provider_call,

@@ -21,14 +21,14 @@ fn incarnation(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command
         return None; // The command would be rejected; `rules::unfit` explains that to operators.
     }
     let known = view.state.nodes.get(&report.node);
-    known.is_none_or(|life| life.incarnation < report.incarnation).then(|| {
-        let command = Command::RecordLife {
+    known.is_none_or(|recorded| recorded.incarnation < report.incarnation).then(|| {
+        let command = Command::RecordIncarnation {
             node: report.node,
             incarnation: report.incarnation,
             format_max: report.format_max,
             version: report.version.clone(),
         };
-        (Subject::Life(report.node), command)
+        (Subject::Incarnation(report.node), command)
     })
 }
 

@@ -77,7 +77,7 @@ fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
     let (Some(_), Some(primary)) = (view.spec.redis_server(to), view.state.redis.usable()) else {
         return Ok(true); // The model validates the command.
     };
-    if server(view, primary.node).is_none_or(|server| server.life != primary.life) {
+    if server(view, primary.node).is_none_or(|server| server.incarnation != primary.incarnation) {
         return Ok(true);
     }
     if primary.node == to {
@@ -102,8 +102,9 @@ pub(crate) fn alarms(view: &View<'_>) -> Vec<Alarm> {
 
 /// Whether the logins cannot be read, because their server is gone and no endpoint keeps a copy.
 pub(crate) fn logins_are_unavailable(view: &View<'_>) -> bool {
-    let is_gone =
-        |primary: &RedisPrimary| server(view, primary.node).is_none_or(|server| server.life != primary.life);
+    let is_gone = |primary: &RedisPrimary| {
+        server(view, primary.node).is_none_or(|server| server.incarnation != primary.incarnation)
+    };
     let is_down = if is_managed(view) {
         // A waiting endpoint proves less here: a move to the primary's site may be the remedy.
         view.state.redis.primary.as_ref().is_some_and(is_gone)
@@ -121,7 +122,7 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     }
     // A lost primary stays the primary until there is a better one.
     let answers = |primary: &&RedisPrimary| {
-        server(view, primary.node).is_some_and(|server| server.life == primary.life)
+        server(view, primary.node).is_some_and(|server| server.incarnation == primary.incarnation)
     };
     let Some(primary) = view.state.redis.usable().filter(answers) else { return Some(Alarm::RedisMissing) };
     let is_alone = primary.mode == RedisMode::Solo && view.spec.redis.servers.len() > 1;
@@ -145,7 +146,7 @@ fn appointment(
 ) -> RedisCommand {
     // Start in solo mode until a replica is seen to follow.
     let (mode, permit) = (RedisMode::Solo, view.timing.permit());
-    RedisCommand::Appoint { after, node, life: server.life, mode, permit, loss }
+    RedisCommand::Appoint { after, node, incarnation: server.incarnation, mode, permit, loss }
 }
 
 fn first(view: &View<'_>) -> NextAction {
@@ -160,8 +161,8 @@ fn first(view: &View<'_>) -> NextAction {
 
 fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     let is_automatic = !view.spec.policy.observe_only && view.state.pause.is_none();
-    let ignores_life = DisabledRules::for_thread().has(DisabledRule::RedisLifeIgnored);
-    let is_it = |server: &RedisServerView| server.life == primary.life || ignores_life;
+    let ignores_incarnation = DisabledRules::for_thread().has(DisabledRule::RedisIncarnationIgnored);
+    let is_it = |server: &RedisServerView| server.incarnation == primary.incarnation || ignores_incarnation;
     let Some(seen) = server(view, primary.node).filter(is_it) else {
         if view.fresh_report(primary.node).is_none() && !view.settled() {
             return NextAction::wait(Some(view.settled_at()), "everybody to be heard");
@@ -300,7 +301,7 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
 /// Whether the last primary has promoted its replica, which then has all of its data. The other server's
 /// primary role is no proof, because its node may have missed an earlier replacement.
 fn has_handed_over(view: &View<'_>, last: &RedisPrimary) -> bool {
-    view.leader_term.redis_last_seen(last.node, last.life).is_some_and(|(at, server)| {
+    view.leader_term.redis_last_seen(last.node, last.incarnation).is_some_and(|(at, server)| {
         // The server was also a replica before it became primary. In paired mode it has since been seen as primary.
         let has_led = last.mode == RedisMode::Paired || at >= view.leader_term.redis_since();
         has_led && matches!(server.part, RedisRole::Replica { .. })
@@ -314,10 +315,10 @@ fn loss(
     last: &RedisPrimary,
     (node, server): (NodeId, RedisServerView),
 ) -> Option<RedisLoss> {
-    if (node, server.life) == (last.node, last.life) {
+    if (node, server.incarnation) == (last.node, last.incarnation) {
         return None;
     }
-    let window = view.leader_term.redis_last_seen(node, server.life).and_then(|(seen, server)| {
+    let window = view.leader_term.redis_last_seen(node, server.incarnation).and_then(|(seen, server)| {
         let behind = if DisabledRules::for_thread().has(DisabledRule::RedisLossFromContact) {
             server.silence? + COUNTS_WITHIN
         } else {

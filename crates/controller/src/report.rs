@@ -143,7 +143,7 @@ pub struct FloatingIpView {
     /// Result of probing the address like an external client.
     pub outside: Option<OutsideView>,
     /// A host outside the cluster that also answers for the address, as detected by the owner.
-    pub stranger: Option<HardwareAddress>,
+    pub foreign_host: Option<HardwareAddress>,
     /// Time since this node last accepted a client at each port of the address. Cluster nodes do not count as clients.
     pub last_clients: BTreeMap<u16, Duration>,
     /// The same, for the clients that are not on this host's own networks.

@@ -13,7 +13,7 @@ pub(crate) struct MoveUrgency {
     /// Whether the controller decided the move, rather than an operator.
     pub(crate) automatic: bool,
     /// Whether the address is unserved. Precautionary rules then only rank the candidates: a bad owner beats none.
-    pub(crate) dark: bool,
+    pub(crate) unserved: bool,
     /// Why the address moves.
     pub(crate) reason: Reason,
 }
@@ -30,7 +30,7 @@ pub(crate) fn evaluate(
     let answer = |rule| match rule {
         SafetyRule::TargetHealthy => target_healthy(view, target, urgency),
         SafetyRule::TargetReachesStore
-            if kind.drains() && !urgency.dark && redis::logins_are_unavailable(view) =>
+            if kind.drains() && !urgency.unserved && redis::logins_are_unavailable(view) =>
         {
             (false, NO_LOGINS.to_owned())
         }
@@ -57,7 +57,9 @@ fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (
     let found = format!("site {site} has {healthy} healthy upstreams; {wanted} are needed");
     match healthy >= wanted {
         true => (true, found),
-        false if urgency.dark && !DisabledRules::for_thread().has(DisabledRule::UnhealthySiteNeverOwns) => {
+        false
+            if urgency.unserved && !DisabledRules::for_thread().has(DisabledRule::UnhealthySiteNeverOwns) =>
+        {
             (true, found + BETTER_THAN_NOBODY)
         }
         false => (false, found),
@@ -74,7 +76,7 @@ fn target_ready(
         return (false, why);
     }
     match unready(view, ip, target) {
-        Some(why) if urgency.dark => (true, why + BETTER_THAN_NOBODY),
+        Some(why) if urgency.unserved => (true, why + BETTER_THAN_NOBODY),
         Some(why) => (false, why),
         None => (true, format!("{} is heard and ready", target.name)),
     }
@@ -107,7 +109,7 @@ fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency
         Some(StoreView::Unreachable { detail }) => {
             if lacks_store(view, target) {
                 let found = format!("{} does not reach the session store: {detail}", target.name);
-                if urgency.dark { (true, found + BETTER_THAN_NOBODY) } else { (false, found) }
+                if urgency.unserved { (true, found + BETTER_THAN_NOBODY) } else { (false, found) }
             } else {
                 (true, "no node reaches the session store, so the store itself is down".to_owned())
             }
@@ -204,7 +206,7 @@ fn breaker_closed(
         || policy.failovers_max == 0
         || DisabledRules::for_thread().has(DisabledRule::LostOwnerWaitsForBreaker)
         || urgency.reason.leaves_living_owner()
-        || (urgency.reason == Reason::Unreachable && !urgency.dark);
+        || (urgency.reason == Reason::Unreachable && !urgency.unserved);
     let same_loss = owner.is_some_and(|owner| view.state.is_counted(owner, urgency.reason, view.wall()));
     if can_wait && !same_loss {
         (false, format!("{detail}: `twinsite breaker reset` allows more"))
@@ -217,7 +219,7 @@ fn breaker_closed(
 /// is exempt: its move is committed, and completes as soon as the provider responds.
 fn provider_ready(view: &View<'_>, ip: &FloatingIpSpec, urgency: MoveUrgency) -> (bool, String) {
     match provider_calls::unmovable(view, ip) {
-        Some(why) if urgency.dark => {
+        Some(why) if urgency.unserved => {
             (true, format!("{why}; allowed because the address is currently unserved"))
         }
         Some(why) => (false, why),

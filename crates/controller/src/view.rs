@@ -30,8 +30,8 @@ impl<'a> View<'a> {
     pub(crate) fn fresh_report(&self, node: NodeId) -> Option<&'a NodeReport> {
         let (at, report) = self.leader_term.report(node)?;
         let fresh = self.now < at + crate::report::report_freshness(self.timing);
-        let life = self.state.nodes.get(&node)?.incarnation;
-        (fresh && life == report.incarnation && !self.has_ended(node)).then_some(report)
+        let incarnation = self.state.nodes.get(&node)?.incarnation;
+        (fresh && incarnation == report.incarnation && !self.has_ended(node)).then_some(report)
     }
 
     /// Returns a node's fresh observations of an address.
@@ -47,8 +47,8 @@ impl<'a> View<'a> {
 
     /// Whether the recorded incarnation of a node is known to have exited.
     pub(crate) fn has_ended(&self, node: NodeId) -> bool {
-        let life = self.state.nodes.get(&node).map(|life| life.incarnation);
-        life.is_some_and(|life| self.leader_term.has_ended(node, life))
+        let recorded = self.state.nodes.get(&node).map(|recorded| recorded.incarnation);
+        recorded.is_some_and(|recorded| self.leader_term.has_ended(node, recorded))
     }
 
     /// Returns the serving nodes with a fresh report. Only their votes count.

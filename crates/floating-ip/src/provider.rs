@@ -33,7 +33,7 @@ pub struct Observation {
     /// The latest error from attaching or releasing the address, or from opening one of its ports.
     pub error: Option<String>,
     /// A host outside the cluster that also answers for the address.
-    pub stranger: Option<HardwareAddress>,
+    pub foreign_host: Option<HardwareAddress>,
 }
 
 /// Why an address cannot be attached or released.

@@ -102,14 +102,14 @@ impl State {
             Command::PutNode { node } => self.put_node(revision, node),
             Command::RetireNode { node } => self.retire_node(revision, *node, proposal.by_node()),
             Command::RaiseFormat { format } => self.raise_format(*format),
-            Command::RecordLife { node, incarnation, format_max, version } => {
-                let life = NodeIncarnation {
+            Command::RecordIncarnation { node, incarnation, format_max, version } => {
+                let recorded = NodeIncarnation {
                     incarnation: *incarnation,
                     format_max: *format_max,
                     version: version.clone(),
                     since: now,
                 };
-                self.record_incarnation(*node, life)
+                self.record_incarnation(*node, recorded)
             }
             Command::SetVerdicts { verdicts } => self.set_verdicts(now, verdicts),
             Command::SetDrain { upstream, draining, deadline } => {

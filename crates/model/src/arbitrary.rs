@@ -260,7 +260,7 @@ fn other_command() -> BoxedStrategy<Command> {
         node().prop_map(|node| Command::RetireNode { node }),
         format().prop_map(|format| Command::RaiseFormat { format }),
         (node(), incarnation(), format(), text()).prop_map(|(node, incarnation, format_max, version)| {
-            Command::RecordLife { node, incarnation, format_max, version }
+            Command::RecordIncarnation { node, incarnation, format_max, version }
         }),
         vec(new_verdict(), 0..3).prop_map(|verdicts| Command::SetVerdicts { verdicts }),
         (upstream(), any::<bool>(), of(wall()))
@@ -422,8 +422,12 @@ fn floating_ip() -> impl Strategy<Value = FloatingIpState> {
 }
 
 fn failed_owners() -> impl Strategy<Value = FailedOwners> {
-    let lives = btree_map(node(), incarnation(), 0..3);
-    (lives, any::<u32>(), wall()).prop_map(|(lives, rounds, last)| FailedOwners { lives, rounds, last })
+    let incarnations = btree_map(node(), incarnation(), 0..3);
+    (incarnations, any::<u32>(), wall()).prop_map(|(incarnations, rounds, last)| FailedOwners {
+        incarnations,
+        rounds,
+        last,
+    })
 }
 
 fn lost_incarnation() -> impl Strategy<Value = LostIncarnation> {
@@ -521,7 +525,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             moves: Epoch(numbers[4]),
             pause: rest.0,
             automatic_failovers: rest.1,
-            lost_lives: rest.5.5.1,
+            lost_incarnations: rest.5.5.1,
             history: rest.2.into_iter().map(Arc::new).collect(),
             announced: tables.5.into(),
             sessions: EmbeddedSessions { token: rest.3.0, pins: rest.3.1.into() },
@@ -559,7 +563,7 @@ fn in_its_format(mut state: State) -> State {
     if state.format < Format::AVAILABILITY {
         state.pending_spec = None;
         state.spec_settled = Revision(0);
-        state.lost_lives.clear();
+        state.lost_incarnations.clear();
         change_all(&mut state.floating_ips, |ip| ip.failed_owners = FailedOwners::default());
         state.withdrawn_certificates.clear();
     }

@@ -109,7 +109,7 @@ pub enum Command {
         format: Format,
     },
     /// Records a node's current incarnation.
-    RecordLife {
+    RecordIncarnation {
         /// The node.
         node: NodeId,
         /// The incarnation.
@@ -399,7 +399,7 @@ impl Command {
             // No wildcard, so that a new command does not compile without its format.
             Self::RetireNode { .. }
             | Self::RaiseFormat { .. }
-            | Self::RecordLife { .. }
+            | Self::RecordIncarnation { .. }
             | Self::SetVerdicts { .. }
             | Self::SetDrain { .. }
             | Self::BeginOperation { .. }

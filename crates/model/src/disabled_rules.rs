@@ -77,7 +77,7 @@ pub enum DisabledRule {
     /// Managed Redis: another primary is named while endpoints may still use the last one.
     RedisNotWaitedFor,
     /// Managed Redis: a restarted server continues as the primary, with the data from its disk.
-    RedisLifeIgnored,
+    RedisIncarnationIgnored,
     /// Managed Redis: a primary that cannot write to its disk stays primary.
     RedisDiskIgnored,
     /// Managed Redis: a primary that the owner's endpoint does not reach stays primary.
@@ -172,7 +172,7 @@ impl DisabledRule {
         Self::StoreNotRefilled,
         Self::RoomsWithoutQuorum,
         Self::RedisNotWaitedFor,
-        Self::RedisLifeIgnored,
+        Self::RedisIncarnationIgnored,
         Self::RedisDiskIgnored,
         Self::RedisUnreachedStays,
         Self::RedisSuccessorUnchecked,

@@ -20,7 +20,7 @@ const REACH_PAUSE: (Duration, Duration) = (Duration::from_mins(10), Duration::fr
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FailedOwners {
     /// Each node with its failed incarnation. A later incarnation is a new candidate.
-    pub lives: BTreeMap<NodeId, Incarnation>,
+    pub incarnations: BTreeMap<NodeId, Incarnation>,
     /// Number of times that every candidate had failed.
     pub rounds: u32,
     /// Time of the latest failure.
@@ -29,17 +29,17 @@ pub struct FailedOwners {
 
 impl FailedOwners {
     /// Whether this incarnation of a node failed.
-    pub fn contains(&self, node: NodeId, life: Incarnation) -> bool {
-        self.lives.get(&node).is_some_and(|failed| *failed >= life)
+    pub fn contains(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.incarnations.get(&node).is_some_and(|failed| *failed >= incarnation)
     }
 
     /// Records the failure of an owner. A repeated failure starts a new round.
     pub fn add(&mut self, owner: &Owner, now: WallTime) {
         if self.contains(owner.node, owner.incarnation) {
             self.rounds = self.rounds.saturating_add(1);
-            self.lives.clear();
+            self.incarnations.clear();
         }
-        self.lives.insert(owner.node, owner.incarnation);
+        self.incarnations.insert(owner.node, owner.incarnation);
         self.last = now;
     }
 
@@ -70,8 +70,8 @@ pub struct LostIncarnation {
 impl LostIncarnation {
     /// Whether another address that leaves the same owner belongs to the counted failover. A dead incarnation
     /// counts only once; a live owner can count again later.
-    pub fn covers(&self, owner: &Owner, lives_on: bool, now: WallTime) -> bool {
-        self.incarnation == owner.incarnation && (!lives_on || now.since(self.at) < SAME_LOSS)
+    pub fn covers(&self, owner: &Owner, still_runs: bool, now: WallTime) -> bool {
+        self.incarnation == owner.incarnation && (!still_runs || now.since(self.at) < SAME_LOSS)
     }
 }
 
@@ -80,10 +80,10 @@ mod tests {
     use super::*;
     use crate::ids::Token;
 
-    fn owner(node: u64, life: u64) -> Owner {
+    fn owner(node: u64, incarnation: u64) -> Owner {
         Owner {
             node: NodeId(node),
-            incarnation: Incarnation(life),
+            incarnation: Incarnation(incarnation),
             token: Token::new(1, 1),
             since: WallTime(1_000),
             revoked: false,

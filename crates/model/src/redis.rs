@@ -68,7 +68,7 @@ pub struct RedisPrimary {
     /// The node on whose host the server runs.
     pub node: NodeId,
     /// The server's incarnation. After a restart the server has different data, and is no longer this primary.
-    pub life: RedisIncarnation,
+    pub incarnation: RedisIncarnation,
     /// The token under which endpoints use the primary.
     pub token: Token,
     /// Time of the appointment.
@@ -158,7 +158,7 @@ pub enum RedisCommand {
         /// The node on whose host the server runs.
         node: NodeId,
         /// The server's incarnation.
-        life: RedisIncarnation,
+        incarnation: RedisIncarnation,
         /// Whether writes wait for a replica.
         mode: RedisMode,
         /// Validity of a permit for this primary.

@@ -305,7 +305,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         ("raise-format", Command::RaiseFormat { format: Format(2) }),
         (
             "record-life",
-            Command::RecordLife {
+            Command::RecordIncarnation {
                 node: NodeId(1),
                 incarnation: Incarnation(0xdead_beef_0000_0001),
                 format_max: Format(1),
@@ -519,7 +519,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
             Command::Redis(RedisCommand::Appoint {
                 after: Some(token),
                 node: NodeId(3),
-                life: RedisIncarnation(77),
+                incarnation: RedisIncarnation(77),
                 mode: RedisMode::Solo,
                 permit: Duration::from_millis(1_600),
                 loss: Some(RedisLoss { last: Some(Duration::from_millis(140)), bytes: 1_200 }),

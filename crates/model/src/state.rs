@@ -95,7 +95,7 @@ pub struct State {
     /// When the automatic failovers of the breaker's window began.
     pub automatic_failovers: VecDeque<WallTime>,
     /// The newest incarnation of each node whose loss the breaker has counted.
-    pub lost_lives: BTreeMap<NodeId, LostIncarnation>,
+    pub lost_incarnations: BTreeMap<NodeId, LostIncarnation>,
     /// Finished operations.
     pub history: VecDeque<Arc<Operation>>,
     /// The address that each upstream was last observed to announce.
@@ -294,7 +294,7 @@ impl Default for State {
             moves: Epoch(0),
             pause: None,
             automatic_failovers: VecDeque::new(),
-            lost_lives: BTreeMap::new(),
+            lost_incarnations: BTreeMap::new(),
             history: VecDeque::new(),
             announced: SharedMap::new(),
             sessions: EmbeddedSessions::default(),
@@ -413,7 +413,7 @@ impl State {
 
     /// Whether the breaker has counted the loss of this owner already, with another address that it held.
     pub fn is_counted(&self, owner: &Owner, reason: Reason, now: WallTime) -> bool {
-        let lost = self.lost_lives.get(&owner.node);
+        let lost = self.lost_incarnations.get(&owner.node);
         self.format >= Format::AVAILABILITY
             && lost.is_some_and(|lost| lost.covers(owner, reason.leaves_living_owner(), now))
     }

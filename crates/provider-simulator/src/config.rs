@@ -55,7 +55,7 @@ pub struct Config {
     pub robot: RobotConfig,
     /// Scheduled faults.
     #[serde(rename = "fault", alias = "trouble")]
-    pub troubles: Vec<ScheduledApiFault>,
+    pub faults: Vec<ScheduledApiFault>,
 }
 
 impl Default for Config {
@@ -72,7 +72,7 @@ impl Default for Config {
             tasks: TaskBehaviour::default(),
             ovh: OvhAccessConfig::default(),
             robot: RobotConfig::default(),
-            troubles: Vec::new(),
+            faults: Vec::new(),
         }
     }
 }
@@ -307,7 +307,7 @@ impl Config {
             ("address", self.addresses.len()),
             ("ovh.key", self.ovh.keys.len()),
             ("ovh.account", self.ovh.accounts.len()),
-            ("fault", self.troubles.len()),
+            ("fault", self.faults.len()),
         ];
         if let Some((key, _)) = counts.iter().find(|(_, count)| *count > EACH_MAX) {
             return Err(SimulatorConfigError::new(format!("{key}: more than {EACH_MAX}")));
@@ -333,19 +333,19 @@ impl Config {
                 return Err(SimulatorConfigError::new(problem));
             }
         }
-        for (at, trouble) in self.troubles.iter().enumerate() {
-            let in_trouble = |problem| SimulatorConfigError::new(format!("fault {}: {problem}", at + 1));
-            trouble
+        for (at, fault) in self.faults.iter().enumerate() {
+            let fault_error = |problem| SimulatorConfigError::new(format!("fault {}: {problem}", at + 1));
+            fault
                 .check(provider)
-                .and_then(|()| self.check_fault_targets(&trouble.trouble))
-                .map_err(in_trouble)?;
+                .and_then(|()| self.check_fault_targets(&fault.kind))
+                .map_err(fault_error)?;
         }
         Ok(())
     }
 
     /// Checks that the address and server named by a fault exist.
-    pub(crate) fn check_fault_targets(&self, trouble: &ApiFault) -> Result<(), String> {
-        let ApiFault::MoveByHand { address, to } = trouble else { return Ok(()) };
+    pub(crate) fn check_fault_targets(&self, fault: &ApiFault) -> Result<(), String> {
+        let ApiFault::MoveByHand { address, to } = fault else { return Ok(()) };
         if !self.addresses.iter().any(|known| known.block == *address) {
             return Err(format!("address: there is no [[address]] {address}"));
         }

@@ -34,7 +34,8 @@ pub enum SimulatorRequest {
     /// Returns the current state.
     View,
     /// Injects a fault.
-    Trouble(ScheduledApiFault),
+    #[serde(rename = "trouble")]
+    Fault(ScheduledApiFault),
     /// Clears one fault by number, or all faults.
     Heal(Option<u64>),
     /// Ends an unfinished task. `done` routes the address.
@@ -91,7 +92,7 @@ fn line(message: &impl Serialize) -> io::Result<Vec<u8>> {
 pub(crate) fn execute(request: SimulatorRequest, shared: &SimulatorContext) -> SimulatorResponse {
     let outcome = match request {
         SimulatorRequest::View => return SimulatorResponse::View(Box::new(view(shared))),
-        SimulatorRequest::Trouble(fault) => inject_fault(fault, shared),
+        SimulatorRequest::Fault(fault) => inject_fault(fault, shared),
         SimulatorRequest::Heal(number) => match (shared.state().schedule.end(number), number) {
             (0, Some(number)) => SimulatorResponse::Refused(format!("there is no fault {number}")),
             (0, None) => SimulatorResponse::Done("there was no fault".to_owned()),
@@ -115,14 +116,14 @@ pub(crate) fn execute(request: SimulatorRequest, shared: &SimulatorContext) -> S
 
 fn inject_fault(fault: ScheduledApiFault, shared: &SimulatorContext) -> SimulatorResponse {
     if let Err(problem) =
-        fault.check(shared.provider).and_then(|()| shared.config.check_fault_targets(&fault.trouble))
+        fault.check(shared.provider).and_then(|()| shared.config.check_fault_targets(&fault.kind))
     {
         return SimulatorResponse::Refused(problem);
     }
     let text = fault.to_string();
     match shared.state().schedule.add(fault, shared.clock.now()) {
         Some(number) => {
-            tracing::info!(number, trouble = text, "fault injected");
+            tracing::info!(number, fault = text, "fault injected");
             SimulatorResponse::Done(format!("fault {number}: {text}"))
         }
         None => SimulatorResponse::Refused("too many faults are scheduled; clear some first".to_owned()),

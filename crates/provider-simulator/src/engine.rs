@@ -25,8 +25,8 @@ pub(crate) async fn run(shared: Arc<SimulatorContext>) {
 }
 
 fn next(state: &mut State, now: ScaledInstant) -> EngineAction {
-    for trouble in state.schedule.due(now) {
-        if let ApiFault::MoveByHand { address, to } = trouble {
+    for fault in state.schedule.due(now) {
+        if let ApiFault::MoveByHand { address, to } = fault {
             state.world.move_unannounced(address, to, now);
         }
     }

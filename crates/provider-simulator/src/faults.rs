@@ -285,7 +285,7 @@ pub struct ScheduledApiFault {
     pub lasts: Option<HumanDuration>,
     /// The fault.
     #[serde(flatten)]
-    pub trouble: ApiFault,
+    pub kind: ApiFault,
 }
 
 /// Keys with numeric values. All other values are strings.
@@ -295,8 +295,8 @@ const SCHEDULE_MAX: Duration = Duration::from_hours(24 * 365);
 
 impl ScheduledApiFault {
     /// Schedules a fault that begins immediately and lasts until cleared.
-    pub const fn now(trouble: ApiFault) -> Self {
-        Self { after: None, lasts: None, trouble }
+    pub const fn now(kind: ApiFault) -> Self {
+        Self { after: None, lasts: None, kind }
     }
 
     /// Parses the command-line syntax: a kind, followed by `KEY=VALUE` parameters.
@@ -316,12 +316,12 @@ impl ScheduledApiFault {
 
     fn from_map(mut fields: Map<String, Value>) -> Result<Self, String> {
         let (after, lasts) = (taken(&mut fields, "after")?, taken(&mut fields, "for")?);
-        let trouble: ApiFault =
+        let kind: ApiFault =
             serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())?;
-        if matches!(trouble, ApiFault::MoveByHand { .. }) && lasts.is_some() {
+        if matches!(kind, ApiFault::MoveByHand { .. }) && lasts.is_some() {
             return Err("for: does not apply, because move-by-hand happens once".to_owned());
         }
-        Ok(Self { after, lasts, trouble })
+        Ok(Self { after, lasts, kind })
     }
 
     /// Validates the times and the fault's parameters.
@@ -331,7 +331,7 @@ impl ScheduledApiFault {
                 return Err(format!("{key}: a year at most"));
             }
         }
-        self.trouble.check(provider)
+        self.kind.check(provider)
     }
 }
 
@@ -397,7 +397,8 @@ mod tests {
     fn command_line_and_file_syntax_agree() {
         #[derive(Deserialize)]
         struct File {
-            trouble: Vec<ScheduledApiFault>,
+            #[serde(rename = "trouble")]
+            fault: Vec<ScheduledApiFault>,
         }
         let file: File = toml::from_str(
             r#"
@@ -415,7 +416,7 @@ mod tests {
             "down after=5m for=1m",
             "move-by-hand address=198.51.100.7 to=ns1",
         ];
-        for (fault, line) in file.trouble.iter().zip(lines) {
+        for (fault, line) in file.fault.iter().zip(lines) {
             assert_eq!(fault, &typed(line).unwrap());
             assert_eq!(&typed(&fault.to_string()).unwrap(), fault, "as it is shown: {fault}");
             let json = serde_json::to_string(fault).unwrap();

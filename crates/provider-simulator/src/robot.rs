@@ -45,7 +45,7 @@ impl RobotAuthenticator {
             call_context.limits.violations += 1;
             return Err(refused());
         }
-        let expired = call_context.schedule.now(call_context.now).any(|trouble| match trouble {
+        let expired = call_context.schedule.now(call_context.now).any(|fault| match fault {
             ApiFault::ExpiredKey { key } => key.as_ref().is_none_or(|key| *key == self.user),
             _ => false,
         });
@@ -188,7 +188,7 @@ fn servers(config: &Config) -> Value {
 
 /// Counts a call against the hourly limit of its endpoint.
 fn rate(endpoint: &str, most: u32, call_context: &mut CallContext<'_>) -> Result<(), ApiResponse> {
-    let other = call_context.schedule.now(call_context.now).find_map(|trouble| match trouble {
+    let other = call_context.schedule.now(call_context.now).find_map(|fault| match fault {
         ApiFault::RateLimit { most, per } => Some((*most, per.0)),
         _ => None,
     });

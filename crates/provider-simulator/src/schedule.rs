@@ -7,7 +7,7 @@ use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
 
 /// Maximum number of scheduled faults.
-const TROUBLES_MAX: usize = 2_000;
+const FAULTS_MAX: usize = 2_000;
 
 #[derive(Debug)]
 struct ScheduleEntry {
@@ -51,7 +51,7 @@ pub(crate) struct Schedule {
 impl Schedule {
     /// Adds a fault and returns its number, or `None` if the schedule is full.
     pub(crate) fn add(&mut self, fault: ScheduledApiFault, now: ScaledInstant) -> Option<u64> {
-        if self.noted.len() >= TROUBLES_MAX {
+        if self.noted.len() >= FAULTS_MAX {
             return None;
         }
         let from = now.after(fault.after.map_or(Duration::ZERO, |after| after.0));
@@ -70,16 +70,16 @@ impl Schedule {
 
     /// Returns the active faults, newest first.
     pub(crate) fn now(&self, now: ScaledInstant) -> impl Iterator<Item = &ApiFault> {
-        self.noted.iter().rev().filter(move |noted| noted.is_on(now)).map(|noted| &noted.fault.trouble)
+        self.noted.iter().rev().filter(move |noted| noted.is_on(now)).map(|noted| &noted.fault.kind)
     }
 
     /// Drops expired faults, then removes and returns the one-shot faults that are due.
     pub(crate) fn due(&mut self, now: ScaledInstant) -> Vec<ApiFault> {
         self.noted.retain(|noted| !noted.is_over(now));
         let is_due = |noted: &mut ScheduleEntry| {
-            noted.from <= now && matches!(noted.fault.trouble, ApiFault::MoveByHand { .. })
+            noted.from <= now && matches!(noted.fault.kind, ApiFault::MoveByHand { .. })
         };
-        self.noted.extract_if(.., is_due).map(|noted| noted.fault.trouble).collect()
+        self.noted.extract_if(.., is_due).map(|noted| noted.fault.kind).collect()
     }
 
     /// Returns the next time at which a fault begins or ends.
@@ -97,7 +97,7 @@ impl Schedule {
         };
         let view = |noted: &ScheduleEntry| ApiFaultView {
             number: noted.number,
-            what: ScheduledApiFault::now(noted.fault.trouble.clone()).to_string(),
+            what: ScheduledApiFault::now(noted.fault.kind.clone()).to_string(),
             begins_in: (noted.from > now).then(|| left(noted.from)),
             ends_in: noted.until.map(left),
         };

@@ -107,7 +107,7 @@ async fn handle_connection(
 }
 
 fn is_cut_off(state: &State, now: crate::clock::ScaledInstant, from: IpAddr) -> bool {
-    state.schedule.now(now).any(|trouble| trouble.cuts_off(from).is_some())
+    state.schedule.now(now).any(|fault| fault.cuts_off(from).is_some())
 }
 
 /// Keeps the client waiting while the fault that suppresses responses is active.
@@ -130,7 +130,7 @@ async fn handle_request(
     tokio::time::sleep(injected_fault.slowed).await;
     if injected_fault.is_ignored {
         tracing::info!(client = %from, method = %call.method, path = call.path, "call ignored by an injected fault");
-        let is_silence = |trouble: &ApiFault| matches!(trouble, ApiFault::Silence { .. });
+        let is_silence = |fault: &ApiFault| matches!(fault, ApiFault::Silence { .. });
         stall_while(shared, |state, now| state.schedule.now(now).any(is_silence)).await;
         return Err(NoResponse);
     }

@@ -103,7 +103,7 @@ impl SimulatorContext {
     /// Returns how the provider is unreachable for this client, or `None` if it is reachable.
     pub(crate) fn cuts_off(&self, client: IpAddr) -> Option<UnreachableMode> {
         let (state, now) = (self.state(), self.clock.now());
-        state.schedule.now(now).find_map(|trouble| trouble.cuts_off(client))
+        state.schedule.now(now).find_map(|fault| fault.cuts_off(client))
     }
 
     /// Waits until the condition is false.
@@ -123,12 +123,12 @@ impl SimulatorContext {
         state.calls += 1;
         let (state, mut lots) = (&*state, seeded_rng(self.config.seed, OF_CALLS + state.calls));
         let mut injected_fault = CallFault::default();
-        for trouble in state.schedule.now(now) {
-            if let Some(delay) = trouble.slows(is_write) {
+        for fault in state.schedule.now(now) {
+            if let Some(delay) = fault.slows(is_write) {
                 injected_fault.slowed += self.clock.real_duration(delay.draw(&mut lots));
             }
-            let hits = trouble.chance(is_write).is_some_and(|percent| lots.u8(0..100) < percent.get());
-            match trouble {
+            let hits = fault.chance(is_write).is_some_and(|percent| lots.u8(0..100) < percent.get());
+            match fault {
                 ApiFault::Down {} => {
                     let text = "503 Service Unavailable";
                     injected_fault.answer =

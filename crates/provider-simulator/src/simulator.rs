@@ -153,8 +153,8 @@ impl Simulator {
     }
 
     /// Injects a fault. Returns a description of the result, or the reason for rejection.
-    pub fn trouble(&self, trouble: ScheduledApiFault) -> Result<String, String> {
-        self.ask(SimulatorRequest::Trouble(trouble))
+    pub fn fault(&self, fault: ScheduledApiFault) -> Result<String, String> {
+        self.ask(SimulatorRequest::Fault(fault))
     }
 
     /// Clears one fault by number, or all faults.
@@ -239,9 +239,9 @@ async fn route_all(config: &Config) -> Result<(), SimulatorStartError> {
 
 fn begin(provider: SimulatedProvider, config: &Config, clock: &Clock) -> State {
     let mut schedule = Schedule::default();
-    for trouble in &config.troubles {
+    for fault in &config.faults {
         // The schedule cannot be full, because the configuration was checked.
-        schedule.add(trouble.clone(), clock.now());
+        schedule.add(fault.clone(), clock.now());
     }
     let simulated_api = match (provider, &config.robot.password) {
         (SimulatedProvider::HetznerRobot, Some(password)) => {

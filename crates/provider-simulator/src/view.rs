@@ -26,7 +26,8 @@ pub struct View {
     /// The latest 100 tasks, oldest first.
     pub tasks: Vec<TaskView>,
     /// Active and future faults.
-    pub troubles: Vec<ApiFaultView>,
+    #[serde(rename = "troubles")]
+    pub faults: Vec<ApiFaultView>,
     /// Calls since the start.
     pub calls: u64,
     /// Number of rejected calls.
@@ -87,7 +88,7 @@ pub(crate) fn view(shared: &SimulatorContext) -> View {
         time_scale: shared.config.time_scale,
         addresses: state.world.blocks().map(address).collect(),
         tasks: state.world.tasks().skip(count.saturating_sub(TASKS_MAX)).map(task).collect(),
-        troubles: state.schedule.view(now),
+        faults: state.schedule.view(now),
         calls: state.calls,
         refused: state.refused,
         over_limit: state.limits.violations,

@@ -211,7 +211,7 @@ impl ProviderState {
         block: AddressBlock,
         to: Option<ServerName>,
         now: ScaledInstant,
-        troubles: impl Iterator<Item = &'a ApiFault>,
+        faults: impl Iterator<Item = &'a ApiFault>,
     ) -> Result<&Task, MoveRejection> {
         let number = self.next_task;
         let place =
@@ -224,7 +224,7 @@ impl ProviderState {
         place.tasks.push_back(id);
         let mut lots = seeded_rng(self.seed, number);
         let listed = now.after(self.behaviour.listed_after.draw(&mut lots));
-        let (takes, final_outcome) = draw_outcome(self.behaviour.takes, troubles, &mut lots);
+        let (takes, final_outcome) = draw_outcome(self.behaviour.takes, faults, &mut lots);
         let mut task = Task {
             id,
             block,
@@ -374,12 +374,12 @@ pub(crate) fn seeded_rng(seed: u64, number: u64) -> Rng {
 /// ending faults, each gets its own percentage.
 fn draw_outcome<'a>(
     usual: Delay,
-    troubles: impl Iterator<Item = &'a ApiFault>,
+    faults: impl Iterator<Item = &'a ApiFault>,
     lots: &mut Rng,
 ) -> (Option<Duration>, TaskOutcome) {
     let (mut takes, mut lot, mut ending) = (usual, lots.u8(0..100), None);
-    for trouble in troubles {
-        match trouble {
+    for fault in faults {
+        match fault {
             ApiFault::TaskTimes { takes: other } => takes = *other,
             ApiFault::TaskEnds { how, percent, delay } if ending.is_none() => {
                 if lot < percent.get() {

@@ -48,12 +48,12 @@ impl BlockingTask {
     pub(crate) async fn answer(mut self: Box<Self>) -> Response<ResponseBody> {
         loop {
             match self.advance().await {
-                Dispatch::Answered(response) => return *response,
-                Dispatch::Asks(exchange) => {
+                Dispatch::Response(response) => return *response,
+                Dispatch::Upstream(exchange) => {
                     let span = exchange.span();
                     return Box::pin(exchange.answer().instrument(span)).await;
                 }
-                Dispatch::Waits(next) => self = next,
+                Dispatch::Blocking(next) => self = next,
             }
         }
     }
@@ -93,7 +93,7 @@ impl BlockingTask {
                 }
             }
         };
-        Dispatch::Answered(Box::new(finish.finish(&table, response)))
+        Dispatch::Response(Box::new(finish.finish(&table, response)))
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) async fn serve(
     group: Arc<Group>,
     place: ConnectionGuard,
 ) {
-    if place.seat.is_for_rejection() {
+    if place.permit.is_for_rejection() {
         send_overload_response(stream, group).await;
         return;
     }
@@ -80,7 +80,7 @@ async fn serve_http(
         biased;
         negotiated = timeout(head_timeout, greeting) => negotiated,
         () = is_closed(&mut phases) => return,
-        () = place.seat.share.revoked() => return,
+        () = place.permit.share.revoked() => return,
     };
     let NegotiatedConnection { edge, client, is_http2 } = match negotiated {
         Ok(Ok(negotiated)) => negotiated,
@@ -92,7 +92,7 @@ async fn serve_http(
     };
     phases.mark_changed();
     if client != peer {
-        place.seat.share.assign(ClientKey::of(client.ip()));
+        place.permit.share.assign(ClientKey::of(client.ip()));
     }
     waiting.memory.assign(&core.admission, ClientKey::of(client.ip()), &limits);
     let token = group.authority.as_ref().map(|authority| authority.token().to_string());
@@ -117,7 +117,7 @@ async fn serve_http(
             ShutdownPolicy::WhenDraining,
             &waiting,
             &admission,
-            &place.seat.share,
+            &place.permit.share,
             &mut phases,
         )
         .await;
@@ -138,7 +138,7 @@ async fn serve_http(
             ShutdownPolicy::WhenClosed,
             &waiting,
             &admission,
-            &place.seat.share,
+            &place.permit.share,
             &mut phases,
         )
         .await;

@@ -157,40 +157,40 @@ mod tests {
 
     #[test]
     fn a_connection_between_two_polls_leaves_no_entry() {
-        let door = Fixture::new();
-        let (short, _) = door.accept();
-        let (lasting, ends) = door.accept();
+        let fixture = Fixture::new();
+        let (short, _) = fixture.accept();
+        let (lasting, ends) = fixture.accept();
         drop(short);
-        assert_eq!(door.changed(), BTreeMap::from([(ends, true)]));
-        assert_eq!(door.changed(), BTreeMap::new());
+        assert_eq!(fixture.changed(), BTreeMap::from([(ends, true)]));
+        assert_eq!(fixture.changed(), BTreeMap::new());
         drop(lasting);
-        assert_eq!(door.changed(), BTreeMap::from([(ends, false)]));
+        assert_eq!(fixture.changed(), BTreeMap::from([(ends, false)]));
     }
 
     #[test]
     fn a_possibly_unnotified_client_stays_tracked() {
         for closing in [CloseMode::Planned, CloseMode::Involuntary] {
-            let door = Fixture::new();
-            let (moved, _) = door.accept();
-            door.changed();
-            door.group.set_phase(Phase::Closed(closing));
+            let fixture = Fixture::new();
+            let (moved, _) = fixture.accept();
+            fixture.changed();
+            fixture.group.set_phase(Phase::Closed(closing));
             drop(moved);
-            assert_eq!(door.changed(), BTreeMap::new(), "{closing:?}");
+            assert_eq!(fixture.changed(), BTreeMap::new(), "{closing:?}");
         }
-        let door = Fixture::new();
-        let (lost, _) = door.accept();
-        door.changed();
-        door.authority.1.store(false, Ordering::Relaxed);
+        let fixture = Fixture::new();
+        let (lost, _) = fixture.accept();
+        fixture.changed();
+        fixture.authority.1.store(false, Ordering::Relaxed);
         drop(lost);
-        assert_eq!(door.changed(), BTreeMap::new(), "the right to answer is gone");
+        assert_eq!(fixture.changed(), BTreeMap::new(), "the right to answer is gone");
     }
 
     #[test]
     fn connections_to_own_addresses_are_not_tracked() {
-        let door = Fixture { group: Group::new(None), ..Fixture::new() };
-        let _client = TcpStream::connect(door.listener.local_addr().unwrap()).unwrap();
-        let (stream, _) = door.listener.accept().unwrap();
-        assert!(door.all.track(&stream, &door.group).is_none());
-        assert_eq!(door.changed(), BTreeMap::new());
+        let fixture = Fixture { group: Group::new(None), ..Fixture::new() };
+        let _client = TcpStream::connect(fixture.listener.local_addr().unwrap()).unwrap();
+        let (stream, _) = fixture.listener.accept().unwrap();
+        assert!(fixture.all.track(&stream, &fixture.group).is_none());
+        assert_eq!(fixture.changed(), BTreeMap::new());
     }
 }

@@ -97,5 +97,5 @@ pub(crate) struct ConnectionGuard {
     /// group's count reaches zero.
     pub(crate) _open: Option<TrackedConnection>,
     pub(crate) _counted: CountGuard,
-    pub(crate) seat: ConnectionPermit,
+    pub(crate) permit: ConnectionPermit,
 }

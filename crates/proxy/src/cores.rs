@@ -70,7 +70,7 @@ pub(crate) struct AcceptedConnection {
     pub(crate) scheme: Scheme,
     pub(crate) group: Arc<Group>,
     pub(crate) counted: CountGuard,
-    pub(crate) seat: ConnectionPermit,
+    pub(crate) permit: ConnectionPermit,
     pub(crate) open: Option<TrackedConnection>,
 }
 

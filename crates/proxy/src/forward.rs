@@ -44,9 +44,9 @@ pub(crate) struct LeaseExpired;
 
 /// The result of the synchronous part of a request: a response, an exchange to run, or blocking work.
 pub(crate) enum Dispatch {
-    Answered(Box<Response<ResponseBody>>),
-    Asks(Box<Exchange>),
-    Waits(Box<BlockingTask>),
+    Response(Box<Response<ResponseBody>>),
+    Upstream(Box<Exchange>),
+    Blocking(Box<BlockingTask>),
 }
 
 /// Handles one request. All synchronous work happens before the future is created, so that the future that
@@ -59,12 +59,12 @@ pub(crate) fn answer(
     let begun = context.group.holds().then(|| begin(core, context, request));
     async move {
         match begun.ok_or(LeaseExpired)? {
-            Dispatch::Answered(response) => Ok(*response),
-            Dispatch::Asks(exchange) => {
+            Dispatch::Response(response) => Ok(*response),
+            Dispatch::Upstream(exchange) => {
                 let span = exchange.span();
                 Ok(exchange.answer().instrument(span).await)
             }
-            Dispatch::Waits(task) => Ok(Box::pin(task.answer()).await),
+            Dispatch::Blocking(task) => Ok(Box::pin(task.answer()).await),
         }
     }
 }
@@ -98,9 +98,9 @@ pub(crate) fn dispatch(
     let ResponseFinalizer { core, context, edits, encoding_preference, outcome_key, .. } = &mut finish;
     let routed = if request.uri().path() == WHO_PATH {
         let held = context.group.authority.as_ref().map(|authority| (authority.ip(), authority.token()));
-        Ok(RoutingResult::Answered(direct_response::identity_page(&core.options, held, request.headers())))
+        Ok(RoutingResult::Response(direct_response::identity_page(&core.options, held, request.headers())))
     } else if let Some(response) = table.challenges.http_response(request.uri().path()) {
-        Ok(RoutingResult::Answered(response))
+        Ok(RoutingResult::Response(response))
     } else {
         Router {
             core,
@@ -115,9 +115,9 @@ pub(crate) fn dispatch(
         .route(request, memo)
     };
     let response = match routed {
-        Ok(RoutingResult::Asks(route, request)) => {
+        Ok(RoutingResult::Upstream(route, request)) => {
             let has_failed = Cell::new(false);
-            return Dispatch::Asks(Box::new(Exchange {
+            return Dispatch::Upstream(Box::new(Exchange {
                 table,
                 route,
                 request,
@@ -127,13 +127,13 @@ pub(crate) fn dispatch(
                 has_failed,
             }));
         }
-        Ok(RoutingResult::Waits(work)) => {
-            return Dispatch::Waits(Box::new(BlockingTask { work, table, began, attached, finish }));
+        Ok(RoutingResult::Blocking(work)) => {
+            return Dispatch::Blocking(Box::new(BlockingTask { work, table, began, attached, finish }));
         }
-        Ok(RoutingResult::Answered(response)) => response.map(|bytes| ResponseBody::own(bytes, attached)),
+        Ok(RoutingResult::Response(response)) => response.map(|bytes| ResponseBody::own(bytes, attached)),
         Err(problem) => error_response(&problem, attached),
     };
-    Dispatch::Answered(Box::new(finish.finish(&table, response)))
+    Dispatch::Response(Box::new(finish.finish(&table, response)))
 }
 
 /// The result of routing a request.
@@ -142,16 +142,16 @@ pub(crate) fn dispatch(
     reason = "it is taken apart at once, and a box would be one more for each request"
 )]
 enum RoutingResult {
-    Answered(Response<Bytes>),
+    Response(Response<Bytes>),
     /// Forward the request to an upstream of the route at this index.
-    Asks(usize, UpstreamRequest),
-    Waits(BlockingWork),
+    Upstream(usize, UpstreamRequest),
+    Blocking(BlockingWork),
 }
 
 impl RoutingResult {
     /// An error that a page of the route at this index may replace.
     fn error(place: usize, response: Response<Bytes>) -> Self {
-        Self::Waits(BlockingWork::ErrorPage(place, Box::new(response)))
+        Self::Blocking(BlockingWork::ErrorPage(place, Box::new(response)))
     }
 }
 
@@ -192,7 +192,7 @@ impl Router<'_> {
         let origin = Origin::of(connection, port, scheme, request.headers(), trusted);
         if origin.is_trusted && request.version() != Version::HTTP_2 {
             let client = ClientKey::of(origin.client);
-            self.context.place.seat.share.assign(client);
+            self.context.place.permit.share.assign(client);
             self.context.waiting.memory.assign(&self.core.admission, client, &self.table.limits);
         }
         memo.searched_bytes.set(0);
@@ -218,7 +218,7 @@ impl Router<'_> {
         }
         if memo.files.has_guessed() {
             memo.is_unanswerable.set(false);
-            return Ok(RoutingResult::Waits(BlockingWork::Lookup(Box::new((request, memo)))));
+            return Ok(RoutingResult::Blocking(BlockingWork::Lookup(Box::new((request, memo)))));
         }
         if memo.is_unanswerable.get() {
             return Err(self.log_unrouted(&request, origin, RequestError::Unanswerable));
@@ -235,7 +235,7 @@ impl Router<'_> {
             };
             if !login.is_accepted() {
                 let client = ClientKey::of(origin.client);
-                return Ok(RoutingResult::Waits(BlockingWork::Password(Box::new((
+                return Ok(RoutingResult::Blocking(BlockingWork::Password(Box::new((
                     request, memo, client, login,
                 )))));
             }
@@ -248,12 +248,12 @@ impl Router<'_> {
             return Ok(if needs_page {
                 RoutingResult::error(place, response)
             } else {
-                RoutingResult::Answered(response)
+                RoutingResult::Response(response)
             });
         }
         self.set_timeouts(route);
         if let Some(files) = &route.files {
-            return Ok(RoutingResult::Waits(BlockingWork::Serve(
+            return Ok(RoutingResult::Blocking(BlockingWork::Serve(
                 place,
                 Box::new(files.request(&facts, &self.core.options)),
             )));
@@ -267,7 +267,7 @@ impl Router<'_> {
         let edits = edits.map(|edits| (edits, edits.values(&facts)));
         let choice = UpstreamChoice::of(route, &facts);
         let prepared = Prepared { host, origin, rewritten, edits, choice, max };
-        Ok(RoutingResult::Asks(place, self.upstream_request(request, route, prepared)))
+        Ok(RoutingResult::Upstream(place, self.upstream_request(request, route, prepared)))
     }
 
     #[inline]

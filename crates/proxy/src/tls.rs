@@ -34,7 +34,7 @@ pub(crate) struct Tls {
     acceptor: TlsAcceptor,
     tickets: Tickets,
     resolver: Arc<Resolver>,
-    keeper: CertificateWatcher,
+    watcher: CertificateWatcher,
 }
 
 impl Tls {
@@ -49,8 +49,8 @@ impl Tls {
         // Resume only by tickets, because other nodes cannot read this node's session cache.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.ticketer = Arc::new(tickets.clone());
-        let keeper = CertificateWatcher::start(Arc::clone(&resolver), provider, key_directory)?;
-        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), tickets, resolver, keeper })
+        let watcher = CertificateWatcher::start(Arc::clone(&resolver), provider, key_directory)?;
+        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), tickets, resolver, watcher })
     }
 
     pub(crate) fn acceptor(&self) -> &TlsAcceptor {
@@ -61,10 +61,10 @@ impl Tls {
     pub(crate) fn follow(&self, table: &RoutingTable) {
         self.tickets.set(&table.ticket_secrets);
         self.resolver.set_challenges(&table.challenges, self.acceptor.config().crypto_provider());
-        self.keeper.want(&table.certificates);
+        self.watcher.want(&table.certificates);
     }
 
     pub(crate) fn certificates(&self) -> Arc<CertificatesState> {
-        self.keeper.state()
+        self.watcher.state()
     }
 }

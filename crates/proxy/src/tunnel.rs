@@ -162,7 +162,7 @@ impl Tunnel {
             biased;
             both = upgraded => both?,
             () = cut_off(&mut self.phases) => return None,
-            () = self.place.seat.share.revoked() => return None,
+            () = self.place.permit.share.revoked() => return None,
         };
         let Ok(Parts { io, read_buf, .. }) = client.downcast::<TokioIo<Http1ClientIo>>() else {
             tracing::error!("upgrade on an unknown connection type");
@@ -219,7 +219,7 @@ impl Tunnel {
                         Ok(()) = self.phases.changed() => Event::Phase,
                         Ok(()) = self.given_up.changed() => Event::Ended(EndReason::UpstreamLost),
                         why = close_requested(self.live.as_ref()) => Event::Ended(EndReason::Left(why)),
-                        () = self.place.seat.share.revoked() => Event::Ended(EndReason::Evicted),
+                        () = self.place.permit.share.revoked() => Event::Ended(EndReason::Evicted),
                         () = self.memory.exceeded() => Event::Ended(EndReason::Evicted),
                         () = sleep_until(wake_at) => Event::Look,
                     }

@@ -138,7 +138,7 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         options,
     });
     for (scheme, listener) in listeners {
-        let door = CoreListener {
+        let fixture = CoreListener {
             listener: TcpListener::from_std(listener)?,
             scheme,
             core: Rc::clone(&core),
@@ -148,8 +148,8 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         };
         let no_more = no_more.clone();
         tokio::task::spawn_local(async move {
-            no_more.run_until_cancelled(door.listen()).await;
-            door.close();
+            no_more.run_until_cancelled(fixture.listen()).await;
+            fixture.close();
         });
     }
     drop(open);
@@ -157,9 +157,9 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            Some(AcceptedConnection { stream, scheme, group, counted, seat, open }) = given.recv() => {
+            Some(AcceptedConnection { stream, scheme, group, counted, permit, open }) = given.recv() => {
                 let core = Rc::clone(&core);
-                let place = ConnectionGuard { _counted: counted, seat, _open: open };
+                let place = ConnectionGuard { _counted: counted, permit, _open: open };
                 tokio::task::spawn_local(async move {
                     match stream.set_nonblocking(true).and_then(|()| tokio::net::TcpStream::from_std(stream)) {
                         Ok(stream) => serve(core, stream, scheme, group, place).await,
@@ -203,18 +203,20 @@ impl CoreListener {
         let table = self.core.table();
         let is_clear = self.scheme == Scheme::Http;
         let Some(core) = self.cores.for_new_connection(self.core.number) else { return };
-        let Some(seat) = self.core.admission.acquire(&core.taken, &stream, &table.limits, is_clear) else {
+        let Some(permit) = self.core.admission.acquire(&core.taken, &stream, &table.limits, is_clear) else {
             return;
         };
         let (scheme, group) = (self.scheme, Arc::clone(&self.own));
         let counted = group.count(CounterKind::Connection);
         if core.number == self.core.number {
-            let place = ConnectionGuard { _counted: counted, seat, _open: None };
+            let place = ConnectionGuard { _counted: counted, permit, _open: None };
             tokio::task::spawn_local(serve(Rc::clone(&self.core), stream, scheme, group, place));
             return;
         }
         match stream.into_std() {
-            Ok(stream) => core.give(AcceptedConnection { stream, scheme, group, counted, seat, open: None }),
+            Ok(stream) => {
+                core.give(AcceptedConnection { stream, scheme, group, counted, permit, open: None })
+            }
             Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
         }
     }

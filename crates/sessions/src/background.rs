@@ -25,7 +25,7 @@ impl BackgroundTasks {
     pub(crate) fn start(
         inner: &Arc<Inner>,
         news: mpsc::Receiver<PinUpdate>,
-        lives: Option<watch::Receiver<u64>>,
+        incarnations: Option<watch::Receiver<u64>>,
     ) -> Self {
         let stop = CancellationToken::new();
         let start = |work: BoxFuture<'static, ()>| {
@@ -35,7 +35,7 @@ impl BackgroundTasks {
             }));
         };
         start(Box::pin(gossip_new_pins(Arc::clone(inner), news)));
-        start(Box::pin(refresh_store(Arc::clone(inner), lives)));
+        start(Box::pin(refresh_store(Arc::clone(inner), incarnations)));
         start(Box::pin(assert_tokens(Arc::clone(inner))));
         start(Box::pin(sweep_and_gossip(Arc::clone(inner))));
         start(Box::pin(load(Arc::clone(inner))));
@@ -77,14 +77,14 @@ async fn sweep_and_gossip(inner: Arc<Inner>) {
     }
 }
 
-async fn refresh_store(inner: Arc<Inner>, mut lives: Option<watch::Receiver<u64>>) {
+async fn refresh_store(inner: Arc<Inner>, mut incarnations: Option<watch::Receiver<u64>>) {
     let mut turns = IntervalTimer::new(&*inner.runtime, inner.options.keep_interval);
     let mut status = inner.store.status();
     loop {
         let mut due = false;
         tokio::select! {
             biased;
-            () = changed(&mut lives) => {}
+            () = changed(&mut incarnations) => {}
             _ = status.changed() => {}
             () = turns.next(&*inner.runtime) => due = true,
             () = inner.keep_soon.notified() => inner.runtime.sleep(GATHER).await,
@@ -92,8 +92,9 @@ async fn refresh_store(inner: Arc<Inner>, mut lives: Option<watch::Receiver<u64>
         if !matches!(*status.borrow_and_update(), StoreStatus::Up { .. }) {
             continue;
         }
-        let life = lives.as_mut().map(|lives| *lives.borrow_and_update());
-        let refill = life.is_some_and(|life| life != inner.kept_life.load(Ordering::Acquire));
+        let incarnation = incarnations.as_mut().map(|incarnations| *incarnations.borrow_and_update());
+        let refill = incarnation
+            .is_some_and(|incarnation| incarnation != inner.kept_incarnation.load(Ordering::Acquire));
         if refill && !DisabledRules::for_thread().has(DisabledRule::StoreNotRefilled) {
             inner.table.mark_all_dirty();
         }
@@ -101,10 +102,10 @@ async fn refresh_store(inner: Arc<Inner>, mut lives: Option<watch::Receiver<u64>
         if written.is_ok() && (due || refill) {
             written = write_registry(&inner).await;
         }
-        match (written, life) {
-            (Ok(()), Some(life)) if refill => {
+        match (written, incarnation) {
+            (Ok(()), Some(incarnation)) if refill => {
                 *inner.kept_since.lock() = inner.now();
-                inner.kept_life.store(life, Ordering::Release);
+                inner.kept_incarnation.store(incarnation, Ordering::Release);
             }
             (Ok(()), _) => {}
             (Err(error), _) => {
@@ -122,9 +123,9 @@ async fn refresh_store(inner: Arc<Inner>, mut lives: Option<watch::Receiver<u64>
 }
 
 /// Waits for a new incarnation of the store. Never completes for a store without incarnations.
-async fn changed(lives: &mut Option<watch::Receiver<u64>>) {
-    if let Some(lives) = lives
-        && lives.changed().await.is_ok()
+async fn changed(incarnations: &mut Option<watch::Receiver<u64>>) {
+    if let Some(incarnations) = incarnations
+        && incarnations.changed().await.is_ok()
     {
         return;
     }

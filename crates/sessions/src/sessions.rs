@@ -27,7 +27,7 @@ const NEWS_MAX: usize = 8_192;
 #[derive(Clone)]
 pub struct Sessions {
     inner: Arc<Inner>,
-    _keeper: Arc<BackgroundTasks>,
+    _background: Arc<BackgroundTasks>,
 }
 
 impl Sessions {
@@ -53,14 +53,14 @@ impl Sessions {
         let inner = Arc::new(Inner {
             table: PinTable::new(options.table_limits(), Arc::clone(&runtime)),
             status: store.status(),
-            lives: store.incarnations(),
+            incarnations: store.incarnations(),
             store,
             spread,
             view,
             store_breaker: StoreBreaker::default(),
             new_rooms: RoomRateLimiter::new(options.new_rooms_burst, options.new_rooms_per_second),
             keep_soon: Notify::new(),
-            kept_life: AtomicU64::new(u64::MAX),
+            kept_incarnation: AtomicU64::new(u64::MAX),
             kept_since: Mutex::new(runtime.now()),
             own_connections: Mutex::default(),
             drains: Mutex::default(),
@@ -71,8 +71,8 @@ impl Sessions {
             runtime,
             options,
         });
-        let keeper = Arc::new(BackgroundTasks::start(&inner, news_queue, inner.lives.clone()));
-        Self { inner, _keeper: keeper }
+        let background = Arc::new(BackgroundTasks::start(&inner, news_queue, inner.incarnations.clone()));
+        Self { inner, _background: background }
     }
 
     /// Returns the room's upstream from memory, without waiting. Counts as use of the room. On `None`, call

@@ -30,14 +30,14 @@ pub(crate) struct Inner {
     pub new_rooms: RoomRateLimiter,
     pub keep_soon: Notify,
     /// The store incarnation in which all of this node's pins were last written, and the time of that write.
-    pub kept_life: AtomicU64,
+    pub kept_incarnation: AtomicU64,
     pub kept_since: Mutex<RuntimeInstant>,
     pub own_connections: Mutex<NodeConnections>,
     pub drains: Mutex<BTreeMap<UpstreamName, WallTime>>,
     pub(crate) asserted: Mutex<Token>,
     pub(crate) heard: Mutex<BTreeMap<NodeId, PeerConnectionCounts>>,
     pub(crate) status: watch::Receiver<StoreStatus>,
-    pub(crate) lives: Option<watch::Receiver<u64>>,
+    pub(crate) incarnations: Option<watch::Receiver<u64>>,
     pub(crate) news: mpsc::Sender<PinUpdate>,
     pub(crate) deciding: Mutex<BTreeMap<PlacementQuery, watch::Receiver<Decision>>>,
 }
@@ -68,8 +68,8 @@ impl Inner {
     }
 
     pub(crate) fn store_may_have_forgotten(&self) -> bool {
-        let Some(lives) = &self.lives else { return false };
-        *lives.borrow() != self.kept_life.load(Ordering::Acquire)
+        let Some(incarnations) = &self.incarnations else { return false };
+        *incarnations.borrow() != self.kept_incarnation.load(Ordering::Acquire)
             || self.now().since(*self.kept_since.lock()) < self.options.settle
     }
 

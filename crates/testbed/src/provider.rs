@@ -26,7 +26,7 @@ pub enum LabProviderError {
     Name(String),
     /// The provider does not support this fault.
     #[error("the simulated provider: {0}")]
-    Trouble(String),
+    Fault(String),
 }
 
 /// The settings and credentials with which nodes call the provider.
@@ -48,7 +48,7 @@ impl Access {
 pub struct LabProvider {
     simulator: Simulator,
     /// The highest number of a permanent fault. Faults with higher numbers belong to a drill.
-    usual_troubles: u64,
+    usual_faults: u64,
     nodes: BTreeMap<ServerName, NodeName>,
 }
 
@@ -89,13 +89,12 @@ impl LabProvider {
             namespace: Some(lab.clients()),
             servers,
             addresses: vec![Address { block, routed_to: first }],
-            troubles: plan.troubles.iter().map(|trouble| trouble.0.clone()).collect(),
+            faults: plan.faults.iter().map(|fault| fault.0.clone()).collect(),
             ..Config::default()
         };
         let simulator = Simulator::start(plan.api, config, None).await?;
-        let usual_troubles =
-            simulator.view().troubles.iter().map(|trouble| trouble.number).max().unwrap_or(0);
-        Ok(Self { simulator, usual_troubles, nodes })
+        let usual_faults = simulator.view().faults.iter().map(|fault| fault.number).max().unwrap_or(0);
+        Ok(Self { simulator, usual_faults, nodes })
     }
 
     /// Returns the settings and credentials with which nodes call the provider.
@@ -128,16 +127,16 @@ impl LabProvider {
     }
 
     /// Injects a fault.
-    pub fn trouble(&self, trouble: &ProviderFaultSpec) -> Result<(), LabProviderError> {
-        self.simulator.trouble(trouble.0.clone()).map(drop).map_err(LabProviderError::Trouble)
+    pub fn inject(&self, fault: &ProviderFaultSpec) -> Result<(), LabProviderError> {
+        self.simulator.fault(fault.0.clone()).map(drop).map_err(LabProviderError::Fault)
     }
 
     /// Clears the faults that a drill has injected.
     pub fn mend(&self) {
-        let troubles = self.simulator.view().troubles;
-        for trouble in troubles.iter().filter(|trouble| trouble.number > self.usual_troubles) {
+        let faults = self.simulator.view().faults;
+        for fault in faults.iter().filter(|fault| fault.number > self.usual_faults) {
             // The fault may have expired meanwhile.
-            drop(self.simulator.heal(Some(trouble.number)));
+            drop(self.simulator.heal(Some(fault.number)));
         }
     }
 

@@ -15,7 +15,8 @@ pub struct ProviderPlan {
     pub time_scale: TimeScale,
     /// Faults that are always active.
     #[serde(default)]
-    pub troubles: Vec<ProviderFaultSpec>,
+    #[serde(rename = "troubles")]
+    pub faults: Vec<ProviderFaultSpec>,
 }
 
 /// A provider fault, in the syntax of `twinsite simulate-provider fault add`.

@@ -14,7 +14,7 @@ fn a_node_leaves_no_rules_of_a_former_address() {
     let hosts = Hosts::new();
     let [_, found, _, bring, start, ask] = commands("## From servers to a cluster").try_into().unwrap();
     hosts.run(DESK, &(found.replace(" --https meet.example.org", "") + &bring));
-    hosts.come_to_life(&start, &ask);
+    hosts.start_all(&start, &ask);
     let [gra_1, _, sbg_1, sbg_2, _] = HOSTS;
     let apply = |edit: &str| {
         let client = "--client meet/people/admin/client.toml";

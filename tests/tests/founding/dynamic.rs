@@ -36,7 +36,7 @@ fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
     };
     resolve(&["10.1.0.1", "10.1.0.2", "10.1.0.3"]);
     hosts.run(HOSTS[1], "setsid twinsite meeting-instance --listen 10.1.0.2:3443 --name second --announced-file /run/twinsite/second >/dev/null 2>&1 &");
-    hosts.come_to_life(&start, &ask);
+    hosts.start_all(&start, &ask);
     wait_for_verdicts(&[
         "gra-meet-1-10-1-0-1 healthy",
         "gra-meet-1-10-1-0-2 healthy",

@@ -22,7 +22,7 @@ const SOON: Duration = Duration::from_secs(60);
 
 impl Hosts {
     /// Starts the meeting instances and every host, and returns the status once the address has an owner.
-    fn come_to_life(&self, start: &str, ask: &str) -> Value {
+    fn start_all(&self, start: &str, ask: &str) -> Value {
         for (host, name) in [("10.1.0.1", "gra-meet-1"), ("10.2.0.1", "sbg-meet-1")] {
             let start = format!(
                 "twinsite meeting-instance --listen {host}:3443 --name {name} --announced-file /run/twinsite/announced/{name}"
@@ -110,7 +110,7 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
     hosts.run(DESK, &bring);
     let modes = hosts.run(HOSTS[0], "cd /etc/twinsite && stat --format=%a . node.toml credentials/node.key");
     assert_eq!(modes, "750\n644\n600\n", "the service reads its configuration, and only root reads the key");
-    let status = hosts.come_to_life(&start, &ask);
+    let status = hosts.start_all(&start, &ask);
     assert_eq!(status["nodes"].as_array().map(Vec::len), Some(5), "{status:#}");
     assert!(hosts.run(DESK, &ask).contains("public"));
 
@@ -144,7 +144,7 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
     }
     hosts.run(DESK, "twinsite restore --folder meet");
     hosts.run(DESK, &bring);
-    let after = hosts.come_to_life(&start, &ask);
+    let after = hosts.start_all(&start, &ask);
     assert!(
         owner(&after) > owner(&status),
         "the restored cluster must have a newer token than the former one: {after:#}"

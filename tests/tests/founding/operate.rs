@@ -185,7 +185,7 @@ fn the_operators_page_works_as_typed() {
     let hosts = Hosts::new();
     let [_, found, _, bring, start, ask] = commands("## From servers to a cluster").try_into().unwrap();
     hosts.run(DESK, &(found + &bring));
-    hosts.come_to_life(&start, &ask);
+    hosts.start_all(&start, &ask);
     let mut operator = Operator { hosts, start, untyped: shell_lines(PAGE).collect() };
     operator.every_day();
     operator.change_the_specification();

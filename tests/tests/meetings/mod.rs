@@ -174,18 +174,20 @@ impl Service {
     }
 
     async fn restart_node(&mut self, node: &str) {
-        let life = |status: &Value| {
+        let incarnation = |status: &Value| {
             let mut nodes = status["nodes"].as_array().unwrap().iter();
             nodes
                 .find(|one| one["name"] == node && one["heard"] == true)
                 .map(|one| one["incarnation"].clone())
         };
-        let before = life(&self.status());
+        let before = incarnation(&self.status());
         for process in [ProcessName::Node, ProcessName::Guardian] {
             self.lab.cluster.terminate(&process(node.parse().unwrap())).await.unwrap();
         }
         self.lab.start_missing();
-        self.lab.wait("the node is back", SOON, |status| life(status).is_some() && life(status) != before);
+        self.lab.wait("the node is back", SOON, |status| {
+            incarnation(status).is_some() && incarnation(status) != before
+        });
     }
 
     /// Restarts every node as the guide describes: the owner last, right after a switchover.

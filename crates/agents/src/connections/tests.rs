@@ -322,17 +322,17 @@ impl LossyTransport {
 async fn replication_survives_message_loss_and_the_owner_stopping() {
     let others = [NodeId(2), NodeId(3)].map(|node| (node, Mutex::default()));
     let way = LossyTransport { others: Arc::new(others.into()), sent: Arc::default() };
-    let (door, stop) = (FakeProxy::default(), CancellationToken::new());
+    let (proxy, stop) = (FakeProxy::default(), CancellationToken::new());
     let connections = Connections::default();
     let spreading =
-        ConnectionReplicator { connections, source: door.clone(), listeners: way.clone(), way: way.clone() };
+        ConnectionReplicator { connections, source: proxy.clone(), listeners: way.clone(), way: way.clone() };
     let running = tokio::spawn(spreading.run::<TokioRuntime>(stop.clone()));
     for number in 1..=5 {
-        door.set(number, true);
+        proxy.set(number, true);
     }
     way.wait_for_replicas(&[1, 2, 3, 4, 5]).await;
-    door.set(3, false);
-    door.set(6, true);
+    proxy.set(3, false);
+    proxy.set(6, true);
     way.wait_for_replicas(&[1, 2, 4, 5, 6]).await;
 
     // One peer restarts while the log is unchanged. The periodic message detects its empty replica.

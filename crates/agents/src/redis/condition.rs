@@ -36,7 +36,7 @@ struct OffsetSample {
 #[derive(Debug, Clone, Copy)]
 struct DiskCheckpoint {
     token: Token,
-    life: RedisIncarnation,
+    incarnation: RedisIncarnation,
     at: BootTime,
     had_keys: bool,
 }
@@ -85,8 +85,8 @@ impl ConditionTracker {
                 *replicas = 0;
             }
             if let Some(token) = token.filter(|_| seen.persistent && !seen.disk_fails) {
-                let (life, had_keys) = (server.life, server.keys > 0);
-                self.checkpoint = Some(DiskCheckpoint { token, life, at, had_keys });
+                let (incarnation, had_keys) = (server.incarnation, server.keys > 0);
+                self.checkpoint = Some(DiskCheckpoint { token, incarnation, at, had_keys });
             }
         }
         self.disk_failing_since = seen.disk_fails.then(|| self.disk_failing_since.unwrap_or(at));
@@ -124,7 +124,7 @@ impl ConditionTracker {
 
     /// Returns the progress of a primary that has restarted from its disk. An empty server has lost that disk.
     fn restored(&self, at: BootTime, seen: &RedisObservation) -> Option<RedisProgress> {
-        let saved = self.checkpoint.filter(|saved| saved.life != seen.server.life)?;
+        let saved = self.checkpoint.filter(|saved| saved.incarnation != seen.server.incarnation)?;
         (seen.server.keys > 0 || !saved.had_keys)
             .then(|| RedisProgress { token: saved.token, behind: at.since(saved.at) + UNSAVED_MAX })
     }
@@ -159,7 +159,7 @@ mod tests {
 
     fn observation(part: RedisRole, offset: u64) -> RedisObservation {
         let server = RedisServerView {
-            life: RedisIncarnation(1),
+            incarnation: RedisIncarnation(1),
             part,
             offset,
             keys: 1,
@@ -209,7 +209,7 @@ mod tests {
     fn a_restarted_primary_has_what_it_wrote_while_its_disk_worked() {
         let restarted = |keys| {
             let mut seen = replica(0);
-            (seen.server.life, seen.server.keys) = (RedisIncarnation(2), keys);
+            (seen.server.incarnation, seen.server.keys) = (RedisIncarnation(2), keys);
             seen
         };
         let mut tracker = ConditionTracker::default();

@@ -80,7 +80,7 @@ pub trait RedisControl: Send + Sync + 'static {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisPosition {
     /// The server's incarnation.
-    pub life: RedisIncarnation,
+    pub incarnation: RedisIncarnation,
     /// Whether the server is a primary.
     pub leads: bool,
     /// The replication ID, which names the history that the offset belongs to.

@@ -151,7 +151,7 @@ impl PermitIssuer {
 
     async fn renew<M: NodeRuntime, P: PeerRpc>(
         &self,
-        (me, life): (NodeId, Incarnation),
+        (me, incarnation): (NodeId, Incarnation),
         raft: &Consensus<M>,
         peers: &P,
         primary: &RedisPrimary,
@@ -165,7 +165,7 @@ impl PermitIssuer {
         };
         // Until this incarnation is committed, the leader may still rely on the previous incarnation's report
         // about the endpoint.
-        let is_known = state.nodes.get(&me).is_some_and(|known| known.incarnation == life);
+        let is_known = state.nodes.get(&me).is_some_and(|known| known.incarnation == incarnation);
         if is_known
             && let Some(primary) = state.redis.usable()
             && let Some(server) = address(&state, primary.node)
@@ -210,7 +210,7 @@ mod tests {
     fn primary(epoch: u64, permit: Duration) -> RedisPrimary {
         RedisPrimary {
             node: NodeId(1),
-            life: RedisIncarnation(1),
+            incarnation: RedisIncarnation(1),
             token: Token::new(1, epoch),
             since: WallTime(0),
             mode: RedisMode::Solo,

@@ -39,7 +39,7 @@ pub(super) async fn run<M: NodeRuntime>(
             let probed = probed.unwrap_or(Err(RedisAccessFailure::Connection));
             status.record_access(node, M::boot_now(), probed.err());
             if let (Ok(seen), Some(primary)) = (probed, primary)
-                && (node, seen.life, seen.leads) == (primary.node, primary.life, true)
+                && (node, seen.incarnation, seen.leads) == (primary.node, primary.incarnation, true)
             {
                 status.record_primary(primary.token, seen.history, sent, seen.offset);
             }

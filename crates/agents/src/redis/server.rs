@@ -90,9 +90,12 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
     async fn inspect(&self, state: &State, at: SocketAddr) -> Option<RedisObservation> {
         let looked = M::boot_now();
         let seen = M::timeout(ANSWER_TIMEOUT, self.control.inspect(at)).await.ok().flatten();
-        let inspected = seen.map(|seen| (self.me, seen.server.life));
-        let primary =
-            state.redis.primary.as_ref().filter(|primary| Some((primary.node, primary.life)) == inspected);
+        let inspected = seen.map(|seen| (self.me, seen.server.incarnation));
+        let primary = state
+            .redis
+            .primary
+            .as_ref()
+            .filter(|primary| Some((primary.node, primary.incarnation)) == inspected);
         if self.beside.record(looked, seen.as_ref(), primary.map(|primary| primary.token)) {
             let role = seen.as_ref().map_or("not responding", |seen| match seen.server.part {
                 RedisRole::Primary { .. } => "primary",
@@ -127,8 +130,8 @@ fn wanted(state: &State, me: NodeId, seen: &RedisObservation) -> Option<RedisRol
     let address = |node| spec.redis_server(node).map(|server| server.address);
     let last = state.redis.primary.as_ref()?;
     let leads = matches!(seen.server.part, RedisRole::Primary { .. });
-    let ignores_life = DisabledRules::for_thread().has(DisabledRule::RedisLifeIgnored);
-    let is_last = last.node == me && (last.life == seen.server.life || ignores_life);
+    let ignores_incarnation = DisabledRules::for_thread().has(DisabledRule::RedisIncarnationIgnored);
+    let is_last = last.node == me && (last.incarnation == seen.server.incarnation || ignores_incarnation);
     if let Some(switch) = &state.redis.switch {
         // Until the next primary is chosen, all roles stay as they are, so that the replicas keep receiving
         // the old primary's data.
@@ -168,7 +171,7 @@ mod tests {
         let mut state = State { spec: Some(Arc::new(spec)), ..State::default() };
         state.redis.primary = Some(RedisPrimary {
             node: NodeId(1),
-            life: RedisIncarnation(1),
+            incarnation: RedisIncarnation(1),
             token: Token::new(1, 1),
             since: WallTime(0),
             mode,
@@ -177,9 +180,9 @@ mod tests {
         state
     }
 
-    fn seen(life: u64, part: RedisRole, follows: Option<SocketAddr>) -> RedisObservation {
+    fn seen(incarnation: u64, part: RedisRole, follows: Option<SocketAddr>) -> RedisObservation {
         let server = RedisServerView {
-            life: RedisIncarnation(life),
+            incarnation: RedisIncarnation(incarnation),
             part,
             offset: 0,
             keys: 0,

@@ -59,7 +59,12 @@ impl LocalRedisStatus {
         let known = &mut *self.known();
         let seen = seen.map(|seen| known.tracker.observe(looked, seen, token));
         let kind = |server: RedisServerView| {
-            (server.life, server.part, server.condition.disk_failing.is_some(), server.condition.memory)
+            (
+                server.incarnation,
+                server.part,
+                server.condition.disk_failing.is_some(),
+                server.condition.memory,
+            )
         };
         let before = std::mem::replace(&mut known.server, seen.map(|seen| (looked, seen)));
         before.map(|(_, before)| kind(before)) != seen.map(kind)

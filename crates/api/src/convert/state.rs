@@ -136,7 +136,7 @@ pub fn drill_record_to_pb(state: &State, drill: &DrillRecord, with_report: bool)
 }
 
 fn node_to_pb(state: &State, node: &NodeSpec) -> v1::NodeState {
-    let life = state.nodes.get(&node.id);
+    let recorded = state.nodes.get(&node.id);
     v1::NodeState {
         id: node.id.0,
         name: node.name.to_string(),
@@ -149,9 +149,9 @@ fn node_to_pb(state: &State, node: &NodeSpec) -> v1::NodeState {
         .to_owned(),
         peer_address: node.peer.to_string(),
         api_address: node.api.to_string(),
-        incarnation: life.map(|life| life.incarnation.0.to_string()).unwrap_or_default(),
-        since_ms: life.map_or(0, |life| life.since.0),
-        version: life.map(|life| life.version.clone()).unwrap_or_default(),
+        incarnation: recorded.map(|recorded| recorded.incarnation.0.to_string()).unwrap_or_default(),
+        since_ms: recorded.map_or(0, |recorded| recorded.since.0),
+        version: recorded.map(|recorded| recorded.version.clone()).unwrap_or_default(),
     }
 }
 

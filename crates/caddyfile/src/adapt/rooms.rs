@@ -164,8 +164,8 @@ pub(super) fn socket_io_upstreams(routes: &[Route]) -> BTreeSet<&UpstreamName> {
 }
 
 fn takes_websockets_alone(spec: &RouteSpec) -> bool {
-    let asks_for = |name: &&str| spec.matches.headers.contains_key(*name);
-    is_socket_io(spec) && ["connection", "upgrade"].iter().any(asks_for)
+    let requires = |name: &&str| spec.matches.headers.contains_key(*name);
+    is_socket_io(spec) && ["connection", "upgrade"].iter().any(requires)
 }
 
 /// Whether a route matches the initial Socket.IO polls that the `websockets` route does not match.

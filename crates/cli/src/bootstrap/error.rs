@@ -1,6 +1,6 @@
 //! Errors of the cluster's folder and of invitations.
 
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -111,7 +111,7 @@ pub enum InvitationError {
     },
     /// The server's certificate does not match the token.
     #[error("the server at {0} did not issue this token, so no data was sent or written; invite again")]
-    Stranger(SocketAddr),
+    ForeignServer(SocketAddr),
     /// The token was already used, or belongs to another invitation.
     #[error("refused: {0}")]
     Refused(String),

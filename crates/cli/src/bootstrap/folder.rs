@@ -364,8 +364,8 @@ fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool, lists_instanc
              upstream = \"{name}\"\nannounced_file = \"/run/twinsite/announced/{name}\"\n"
         );
     }
-    let asks = |kind| spec.floating_ips.iter().any(|ip| ip.provider == kind);
-    for (kind, section) in PROVIDERS.into_iter().filter(|(kind, _)| asks(*kind)) {
+    let uses = |kind| spec.floating_ips.iter().any(|ip| ip.provider == kind);
+    for (kind, section) in PROVIDERS.into_iter().filter(|(kind, _)| uses(*kind)) {
         text += &format!("\n{ABOUT_PROVIDERS}# [provider.{}]\n{section}", kind.as_str());
     }
     text

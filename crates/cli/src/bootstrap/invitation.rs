@@ -246,7 +246,7 @@ pub(crate) async fn accept(token: &InvitationToken) -> Result<BTreeMap<String, S
     let stream = shaking.await.map_err(late)?.map_err(|error| unreachable(error.to_string()))?;
     let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     if shown.is_none_or(|shown| hash(shown) != token.certificate) {
-        return Err(InvitationError::Stranger(token.at));
+        return Err(InvitationError::ForeignServer(token.at));
     }
     let request = Request { secret: URL_SAFE_NO_PAD.encode(token.secret), request: made.request };
     let talk = async {
@@ -333,10 +333,10 @@ mod tests {
                 assert!(matches!(accept(&guessed).await, Err(InvitationError::Refused(_))));
             }
         };
-        let stranger = InvitationToken { certificate: [0; HASH_BYTES], ..right.clone() };
+        let foreign = InvitationToken { certificate: [0; HASH_BYTES], ..right.clone() };
         let waiting = invitation.wait(&authority, &node, Vec::new(), SOON);
         let visits = async {
-            assert!(matches!(accept(&stranger).await, Err(InvitationError::Stranger(_))));
+            assert!(matches!(accept(&foreign).await, Err(InvitationError::ForeignServer(_))));
             guesses.await;
         };
         let (served, ()) = tokio::join!(waiting, visits);

@@ -81,8 +81,8 @@ pub(super) async fn propose_spec(
     }
     if !arguments.json {
         list(&found, &reverted, &warnings)?;
-        let asks = proposed.undoes == RevertPolicy::ByAccident { ask: true } && confirm::is_interactive();
-        if asks && !reverted.is_empty() && !confirm::ask("Apply anyway?")? {
+        let uses = proposed.undoes == RevertPolicy::ByAccident { ask: true } && confirm::is_interactive();
+        if uses && !reverted.is_empty() && !confirm::ask("Apply anyway?")? {
             return Err(CliError::Refused("cancelled; the specification is unchanged".to_owned()));
         }
     }

@@ -311,7 +311,7 @@ pub(super) fn abort(arguments: &AbortDrillArguments) -> Result<Exit, CliError> {
             progress.end();
             return Err(CliError::Refused(format!(
                 "process {} did not end within {}; you can kill it without leaving other processes behind",
-                running.life.pid,
+                running.identity.pid,
                 humantime::format_duration(WAY_BACK_MAX)
             )));
         }

@@ -82,7 +82,7 @@ fn running_record(found: &RegisteredLab) -> Result<&Record, CliError> {
 /// Returns the error text for a lab whose supervisor has exited.
 pub(super) fn supervisor_gone_message(found: &RegisteredLab) -> String {
     let name = &found.name;
-    let pid = found.record.as_ref().map_or_else(String::new, |record| format!(" {}", record.keeper.pid));
+    let pid = found.record.as_ref().map_or_else(String::new, |record| format!(" {}", record.supervisor.pid));
     format!(
         "the supervisor process{pid} of the lab `{name}` is gone, killed perhaps; `twinsite lab down \
          --name {name}` removes the leftovers"
@@ -93,14 +93,14 @@ pub(super) fn supervisor_gone_message(found: &RegisteredLab) -> String {
 pub(super) fn ask_supervisor(found: &RegisteredLab, request: LabRequest) -> Result<LabResponse, CliError> {
     let record = running_record(found)?;
     if !found.control().exists() {
-        let (name, pid) = (&found.name, record.keeper.pid);
+        let (name, pid) = (&found.name, record.supervisor.pid);
         let problem = format!("the lab `{name}` is starting or stopping (process {pid}); try again");
         return Err(CliError::Unreachable(problem));
     }
     match ask(&found.control(), request, ANSWER_TIMEOUT) {
         Ok(answer) => Ok(answer),
         // A supervisor that was just killed refuses connections before its process is gone.
-        Err(ControlError::Silent { .. }) if record.keeper.wait(DYING_MAX) => {
+        Err(ControlError::Silent { .. }) if record.supervisor.wait(DYING_MAX) => {
             Err(CliError::Unreachable(supervisor_gone_message(found)))
         }
         Err(error @ ControlError::Silent { .. }) => Err(CliError::Unreachable(error.to_string())),
@@ -243,7 +243,7 @@ fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
     }
     let was_kept = found.is_supervised();
     if let Some(record) = found.record.as_ref().filter(|_| was_kept) {
-        stop_supervisor(found, record.keeper)?;
+        stop_supervisor(found, record.supervisor)?;
     }
     let removed = found.remove()?;
     client_file::forget_demo(&found.client_file());
@@ -260,23 +260,24 @@ fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
 }
 
 /// Asks the supervisor to shut the lab down, and kills it on timeout. The caller removes any leftovers.
-fn stop_supervisor(found: &RegisteredLab, keeper: ProcessIdentity) -> Result<(), CliError> {
+fn stop_supervisor(found: &RegisteredLab, supervisor: ProcessIdentity) -> Result<(), CliError> {
     let failed = |source| CliError::System { what: "stop the lab's supervisor", source };
     let timeout = match ask(&found.control(), LabRequest::Down, HEARING_MAX) {
         Ok(_) => GOING_DOWN_MAX,
         // The supervisor is starting, hung, or already shutting down.
         Err(_) => {
-            keeper.signal(Signal::TERM).map_err(failed)?;
+            supervisor.signal(Signal::TERM).map_err(failed)?;
             TERMINATION_MAX
         }
     };
-    if keeper.wait(timeout) {
+    if supervisor.wait(timeout) {
         return Ok(());
     }
-    keeper.signal(Signal::KILL).map_err(failed)?;
-    if keeper.wait(TERMINATION_MAX) {
+    supervisor.signal(Signal::KILL).map_err(failed)?;
+    if supervisor.wait(TERMINATION_MAX) {
         return Ok(());
     }
-    let problem = format!("cannot stop process {}, the supervisor of the lab `{}`", keeper.pid, found.name);
+    let problem =
+        format!("cannot stop process {}, the supervisor of the lab `{}`", supervisor.pid, found.name);
     Err(CliError::Refused(problem))
 }

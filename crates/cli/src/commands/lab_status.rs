@@ -43,7 +43,7 @@ fn print_leftovers(found: &RegisteredLab, json: bool) -> Result<Exit, CliError> 
         output::json(&json!({
             "name": found.name,
             "state": "killed",
-            "pid": found.record.as_ref().map(|record| record.keeper.pid),
+            "pid": found.record.as_ref().map(|record| record.supervisor.pid),
             "namespaces": namespaces,
             "processes": processes,
             "directory": found.files(),
@@ -126,8 +126,8 @@ fn text(status: &LabStatus) -> String {
 
 fn format_holding(holding: HostAddressState) -> String {
     let gate = match holding.gate {
-        FirewallState::Dark => "dark",
-        FirewallState::Light => "light",
+        FirewallState::Blocked => "dark",
+        FirewallState::Unblocked => "light",
         FirewallState::Missing => "WITHOUT RULES",
     };
     let listening = match holding.listening {

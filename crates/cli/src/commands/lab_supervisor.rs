@@ -315,11 +315,11 @@ async fn run_until_stopped(
         () = interrupts.next() => return Ok(Exit::Refused),
         () = gone => return Ok(Exit::Refused),
     };
-    let mut keeper = LabSupervisor::new(cluster, Arc::clone(lab), claim)?;
+    let mut supervisor = LabSupervisor::new(cluster, Arc::clone(lab), claim)?;
     let control = ControlSocket::listen(&found.control());
     let mut control =
         control.map_err(|source| CliError::System { what: "listen for `twinsite lab`", source })?;
-    let layout = keeper.layout();
+    let layout = supervisor.layout();
     listener.ready(LabDetails {
         name: found.name.clone(),
         pid: std::process::id(),
@@ -335,12 +335,12 @@ async fn run_until_stopped(
         elsewhere: local_cluster::other_site(layout).to_owned(),
     })?;
     tokio::select! {
-        () = keeper.serve(&mut control) => {}
+        () = supervisor.serve(&mut control) => {}
         error = console::serve(console, &file) => tracing::error!(%error, "console failed"),
         () = interrupts.next() => {}
     }
     drop(control);
     client_file::forget_demo(&found.client_file());
-    keeper.stop().await;
+    supervisor.stop().await;
     Ok(Exit::Done)
 }

@@ -34,19 +34,19 @@ pub(super) fn run(arguments: &UpArguments) -> Result<Exit, CliError> {
     command.args(std::env::args_os().skip(1)).arg("--detached");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
     crate::runtime::runtime()?.block_on(async {
-        let keeper = command.spawn();
-        let keeper =
-            keeper.map_err(|source| CliError::System { what: "start the lab's supervisor", source })?;
-        wait(arguments, keeper).await
+        let supervisor = command.spawn();
+        let supervisor =
+            supervisor.map_err(|source| CliError::System { what: "start the lab's supervisor", source })?;
+        wait(arguments, supervisor).await
     })
 }
 
-async fn wait(arguments: &UpArguments, mut keeper: Child) -> Result<Exit, CliError> {
+async fn wait(arguments: &UpArguments, mut supervisor: Child) -> Result<Exit, CliError> {
     let progress = ProgressLine::new();
     progress.hint("creating the network");
     // The supervisor aborts if this pipe closes before the lab is ready, however this process exits.
-    let wanted = keeper.stdin.take();
-    let Some(out) = keeper.stdout.take() else { unreachable!("its output is a pipe") };
+    let wanted = supervisor.stdin.take();
+    let Some(out) = supervisor.stdout.take() else { unreachable!("its output is a pipe") };
     let mut words = BufReader::new(out.take(WORDS_MAX)).lines();
     let mut interrupts = Interrupts::new();
     loop {
@@ -55,7 +55,7 @@ async fn wait(arguments: &UpArguments, mut keeper: Child) -> Result<Exit, CliErr
             () = interrupts.next() => {
                 progress.show("ending all processes");
                 drop(wanted);
-                drop(timeout(END_MAX, keeper.wait()).await);
+                drop(timeout(END_MAX, supervisor.wait()).await);
                 progress.end();
                 return Ok(Exit::Refused);
             }
@@ -68,23 +68,26 @@ async fn wait(arguments: &UpArguments, mut keeper: Child) -> Result<Exit, CliErr
                 return lab_supervisor::print(&ready, arguments.json).map(|()| Exit::Done);
             }
             Some(StartupMessage::Failed { why, code }) => {
-                drop(timeout(END_MAX, keeper.wait()).await);
+                drop(timeout(END_MAX, supervisor.wait()).await);
                 progress.end();
                 return Err(CliError::OfLab { why, code });
             }
             None => {
                 progress.end();
-                return Err(handle_unexpected_exit(arguments, keeper).await?);
+                return Err(handle_unexpected_exit(arguments, supervisor).await?);
             }
         }
     }
 }
 
 /// Handles a supervisor that exited or sent an invalid message: removes the lab and returns the error.
-async fn handle_unexpected_exit(arguments: &UpArguments, mut keeper: Child) -> Result<CliError, CliError> {
+async fn handle_unexpected_exit(
+    arguments: &UpArguments,
+    mut supervisor: Child,
+) -> Result<CliError, CliError> {
     let failed = |source| CliError::System { what: "stop the lab's supervisor", source };
-    keeper.start_kill().map_err(failed)?;
-    let status = keeper.wait().await.map_err(failed)?;
+    supervisor.start_kill().map_err(failed)?;
+    let status = supervisor.wait().await.map_err(failed)?;
     let tail = match LabRegistry::default().find(&arguments.name) {
         // Another supervisor owns the lab of this name.
         Ok(found) if found.is_supervised() => String::new(),

@@ -37,7 +37,7 @@ pub(super) async fn run(arguments: &SimulateProviderArguments) -> Result<Exit, C
         | SimulateProviderCommand::Trouble(fault) => {
             let fault =
                 ScheduledApiFault::from_words(&fault.kind, &fault.details).map_err(CliError::Usage)?;
-            request_change(&directory, &SimulatorRequest::Trouble(fault))
+            request_change(&directory, &SimulatorRequest::Fault(fault))
         }
         SimulateProviderCommand::Fault(FaultCommand::Clear(fault)) | SimulateProviderCommand::Heal(fault) => {
             request_change(&directory, &SimulatorRequest::Heal(fault.number))
@@ -150,19 +150,19 @@ fn format_view(view: &View) -> String {
             task.comment.clone().unwrap_or_default(),
         ]);
     }
-    let mut troubles = output::table(&["FAULT", "WHAT", "WHEN"]);
-    for trouble in &view.troubles {
-        let begins = trouble.begins_in.map(|begins| format!("begins in {begins}"));
-        let ends = trouble.ends_in.map(|ends| format!("ends in {ends}"));
+    let mut faults = output::table(&["FAULT", "WHAT", "WHEN"]);
+    for fault in &view.faults {
+        let begins = fault.begins_in.map(|begins| format!("begins in {begins}"));
+        let ends = fault.ends_in.map(|ends| format!("ends in {ends}"));
         let when: Vec<_> = begins.into_iter().chain(ends).collect();
-        troubles.add_row([trouble.number.to_string(), trouble.what.clone(), when.join(", ")]);
+        faults.add_row([fault.number.to_string(), fault.what.clone(), when.join(", ")]);
     }
     let (calls, refused, scale) = (view.calls, view.refused, view.time_scale);
     let head =
         format!("{}: {calls} calls, {refused} of them refused; time scale {scale}", view.provider.title());
     let mut parts = vec![head, addresses.to_string()];
     parts.push(if view.tasks.is_empty() { "No tasks.".to_owned() } else { tasks.to_string() });
-    parts.push(if view.troubles.is_empty() { "No faults.".to_owned() } else { troubles.to_string() });
+    parts.push(if view.faults.is_empty() { "No faults.".to_owned() } else { faults.to_string() });
     parts.join("\n\n")
 }
 

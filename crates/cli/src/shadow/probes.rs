@@ -45,15 +45,15 @@ impl HostProbes {
     pub(super) fn start(spec: &ClusterSpec) -> Self {
         let timeout = (spec.timing().lease / 4).clamp(Duration::from_millis(150), Duration::from_millis(750));
         let mut tasks = JoinSet::new();
-        let mut door = |address, answer| {
-            let (known, door) = watch::channel(None);
+        let mut listen = |address, answer| {
+            let (known, listen) = watch::channel(None);
             tasks.spawn(probe(address, timeout, answer, known));
-            door
+            listen
         };
-        let hosts = spec.nodes.iter().map(|node| (node.id, door(node.peer, ProbeCriterion::Any))).collect();
+        let hosts = spec.nodes.iter().map(|node| (node.id, listen(node.peer, ProbeCriterion::Any))).collect();
         let addresses = spec.floating_ips.iter().filter_map(|ip| {
             let port = ip.ports.first()?;
-            Some((ip.name.clone(), door(SocketAddr::new(ip.address, *port), ProbeCriterion::Connection)))
+            Some((ip.name.clone(), listen(SocketAddr::new(ip.address, *port), ProbeCriterion::Connection)))
         });
         let addresses = addresses.collect();
         let upstreams = UpstreamProbes::start(DialMap::default(), u64::from(std::process::id()));
@@ -64,8 +64,8 @@ impl HostProbes {
     /// Returns the current results, or `None` until every host and address has one.
     pub(super) fn snapshot(&mut self) -> Option<ProbeSnapshot> {
         let hosts: Option<BTreeMap<_, _>> =
-            self.hosts.iter().map(|(node, door)| Some((*node, (*door.borrow())?))).collect();
-        let addresses = self.addresses.iter().map(|(ip, door)| Some((ip.clone(), (*door.borrow())?)));
+            self.hosts.iter().map(|(node, listen)| Some((*node, (*listen.borrow())?))).collect();
+        let addresses = self.addresses.iter().map(|(ip, listen)| Some((ip.clone(), (*listen.borrow())?)));
         let opinions = self.opinions.borrow();
         let upstreams = opinions.iter().map(|(upstream, opinion)| UpstreamView {
             upstream: upstream.clone(),
@@ -76,7 +76,7 @@ impl HostProbes {
         Some(ProbeSnapshot {
             hosts: hosts?
                 .into_iter()
-                .filter(|(_, lives)| *lives)
+                .filter(|(_, is_running)| *is_running)
                 .map(|(node, _)| node)
                 .collect::<BTreeSet<_>>(),
             upstreams: upstreams.collect(),

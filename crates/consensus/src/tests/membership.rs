@@ -176,8 +176,8 @@ async fn a_change_that_was_left_half_done_can_be_finished() {
     let me = leader.node().0;
     let others: Vec<_> = (1..=4).filter(|node| *node != me).collect();
     cluster.net.cut(me, &others, true);
-    let asks = leader.clone();
-    let promotion = tokio::spawn(async move { asks.promote(NodeId(4)).await });
+    let queries_peers = leader.clone();
+    let promotion = tokio::spawn(async move { queries_peers.promote(NodeId(4)).await });
     wait_for(&leader, "the first step", |status| status.voters().count() == 4).await;
     promotion.abort();
     cluster.net.cut(me, &others, false);

@@ -384,23 +384,23 @@ async fn a_full_disk_stops_the_node_cleanly_and_loses_nothing_acknowledged() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_restarts_from_its_disk_through_many_snapshots() {
     let directory = TempDir::new().unwrap();
-    for life in 0..4 {
+    for start in 0..4 {
         let net = Net::new();
         let mut options = options(1);
         (options.snapshot_after, options.keep_after_snapshot) = (20, 5);
         let disk = Arc::new(open(directory.path()).unwrap());
         let node = Node::start(options, disk, net.end(1)).await.unwrap();
         net.attach(&node);
-        if life == 0 {
+        if start == 0 {
             initialise_single(&node).await;
         }
         wait_for(&node, "leadership", |status| status.is_leader).await;
         let index = until_ok(async || node.read_index().await).await;
         node.wait_applied(index, DEADLINE).await.unwrap();
-        for request in 0..life * 50 {
-            assert!(super::harness::has_applied(&node, &format!("r{request}")), "life {life}: r{request}");
+        for request in 0..start * 50 {
+            assert!(super::harness::has_applied(&node, &format!("r{request}")), "life {start}: r{request}");
         }
-        for request in life * 50..(life + 1) * 50 {
+        for request in start * 50..(start + 1) * 50 {
             until_ok(async || node.propose(&proposal(&format!("r{request}"))).await).await;
         }
         wait_for(&node, "a purged log", |status| status.purged.is_some()).await;

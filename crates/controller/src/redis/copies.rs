@@ -38,7 +38,7 @@ pub(super) fn is_in_step(
 
 /// Whether a server may replace a lost primary, whatever data the silent servers have.
 pub(super) fn is_good(view: &View<'_>, last: &RedisPrimary, (node, seen): (NodeId, RedisServerView)) -> bool {
-    let is_original = seen.life == last.life || (node == last.node && seen.keys > 0);
+    let is_original = seen.incarnation == last.incarnation || (node == last.node && seen.keys > 0);
     // A paired primary rejects writes without its replica. Only this evidence survives a restart of all hosts.
     let was_required = last.mode == RedisMode::Paired && is_pair(view) && !lacks_all_keys(view, last, seen);
     is_original || was_required || is_in_step(view, last, (node, seen))
@@ -50,7 +50,7 @@ fn is_pair(view: &View<'_>) -> bool {
 
 /// Whether a server is empty, unless it has copied an empty primary.
 fn lacks_all_keys(view: &View<'_>, last: &RedisPrimary, seen: RedisServerView) -> bool {
-    let primary = view.leader_term.redis_last_seen(last.node, last.life);
+    let primary = view.leader_term.redis_last_seen(last.node, last.incarnation);
     let has_copied = seen.offset > 0 && seen.silence.is_some();
     seen.keys == 0 && (!has_copied || primary.is_some_and(|(_, primary)| primary.keys > 0))
 }
@@ -102,7 +102,7 @@ pub(super) fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
 pub(super) fn best(view: &View<'_>, last: Option<&RedisPrimary>) -> Option<(NodeId, RedisServerView)> {
     let rank = |(node, server): &(NodeId, RedisServerView)| {
         let kind = match (last, server.part) {
-            (Some(last), RedisRole::Primary { .. }) if last.life == server.life => (3, 0),
+            (Some(last), RedisRole::Primary { .. }) if last.incarnation == server.incarnation => (3, 0),
             (Some(last), RedisRole::Replica { .. })
                 if last.mode == RedisMode::Paired
                     && server.keys > 0

@@ -74,7 +74,7 @@ mod tests {
         let names = servers.iter().map(|node| spec.node(*node).unwrap().name.clone());
         spec.redis.servers = names.map(|node| RedisServerSpec { node, address }).collect();
         let server = RedisServerView {
-            life: RedisIncarnation(1),
+            incarnation: RedisIncarnation(1),
             part: RedisRole::Replica { linked: false },
             offset: 0,
             keys: 0,

@@ -122,7 +122,7 @@ pub(super) fn is_forced(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwit
 /// Returns a replica that would replace an unreached primary if it were in step, and describes the operator's choice.
 fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
     let primary = view.state.redis.usable()?;
-    server(view, primary.node).filter(|seen| seen.life == primary.life)?;
+    server(view, primary.node).filter(|seen| seen.incarnation == primary.incarnation)?;
     owner_access(view, primary.node).filter(|access| *access != RedisAccess::Reached)?;
     let reached = servers(view).filter(|(node, _)| owner_access(view, *node) == Some(RedisAccess::Reached));
     let (is_in_step, node) = reached.map(|replica| (keeps_data(view, primary, replica), replica.0)).max()?;

@@ -49,6 +49,6 @@ pub(super) fn last_primary_contact(
     node: NodeId,
     server: RedisServerView,
 ) -> Option<BootTime> {
-    let (seen, server) = view.leader_term.redis_last_seen(node, server.life)?;
+    let (seen, server) = view.leader_term.redis_last_seen(node, server.incarnation)?;
     Some(seen - server.silence?)
 }

@@ -62,7 +62,7 @@ pub enum EndpointView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisServerView {
     /// The server's incarnation.
-    pub life: RedisIncarnation,
+    pub incarnation: RedisIncarnation,
     /// The server's role.
     pub part: RedisRole,
     /// Replication offset, in bytes.

@@ -15,8 +15,8 @@ fn failing(rules: &[RuleResult]) -> Vec<SafetyRule> {
 fn owner_ends(cluster: &mut Cluster, by: ReleaseSource) {
     let owner = cluster.owner().unwrap();
     cluster.release(&ip(), &owner, by);
-    let Incarnation(life) = owner.incarnation;
-    cluster.record_incarnation(owner.node, life + 1);
+    let Incarnation(incarnation) = owner.incarnation;
+    cluster.record_incarnation(owner.node, incarnation + 1);
     cluster.run(SECOND);
 }
 
@@ -84,10 +84,10 @@ fn an_address_conflict_raises_an_alarm_without_a_move() {
     let (owner, hardware) = (cluster.owner(), HardwareAddress([2, 0, 0, 0, 0, 7]));
     let alarm = Alarm::AddressConflict { ip: ip(), hardware };
     let has_notice = |cluster: &Cluster, notice: &Notice| cluster.notices.contains(notice);
-    cluster.stranger = Some(hardware);
+    cluster.foreign_host = Some(hardware);
     let raised = Notice::AlarmRaised(alarm.clone());
     cluster.run_until("the alarm", |cluster| has_notice(cluster, &raised));
-    cluster.stranger = None;
+    cluster.foreign_host = None;
     cluster.run_until("its end", |cluster| has_notice(cluster, &Notice::AlarmCleared(alarm.clone())));
     assert_eq!(cluster.owner(), owner);
 }

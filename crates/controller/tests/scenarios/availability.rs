@@ -195,7 +195,7 @@ fn downtime_after_crashes(mut cluster: Cluster, missing: Option<NodeId>) -> Dura
 fn with_another_version(node: NodeId) -> Cluster {
     let mut cluster = Cluster::new(|_| {});
     let (incarnation, version) = (Incarnation(900), "0.0.1-other".to_owned());
-    cluster.commit(Command::RecordLife { node, incarnation, format_max: Format::NEWEST, version });
+    cluster.commit(Command::RecordIncarnation { node, incarnation, format_max: Format::NEWEST, version });
     cluster
 }
 

@@ -125,7 +125,7 @@ fn other_tasks_propose_no_time_ahead_of_the_cluster() {
 fn an_earlier_format_follows_a_step_without_a_correction() {
     let mut cluster = Cluster::new(|_| {});
     cluster.core.state.format = Format::SCALE;
-    cluster.core.state.nodes.values_mut().for_each(|life| life.format_max = Format::SCALE);
+    cluster.core.state.nodes.values_mut().for_each(|recorded| recorded.format_max = Format::SCALE);
     cluster.wall_ahead = YEAR;
     assert_time_is_the_wall_clock(&mut cluster);
     cluster.wall_ahead = 0;

@@ -96,7 +96,7 @@ pub(crate) struct Cluster {
     /// Whether nodes probe the address from outside.
     pub(crate) outside: bool,
     /// A host outside the cluster that answers for the address, as detected by the owner.
-    pub(crate) stranger: Option<HardwareAddress>,
+    pub(crate) foreign_host: Option<HardwareAddress>,
     /// The announcements that every node reports.
     pub(crate) announced: Vec<twinsite_controller::AnnouncedView>,
     /// Whether owners finish draining.
@@ -176,7 +176,7 @@ impl Cluster {
             transfers: 0,
             unable: BTreeSet::new(),
             outside: true,
-            stranger: None,
+            foreign_host: None,
             announced: Vec::new(),
             drains: true,
             lets_go: true,
@@ -335,8 +335,8 @@ impl Cluster {
 
     /// Whether the owner's incarnation is current and not silent.
     fn acts(&self, owner: &Owner) -> bool {
-        let life = self.core.state.nodes.get(&owner.node).map(|life| life.incarnation);
-        !self.silent.contains(&owner.node) && life == Some(owner.incarnation)
+        let recorded = self.core.state.nodes.get(&owner.node).map(|recorded| recorded.incarnation);
+        !self.silent.contains(&owner.node) && recorded == Some(owner.incarnation)
     }
 
     pub(crate) fn report(&mut self, node: NodeId) -> NodeReport {
@@ -369,7 +369,7 @@ impl Cluster {
                 self.provider.observe(node, entry, seen);
             }
             if owner.node == node {
-                seen.stranger = self.stranger;
+                seen.foreign_host = self.foreign_host;
                 seen.last_clients.extend(self.client_port.map(|port| (port, Duration::ZERO)));
                 seen.held.take_if(|_| self.unable.contains(&node));
                 seen.drained.take_if(|_| !self.drains);

@@ -117,9 +117,9 @@ fn a_runner_must_be_the_current_incarnation() {
     else {
         unreachable!()
     };
-    let of_an_earlier_life =
+    let of_an_earlier_incarnation =
         OperatorAction::BeginDrill { name, person, runner, incarnation: Incarnation(1), timeout };
-    let refused = cluster.request(of_an_earlier_life).unwrap_err();
+    let refused = cluster.request(of_an_earlier_incarnation).unwrap_err();
     assert_eq!(refused, OperatorRefusal::Refused(Refusal::UnknownNode(WITNESS)));
     assert!(cluster.request(begin(&cluster, WITNESS, LENGTH)).is_ok());
 }

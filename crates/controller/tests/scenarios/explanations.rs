@@ -93,8 +93,8 @@ fn a_missing_standby_is_explained() {
 fn a_node_with_an_older_format_is_explained_as_unfit() {
     let mut cluster = Cluster::new(|_| {});
     cluster.core.state.format = Format(2);
-    let life = cluster.core.state.nodes[&GRA_2].incarnation;
-    let report = NodeReport { format_max: Format(1), ..NodeReport::empty(GRA_2, life, 1_000_000) };
+    let incarnation = cluster.core.state.nodes[&GRA_2].incarnation;
+    let report = NodeReport { format_max: Format(1), ..NodeReport::empty(GRA_2, incarnation, 1_000_000) };
     cluster.send(twinsite_controller::Input::Report(Box::new(report)));
     let explanation = cluster.explain();
     let unfit =

@@ -171,7 +171,7 @@ fn release_waits_for_the_last_stop() -> bool {
     let (mut holder, token) = holder();
     // Stop 1 follows from the expiry, and stop 2 from `LetGo`.
     let stopped = |number| LeaseClientInput::Stopped { token, number };
-    let releases = [LeaseClientInput::Tick, LeaseClientInput::LetGo, stopped(1), stopped(2)].map(|input| {
+    let releases = [LeaseClientInput::Tick, LeaseClientInput::Release, stopped(1), stopped(2)].map(|input| {
         holder.step(at(400), input).iter().any(|output| matches!(output, LeaseClientAction::SendReleased(_)))
     });
     releases == [false, false, false, true]

@@ -99,7 +99,10 @@ impl Servers {
         }
         let is_wanted = match hands_over {
             Some(to) => to == node,
-            None => redis.primary.as_ref().is_some_and(|last| (last.node, last.life) == (node, server.life)),
+            None => redis
+                .primary
+                .as_ref()
+                .is_some_and(|last| (last.node, last.incarnation) == (node, server.incarnation)),
         };
         if is_wanted {
             server.part = RedisRole::Primary { replicas };
@@ -120,17 +123,17 @@ impl Servers {
     /// Restarts a server with this many keys on its disk.
     fn restart(&mut self, node: NodeId, keys: u64) {
         let server = self.known.get_mut(&node).unwrap();
-        let life = RedisIncarnation(server.life.0 + 1);
-        *server = started_server(life, keys);
+        let incarnation = RedisIncarnation(server.incarnation.0 + 1);
+        *server = started_server(incarnation, keys);
         self.dead.remove(&node);
     }
 }
 
 /// Returns the view of a server that has just started.
-fn started_server(life: RedisIncarnation, keys: u64) -> RedisServerView {
+fn started_server(incarnation: RedisIncarnation, keys: u64) -> RedisServerView {
     let part = RedisRole::Replica { linked: false };
     RedisServerView {
-        life,
+        incarnation,
         part,
         offset: 0,
         keys,

@@ -20,7 +20,8 @@ const RUNNING_BYTES_MAX: u64 = 4 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActiveLocalDrill {
     /// The process that runs the drill.
-    pub life: ProcessIdentity,
+    #[serde(rename = "life")]
+    pub identity: ProcessIdentity,
     /// The scenario's name.
     pub scenario: String,
 }
@@ -45,35 +46,35 @@ impl Archive {
             Err(TryLockError::WouldBlock) => {
                 // The lock file is empty while its holder is starting or finishing.
                 let unknown = || ActiveLocalDrill {
-                    life: ProcessIdentity { pid: 0, started: 0 },
+                    identity: ProcessIdentity { pid: 0, started: 0 },
                     scenario: "?".to_owned(),
                 };
                 return Err(ArchiveError::Taken { running: read_running(&path).unwrap_or_else(unknown) });
             }
             Err(TryLockError::Error(source)) => return Err(failed(source)),
         }
-        let life = ProcessIdentity::own().map_err(failed)?;
+        let identity = ProcessIdentity::own().map_err(failed)?;
         self.remove_abort_requests();
-        let running = ActiveLocalDrill { life, scenario: scenario.to_owned() };
+        let running = ActiveLocalDrill { identity, scenario: scenario.to_owned() };
         let text = serde_json::to_vec(&running).map_err(|error| failed(error.into()))?;
         lock.set_len(0).and_then(|()| lock.write_all(&text)).map_err(failed)?;
-        Ok(DrillClaim { lock, abort: self.abort_path(life) })
+        Ok(DrillClaim { lock, abort: self.abort_path(identity) })
     }
 
     /// Returns the running drill, if any.
     pub fn running(&self) -> Option<ActiveLocalDrill> {
-        read_running(&self.root().join(LOCK)).filter(|running| running.life.is_alive())
+        read_running(&self.root().join(LOCK)).filter(|running| running.identity.is_alive())
     }
 
     /// Requests that a running drill aborts and restores the cluster. Idempotent.
     pub fn ask_to_abort(&self, running: &ActiveLocalDrill) -> Result<(), ArchiveError> {
-        let path = self.abort_path(running.life);
+        let path = self.abort_path(running.identity);
         let left = File::options().create(true).truncate(false).write(true).open(&path);
         left.map(drop).map_err(|source| ArchiveError::Io { path, source })
     }
 
-    fn abort_path(&self, life: ProcessIdentity) -> PathBuf {
-        self.root().join(format!("{ABORT}{}-{}", life.pid, life.started))
+    fn abort_path(&self, identity: ProcessIdentity) -> PathBuf {
+        self.root().join(format!("{ABORT}{}-{}", identity.pid, identity.started))
     }
 
     /// Removes abort requests for drills that have ended. A leftover request never applies to another drill.

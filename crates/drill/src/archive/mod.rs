@@ -82,7 +82,7 @@ pub enum ArchiveError {
     #[error(
         "a drill runs already: `{}`, process {}; wait until it ends, or stop it with `twinsite drill abort`",
         running.scenario,
-        running.life.pid
+        running.identity.pid
     )]
     Taken {
         /// The running drill.
@@ -227,11 +227,12 @@ impl Archive {
         let Ok(entries) = fs::read_dir(&self.root) else { return };
         for entry in entries.flatten() {
             let name = entry.file_name();
-            let Some(life) = name.to_str().and_then(|name| parse_process_identity(name.strip_prefix(NEW)?))
+            let Some(identity) =
+                name.to_str().and_then(|name| parse_process_identity(name.strip_prefix(NEW)?))
             else {
                 continue;
             };
-            if !life.is_alive() || ProcessIdentity::own().is_ok_and(|own| own == life) {
+            if !identity.is_alive() || ProcessIdentity::own().is_ok_and(|own| own == identity) {
                 fs::remove_dir_all(entry.path()).ok();
             }
         }

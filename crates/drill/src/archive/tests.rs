@@ -167,7 +167,7 @@ fn a_claim_is_exclusive_visible_and_can_be_aborted() {
     // An abort request for another drill does not affect this one.
     archive
         .ask_to_abort(&ActiveLocalDrill {
-            life: ProcessIdentity { pid: 1, started: 1 },
+            identity: ProcessIdentity { pid: 1, started: 1 },
             scenario: String::new(),
         })
         .unwrap();

@@ -158,9 +158,9 @@ impl<'a> Run<'a> {
             }
             Action::Redis(action) => self.redis(*action).await?,
             Action::Upstream(upstream) => self.upstream(upstream)?,
-            Action::Provider(trouble) => {
-                self.record_action(format!("provider fault: {trouble}"));
-                self.provider()?.trouble(trouble).map_err(|error| StepError(error.to_string()))?;
+            Action::Provider(provider_fault) => {
+                self.record_action(format!("provider fault: {provider_fault}"));
+                self.provider()?.inject(provider_fault).map_err(|error| StepError(error.to_string()))?;
             }
             Action::HealProvider => {
                 self.record_action("provider faults cleared".to_owned());

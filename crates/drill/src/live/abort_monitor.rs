@@ -67,7 +67,7 @@ impl AbortMonitor {
     }
 
     /// Records that the drill requests a planned move.
-    pub(super) fn asks_for_move(&mut self) {
+    pub(super) fn requests_move(&mut self) {
         self.requested += 1;
     }
 

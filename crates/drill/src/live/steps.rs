@@ -101,7 +101,7 @@ impl Run<'_> {
             self.pass(ASK_AGAIN).await?;
         }
         self.record_action(format!("switchover to {site}"));
-        self.abort_monitor.asks_for_move();
+        self.abort_monitor.requests_move();
         let done = self.call_with_retry(|| live.switchover(site)).await?;
         if done.is_err() {
             self.abort_monitor.was_refused();
@@ -260,7 +260,7 @@ impl Run<'_> {
                     Ok(plan) if plan.refusal.is_none() => {
                         attempts += 1;
                         self.record_action(format!("switchover to {home}"));
-                        self.abort_monitor.asks_for_move();
+                        self.abort_monitor.requests_move();
                         if let Err(error) = self.live.switchover(&home).await {
                             last = error.to_string();
                         }

@@ -86,7 +86,8 @@ pub struct Record {
     /// The version of this format.
     version: u32,
     /// The lab's supervisor process.
-    pub keeper: ProcessIdentity,
+    #[serde(rename = "keeper")]
+    pub supervisor: ProcessIdentity,
     /// Start time, in milliseconds since 1970.
     pub began_unix_ms: u64,
     /// The cluster's timing profile.
@@ -209,7 +210,7 @@ impl LabRegistry {
         let lock = self.lock()?;
         match self.find(name) {
             Ok(found) if found.is_supervised() => {
-                let pid = found.record.map_or(0, |record| record.keeper.pid);
+                let pid = found.record.map_or(0, |record| record.supervisor.pid);
                 return Err(LabRegistryError::Taken { name: name.clone(), pid });
             }
             Ok(found) => {
@@ -224,7 +225,7 @@ impl LabRegistry {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let record = Record {
             version: VERSION,
-            keeper: ProcessIdentity::own().map_err(failed)?,
+            supervisor: ProcessIdentity::own().map_err(failed)?,
             began_unix_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX),
             profile: layout.profile,
             floating: layout.floating,
@@ -275,7 +276,7 @@ impl LabRegistry {
 impl RegisteredLab {
     /// Whether the lab's supervisor is running.
     pub fn is_supervised(&self) -> bool {
-        self.record.as_ref().is_some_and(|record| record.keeper.is_alive())
+        self.record.as_ref().is_some_and(|record| record.supervisor.is_alive())
     }
 
     /// Returns the lab's folder.
@@ -305,7 +306,7 @@ impl RegisteredLab {
 
     /// Returns the lab's namespaces that exist.
     pub fn namespaces(&self) -> Vec<String> {
-        self.record.as_ref().map_or_else(Vec::new, |record| leftovers::namespaces(record.keeper.pid))
+        self.record.as_ref().map_or_else(Vec::new, |record| leftovers::namespaces(record.supervisor.pid))
     }
 
     /// Removes the leftovers of a lab whose supervisor has died. Has no effect if the supervisor is running.
@@ -322,7 +323,7 @@ impl RegisteredLab {
     fn remove_locked(&self) -> Result<LabCleanupResult, LabRegistryError> {
         // If the PID was reused, the namespaces named after it may belong to the new process's lab. Leave them alone then.
         let is_free =
-            self.record.as_ref().is_some_and(|record| ProcessIdentity::of(record.keeper.pid).is_none());
+            self.record.as_ref().is_some_and(|record| ProcessIdentity::of(record.supervisor.pid).is_none());
         let namespaces = if is_free { self.namespaces() } else { Vec::new() };
         let left = leftovers::kill_processes_in(&namespaces);
         for namespace in &namespaces {

@@ -177,7 +177,7 @@ impl LabSupervisor {
         let links = self.pairs().map(|(from, to)| LinkStatus::of(from, to, self.cluster.link(from, to)));
         LabStatus {
             name: self.found.name.clone(),
-            pid: self.record.keeper.pid,
+            pid: self.record.supervisor.pid,
             began_unix_ms: self.record.began_unix_ms,
             profile: self.record.profile,
             floating: self.record.floating,

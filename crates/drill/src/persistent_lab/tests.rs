@@ -26,10 +26,10 @@ fn name(name: &str) -> LabName {
 /// Returns the identity of a process that has exited.
 fn ended() -> ProcessIdentity {
     let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
-    let life = ProcessIdentity::of(child.id()).unwrap();
-    life.signal(Signal::KILL).unwrap();
+    let identity = ProcessIdentity::of(child.id()).unwrap();
+    identity.signal(Signal::KILL).unwrap();
     child.wait().unwrap();
-    life
+    identity
 }
 
 #[test]
@@ -127,7 +127,7 @@ async fn malformed_requests_are_rejected_without_side_effects() {
     let path = folder.path().join("control");
     let mut socket = ControlSocket::listen(&path).unwrap();
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-    let keeper = tokio::spawn(async move {
+    let supervisor = tokio::spawn(async move {
         let mut lab_requests = Vec::new();
         while let Some(queued) = socket.next().await {
             queued.answer.send(LabResponse::Done("done".to_owned())).unwrap();
@@ -157,7 +157,11 @@ async fn malformed_requests_are_rejected_without_side_effects() {
         path
     });
     let path = asking.await.unwrap();
-    assert_eq!(keeper.await.unwrap(), [LabRequest::HealAll, LabRequest::Down], "and nothing of the nonsense");
+    assert_eq!(
+        supervisor.await.unwrap(),
+        [LabRequest::HealAll, LabRequest::Down],
+        "and nothing of the nonsense"
+    );
     let gone = tokio::task::spawn_blocking(move || ask(&path, LabRequest::Status, Duration::from_secs(2)));
     let gone = gone.await.unwrap().unwrap_err().to_string();
     assert!(gone.contains("does not answer"), "{gone}");

@@ -77,20 +77,20 @@ pub async fn run(
         path: config.data.clone(),
         source,
     })?;
-    let keeper = GuardianContext { releases, lives: IncarnationRegistry::default(), record };
+    let context = GuardianContext { releases, incarnations: IncarnationRegistry::default(), record };
     let mut watching: JoinSet<()> = JoinSet::new();
-    for life in before {
+    for recorded in before {
         // Register before the process can connect.
-        let speaker = keeper.lives.register(life.incarnation);
-        watching.spawn(log_failure(resume(life, speaker, keeper.clone())));
+        let registration = context.incarnations.register(recorded.incarnation);
+        watching.spawn(log_failure(resume(recorded, registration, context.clone())));
     }
     let listener = listen(&config.data)?;
-    keeper.releases.guarding();
+    context.releases.guarding();
     tracing::info!(data = %config.data.display(), "guarding");
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => {
-                let _blocked = timeout(RECORD_TIMEOUT, keeper.record.flush()).await;
+                let _blocked = timeout(RECORD_TIMEOUT, context.record.flush()).await;
                 return Ok(());
             }
             Some(ended) = watching.join_next() => match ended {
@@ -101,7 +101,7 @@ pub async fn run(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, _)) => drop(watching.spawn(log_failure(guard(stream, keeper.clone())))),
+            Ok((stream, _)) => drop(watching.spawn(log_failure(guard(stream, context.clone())))),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a node");
                 sleep(Duration::from_millis(20)).await; // most likely out of descriptors
@@ -160,7 +160,7 @@ fn listen(data: &Path) -> Result<UnixListener, GuardianError> {
 #[derive(Clone)]
 struct GuardianContext {
     releases: Arc<dyn ReleaseObserver>,
-    lives: IncarnationRegistry,
+    incarnations: IncarnationRegistry,
     record: Record,
 }
 
@@ -195,60 +195,72 @@ impl IncarnationRegistry {
     /// Registers a connection as the current one of an incarnation.
     fn register(&self, incarnation: Incarnation) -> Registration {
         let (successor, receiver) = oneshot::channel();
-        let mut lives = self.0.lock();
-        let number = lives.get(&incarnation).map_or(0, |(number, _)| number + 1);
-        let earlier = lives.insert(incarnation, (number, successor)).map(|(_, earlier)| earlier);
+        let mut incarnations = self.0.lock();
+        let number = incarnations.get(&incarnation).map_or(0, |(number, _)| number + 1);
+        let earlier = incarnations.insert(incarnation, (number, successor)).map(|(_, earlier)| earlier);
         Registration { number, successor: receiver, earlier }
     }
 
     fn unregister(&self, incarnation: Incarnation, number: u64) {
-        let mut lives = self.0.lock();
-        if lives.get(&incarnation).is_some_and(|(newest, _)| *newest == number) {
-            lives.remove(&incarnation);
+        let mut incarnations = self.0.lock();
+        if incarnations.get(&incarnation).is_some_and(|(newest, _)| *newest == number) {
+            incarnations.remove(&incarnation);
         }
     }
 }
 
 /// Guards the peer process of a connection.
-async fn guard(stream: UnixStream, keeper: GuardianContext) -> io::Result<()> {
+async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
     let process = Process::peer_of(&stream)?;
     let mut line = FrameReader { stream, buffer: Vec::new() };
     let hello = timeout(HELLO_TIMEOUT, line.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
     let Some(Frame::Hello { incarnation }) = hello else { return Err(io::ErrorKind::InvalidData.into()) };
-    let mut speaker = keeper.lives.register(incarnation);
-    let mut watched = speaker.inherit().await;
+    let mut registration = context.incarnations.register(incarnation);
+    let mut watched = registration.inherit().await;
     watched.alive(boot_now());
     watched.reconnected();
     // Once recorded, the process is known to any later guardian and may acquire addresses.
     let (pid, started) = (process.pid, process.started);
-    let is_new = !keeper.record.has(incarnation);
-    keeper.record.put(ProcessRecord { incarnation, pid, started, held: watched.held() });
+    let is_new = !context.record.has(incarnation);
+    context.record.put(ProcessRecord { incarnation, pid, started, held: watched.held() });
     // A known process may hold addresses, so its watch must not wait for the disk.
-    if is_new && timeout(RECORD_TIMEOUT, keeper.record.flush()).await.is_err() {
-        keeper.record.remove(incarnation);
-        keeper.lives.unregister(incarnation, speaker.number);
+    if is_new && timeout(RECORD_TIMEOUT, context.record.flush()).await.is_err() {
+        context.record.remove(incarnation);
+        context.incarnations.unregister(incarnation, registration.number);
         return Err(io::Error::other("the data directory does not complete a write"));
     }
     line.acknowledge()?;
     tracing::info!(%incarnation, "a node is guarded");
-    Watch { incarnation, speaker, process, line: Some(line), watched, keeper, next_record: Instant::now() }
-        .run()
-        .await;
+    Watch {
+        incarnation,
+        registration,
+        process,
+        line: Some(line),
+        watched,
+        context,
+        next_record: Instant::now(),
+    }
+    .run()
+    .await;
     Ok(())
 }
 
 /// Resumes a watch that an earlier guardian recorded. A live process is expected to reconnect.
-async fn resume(life: ProcessRecord, speaker: Registration, keeper: GuardianContext) -> io::Result<()> {
-    let ProcessRecord { incarnation, pid, started, held } = life;
+async fn resume(
+    known: ProcessRecord,
+    registration: Registration,
+    context: GuardianContext,
+) -> io::Result<()> {
+    let ProcessRecord { incarnation, pid, started, held } = known;
     let Some(process) = Process::recorded(pid, started)? else {
         tracing::info!(%incarnation, held = held.len(), "node process exited while no guardian was running");
-        keeper.lives.unregister(incarnation, speaker.number);
-        release(held.into_iter().map(|(holding, _, _)| holding).collect(), incarnation, &keeper).await;
+        context.incarnations.unregister(incarnation, registration.number);
+        release(held.into_iter().map(|(holding, _, _)| holding).collect(), incarnation, &context).await;
         return Ok(());
     };
     tracing::info!(%incarnation, held = held.len(), "a node is guarded again");
     let watched = WatchedProcess::recorded(held, boot_now(), FOUND_AGAIN_TIMEOUT, HEARD_TIMEOUT);
-    Watch { incarnation, speaker, process, line: None, watched, keeper, next_record: Instant::now() }
+    Watch { incarnation, registration, process, line: None, watched, context, next_record: Instant::now() }
         .run()
         .await;
     Ok(())
@@ -257,12 +269,12 @@ async fn resume(life: ProcessRecord, speaker: Registration, keeper: GuardianCont
 /// The watch over one process.
 struct Watch {
     incarnation: Incarnation,
-    speaker: Registration,
+    registration: Registration,
     process: Process,
     /// `None` once the connection is closed.
     line: Option<FrameReader>,
     watched: WatchedProcess,
-    keeper: GuardianContext,
+    context: GuardianContext,
     /// Earliest time at which an extended lease is recorded.
     next_record: Instant,
 }
@@ -274,7 +286,7 @@ impl Watch {
             let quiet = self.watched.next_check_in(boot_now());
             tokio::select! {
                 biased;
-                Ok(successor) = &mut self.speaker.successor => {
+                Ok(successor) = &mut self.registration.successor => {
                     self.read_all();
                     let _gone = successor.send(self.watched);
                     return;
@@ -296,10 +308,10 @@ impl Watch {
             }
         }
         self.read_all();
-        self.keeper.lives.unregister(incarnation, self.speaker.number);
+        self.context.incarnations.unregister(incarnation, self.registration.number);
         let held = self.watched.into_held();
         tracing::info!(%incarnation, held = held.len(), "the node's process has ended");
-        release(held, incarnation, &self.keeper).await;
+        release(held, incarnation, &self.context).await;
     }
 
     fn read_all(&mut self) {
@@ -326,7 +338,7 @@ impl Watch {
         let held = self.watched.held();
         let further = u32::try_from(held.len().saturating_sub(1)).unwrap_or(u32::MAX);
         self.next_record = Instant::now() + RECORD_PAUSE_PER_ADDRESS * further;
-        self.keeper.record.put(ProcessRecord { incarnation, pid, started, held });
+        self.context.record.put(ProcessRecord { incarnation, pid, started, held });
     }
 }
 
@@ -339,10 +351,10 @@ async fn next(line: &mut Option<FrameReader>) -> io::Result<Option<Frame>> {
 }
 
 /// Reports each address of an exited process as soon as it is free. The addresses are checked concurrently.
-async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, keeper: &GuardianContext) {
+async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, context: &GuardianContext) {
     let (mut freed, threads) = (Vec::new(), Arc::new(Semaphore::new(CLEAR_THREADS)));
     for HeldAddress { ip, addresses, interface, token } in held {
-        let (releases, threads) = (Arc::clone(&keeper.releases), Arc::clone(&threads));
+        let (releases, threads) = (Arc::clone(&context.releases), Arc::clone(&threads));
         freed.push(async move {
             match interface {
                 None => all_free(&addresses).await,
@@ -352,7 +364,7 @@ async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, keeper: &Guar
         });
     }
     futures_util::future::join_all(freed).await;
-    keeper.record.remove(incarnation);
+    context.record.remove(incarnation);
 }
 
 /// Removes an abandoned address from its interface. The kernel already blocks its traffic, or will in a moment.

@@ -54,7 +54,7 @@ pub(super) struct Record {
 struct RecordContent {
     /// Number of changes so far.
     version: u64,
-    lives: BTreeMap<Incarnation, Arc<ProcessRecord>>,
+    incarnations: BTreeMap<Incarnation, Arc<ProcessRecord>>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -62,7 +62,7 @@ struct Wire {
     #[prost(string, tag = "1")]
     boot: String,
     #[prost(message, repeated, tag = "2")]
-    lives: Vec<ProcessRecordWire>,
+    incarnations: Vec<ProcessRecordWire>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -86,8 +86,8 @@ impl Record {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
         let mut bytes = Vec::new();
         (&file).take(BYTES_MAX).read_to_end(&mut bytes)?;
-        let lives = match read(&bytes) {
-            Some((written_at, lives)) if written_at == boot => lives,
+        let incarnations = match read(&bytes) {
+            Some((written_at, incarnations)) if written_at == boot => incarnations,
             Some(_) => Vec::new(),
             None if bytes.is_empty() => Vec::new(),
             None => {
@@ -96,22 +96,23 @@ impl Record {
             }
         };
         // A single write, so that a kill cannot leave a partial record.
-        Ok((Self::start(boot, &lives, move |bytes| file.write_all_at(bytes, 0))?, lives))
+        Ok((Self::start(boot, &incarnations, move |bytes| file.write_all_at(bytes, 0))?, incarnations))
     }
 
     fn start(
         boot: String,
-        lives: &[ProcessRecord],
+        incarnations: &[ProcessRecord],
         write: impl Fn(&[u8]) -> io::Result<()> + Send + 'static,
     ) -> io::Result<Self> {
-        let lives = lives.iter().map(|life| (life.incarnation, Arc::new(life.clone()))).collect();
-        let (content, newest) = watch::channel(RecordContent { version: 0, lives });
+        let incarnations =
+            incarnations.iter().map(|recorded| (recorded.incarnation, Arc::new(recorded.clone()))).collect();
+        let (content, newest) = watch::channel(RecordContent { version: 0, incarnations });
         let ((wake, woken), (done, written)) = (sync_channel(1), watch::channel(0));
         thread::Builder::new().name("record".to_owned()).stack_size(STACK_BYTES).spawn(move || {
             raise_thread_priority();
             for () in woken {
-                let RecordContent { version, lives } = newest.borrow().clone();
-                if let Err(error) = write(&bytes(&boot, lives.values().map(Arc::as_ref))) {
+                let RecordContent { version, incarnations } = newest.borrow().clone();
+                if let Err(error) = write(&bytes(&boot, incarnations.values().map(Arc::as_ref))) {
                     tracing::warn!(%error, "writing the record for a later guardian failed");
                 }
                 done.send_replace(version);
@@ -122,7 +123,7 @@ impl Record {
 
     /// Whether the record has an incarnation.
     pub(super) fn has(&self, incarnation: Incarnation) -> bool {
-        self.content.borrow().lives.contains_key(&incarnation)
+        self.content.borrow().incarnations.contains_key(&incarnation)
     }
 
     /// Waits until the changes so far are written.
@@ -132,30 +133,30 @@ impl Record {
     }
 
     /// Records an incarnation and its current addresses.
-    pub(super) fn put(&self, life: ProcessRecord) {
-        self.change(|lives| drop(lives.insert(life.incarnation, Arc::new(life))));
+    pub(super) fn put(&self, recorded: ProcessRecord) {
+        self.change(|incarnations| drop(incarnations.insert(recorded.incarnation, Arc::new(recorded))));
     }
 
     /// Removes an incarnation that has exited and whose addresses are free.
     pub(super) fn remove(&self, incarnation: Incarnation) {
-        self.change(|lives| drop(lives.remove(&incarnation)));
+        self.change(|incarnations| drop(incarnations.remove(&incarnation)));
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<Incarnation, Arc<ProcessRecord>>)) {
         self.content.send_modify(|content| {
-            change(&mut content.lives);
+            change(&mut content.incarnations);
             content.version += 1;
         });
         let _already_woken = self.wake.try_send(());
     }
 }
 
-fn bytes<'l>(boot: &str, lives: impl Iterator<Item = &'l ProcessRecord>) -> Vec<u8> {
-    let lives = lives.map(|life| ProcessRecordWire {
-        incarnation: life.incarnation.0,
-        pid: life.pid,
-        started: life.started,
-        held: life
+fn bytes<'l>(boot: &str, incarnations: impl Iterator<Item = &'l ProcessRecord>) -> Vec<u8> {
+    let incarnations = incarnations.map(|recorded| ProcessRecordWire {
+        incarnation: recorded.incarnation.0,
+        pid: recorded.pid,
+        started: recorded.started,
+        held: recorded
             .held
             .iter()
             .flat_map(|(holding, until, slack)| {
@@ -163,7 +164,7 @@ fn bytes<'l>(boot: &str, lives: impl Iterator<Item = &'l ProcessRecord>) -> Vec<
             })
             .collect(),
     });
-    with_header(&Wire { boot: boot.to_owned(), lives: lives.collect() }.encode_to_vec())
+    with_header(&Wire { boot: boot.to_owned(), incarnations: incarnations.collect() }.encode_to_vec())
 }
 
 fn with_header(body: &[u8]) -> Vec<u8> {
@@ -181,20 +182,20 @@ fn read(bytes: &[u8]) -> Option<(String, Vec<ProcessRecord>)> {
         return None;
     }
     let wire = Wire::decode(body).ok()?;
-    let lives = wire.lives.into_iter().map(|life| {
-        let (mut frames, mut held) = (life.held, Vec::new());
+    let incarnations = wire.incarnations.into_iter().map(|recorded| {
+        let (mut frames, mut held) = (recorded.held, Vec::new());
         while let Some(frame) = decode(&mut frames).ok()? {
             let Frame::Holding { holding, until, slack } = frame else { return None };
             held.push((holding, until, slack));
         }
         Some(ProcessRecord {
-            incarnation: Incarnation(life.incarnation),
-            pid: life.pid,
-            started: life.started,
+            incarnation: Incarnation(recorded.incarnation),
+            pid: recorded.pid,
+            started: recorded.started,
             held,
         })
     });
-    Some((wire.boot, lives.collect::<Option<_>>()?))
+    Some((wire.boot, incarnations.collect::<Option<_>>()?))
 }
 
 #[cfg(test)]
@@ -204,7 +205,7 @@ mod tests {
     use std::time::Duration;
     use twinsite_model::{BootTime, FloatingIpName, Token};
 
-    fn life(incarnation: u64) -> ProcessRecord {
+    fn process(incarnation: u64) -> ProcessRecord {
         let holding = |epoch| HeldAddress {
             ip: FloatingIpName::new("public").unwrap(),
             addresses: vec!["127.0.0.10:80".parse().unwrap()],
@@ -221,13 +222,13 @@ mod tests {
         let (sender, writes) = sync_channel(0); // a write blocks until the test receives it
         let write = move |bytes: &[u8]| sender.send(bytes.to_vec()).map_err(io::Error::other);
         let record = Record::start("boot".to_owned(), &[], write).unwrap();
-        (1..=1_000).for_each(|incarnation| record.put(life(incarnation)));
+        (1..=1_000).for_each(|incarnation| record.put(process(incarnation)));
         (1..1_000).for_each(|incarnation| record.remove(Incarnation(incarnation)));
         assert!(tokio::time::timeout(Duration::from_millis(20), record.flush()).await.is_err());
         drop(record);
         let writes: Vec<_> = writes.iter().collect();
         assert!(writes.len() <= 2, "only the newest content waits");
-        assert_eq!(read(writes.last().unwrap()).unwrap().1, [life(1_000)]);
+        assert_eq!(read(writes.last().unwrap()).unwrap().1, [process(1_000)]);
     }
 
     #[tokio::test]
@@ -235,18 +236,18 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let (record, before) = Record::open(data.path()).unwrap();
         assert_eq!(before, []);
-        record.put(life(1));
-        record.put(life(2));
+        record.put(process(1));
+        record.put(process(2));
         record.remove(Incarnation(1)); // shorter than the previous content
         record.flush().await;
-        let (_, lives) = Record::open(data.path()).unwrap();
-        assert_eq!(lives, [life(2)]);
+        let (_, incarnations) = Record::open(data.path()).unwrap();
+        assert_eq!(incarnations, [process(2)]);
     }
 
     #[test]
     fn a_corrupt_record_or_one_from_another_boot_is_ignored() {
-        let noted = bytes("this boot", [life(3)].iter());
-        assert_eq!(read(&noted), Some(("this boot".to_owned(), vec![life(3)])));
+        let noted = bytes("this boot", [process(3)].iter());
+        assert_eq!(read(&noted), Some(("this boot".to_owned(), vec![process(3)])));
         for at in 0..noted.len() {
             let mut flipped = noted.clone();
             flipped[at] ^= 1;
@@ -263,10 +264,10 @@ mod tests {
         /// Damage that the checksum misses: a record that parses must round-trip.
         #[test]
         fn fuzz_guardian_record(body in twinsite_fuzz::mutated(vec![
-            bytes("boot", [life(1), life(2)].iter())[HEAD..].to_vec()
+            bytes("boot", [process(1), process(2)].iter())[HEAD..].to_vec()
         ])) {
-            if let Some((boot, lives)) = read(&with_header(&body)) {
-                proptest::prop_assert_eq!(read(&bytes(&boot, lives.iter())), Some((boot, lives)));
+            if let Some((boot, incarnations)) = read(&with_header(&body)) {
+                proptest::prop_assert_eq!(read(&bytes(&boot, incarnations.iter())), Some((boot, incarnations)));
             }
         }
     }

@@ -221,6 +221,6 @@ impl AddressProvider for Loopback {
             state.listening.are_listening() && state.listening.addresses().all(address_lock::is_taken);
         let attached = state.lease.as_ref().filter(|lease| listens && lease.holds()).map(Lease::token);
         let error = state.error.clone().or_else(|| state.listening.error());
-        Observation { attached, error, stranger: None }
+        Observation { attached, error, foreign_host: None }
     }
 }

@@ -117,7 +117,7 @@ impl AddressAnnouncer {
         mut self,
         is_unblocked: impl Fn() -> Option<bool>,
         orphans: StaleConnections,
-        stranger: impl Fn(Option<HardwareAddress>),
+        foreign_host: impl Fn(Option<HardwareAddress>),
     ) {
         let taken_over = Instant::now();
         let (mut began, mut announced) = (taken_over, taken_over);
@@ -157,7 +157,7 @@ impl AddressAnnouncer {
             {
                 tracing::debug!(ip = %self.address, %error, "conflict probe for a floating IP failed");
             }
-            stranger(listening.as_ref().and_then(ConflictDetector::conflicting_host));
+            foreign_host(listening.as_ref().and_then(ConflictDetector::conflicting_host));
             let is_busy = !unblocked
                 || tickling.is_sending()
                 || listening.as_ref().is_some_and(ConflictDetector::has_suspect);
@@ -166,7 +166,7 @@ impl AddressAnnouncer {
             let idle = announcement.into_iter().chain(round).min().unwrap_or(IDLE_LOOK_EVERY);
             thread::park_timeout(if is_busy { LOOK_EVERY } else { idle.min(IDLE_LOOK_EVERY) });
         }
-        stranger(None); // the next holder probes again
+        foreign_host(None); // the next holder probes again
     }
 
     fn listen(&self, hardware: [u8; 6]) -> Option<ConflictDetector> {

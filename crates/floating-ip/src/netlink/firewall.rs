@@ -9,7 +9,7 @@ mod removal;
 
 pub use removal::{installed_rules, remove_rules};
 
-use super::LIT_AT_MOST;
+use super::UNBLOCK_WINDOW_MAX;
 use super::layers::UnblockWindow;
 use super::nftables::{self, Batch, Change};
 use super::placement::{OWN_PREFIX, Placement, TableSharing};
@@ -157,7 +157,7 @@ impl Firewall {
 
     fn select_tables(&mut self, has_egress: bool) {
         self.tables = tables(self.address, &self.interface, has_egress).into();
-        self.usual_window = self.element_changes(Some(LIT_AT_MOST));
+        self.usual_window = self.element_changes(Some(UNBLOCK_WINDOW_MAX));
     }
 
     /// Unblocks the address for the window that `moment` returns immediately before the write. Returns false
@@ -189,7 +189,7 @@ impl Firewall {
     /// Appends the changes for a window. Returns the deadline that the rules have after the commit.
     fn append_window(&self, window: UnblockWindow, rule_set: &mut RuleSet, batch: &mut Batch) -> u64 {
         match window.timeout {
-            Some(LIT_AT_MOST) => batch.append(&self.usual_window),
+            Some(UNBLOCK_WINDOW_MAX) => batch.append(&self.usual_window),
             timeout => batch.append(&self.element_changes(timeout)),
         }
         let sufficient = window.deadline_min.saturating_sub(2 * DEADLINE_MARGIN)..=window.deadline;

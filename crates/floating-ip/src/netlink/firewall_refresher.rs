@@ -48,9 +48,9 @@ enum WorkerCommand {
     /// Installs the rules in the blocked state, then adds the address for the duration of this lease.
     Prepare(Lease, ResultSender),
     /// Unblocks the address for the duration of this lease.
-    Light(Lease, ResultSender),
+    Unblock(Lease, ResultSender),
     /// Blocks the address, and takes it off the interface.
-    Darken(ResultSender),
+    Block(ResultSender),
     /// Does the same, and verifies that no interface has the address.
     Remove(ResultSender),
     /// Refreshes the window, because the group has returned the address.
@@ -75,7 +75,7 @@ struct RefresherState {
     /// The current firewall error and the current address error. Each is cleared on recovery.
     errors: Mutex<[Option<String>; 2]>,
     /// Conflict state of the current holding period.
-    strangers: Mutex<AddressConflict>,
+    conflict: Mutex<AddressConflict>,
 }
 
 /// Another host that answers for the address, as detected during one holding period.
@@ -90,7 +90,7 @@ struct AddressConflict {
 /// The source of an error.
 #[derive(Clone, Copy)]
 enum ErrorSource {
-    Light,
+    Unblock,
     Address,
 }
 
@@ -105,10 +105,10 @@ pub(super) fn take_over(place: &InterfaceBinding) -> io::Result<(AddressHandle, 
 
 /// Cleans up after an exited process: blocks the address, removes it, and verifies the removal.
 pub(super) fn clear(place: &InterfaceBinding) -> io::Result<()> {
-    let darkened = Firewall::block_existing(&place.name, place.address, &place.interface);
+    let blocked = Firewall::block_existing(&place.name, place.address, &place.interface);
     // Remove the address even if blocking failed.
     AddressHandle::open(place.address, &place.interface)?.clear()?;
-    darkened
+    blocked
 }
 
 impl FirewallRefresher {
@@ -147,17 +147,17 @@ impl FirewallRefresher {
     }
 
     pub(super) async fn unblock(&self, lease: Lease) -> io::Result<()> {
-        self.order(|done| WorkerCommand::Light(lease, done)).await
+        self.order(|done| WorkerCommand::Unblock(lease, done)).await
     }
 
     pub(super) async fn block(&self) -> io::Result<()> {
-        self.order(WorkerCommand::Darken).await
+        self.order(WorkerCommand::Block).await
     }
 
     /// Blocks the address without waiting for the result.
     pub(super) fn block_in_background(&self) {
         let (done, _) = oneshot::channel();
-        drop(self.orders.send(WorkerCommand::Darken(done)));
+        drop(self.orders.send(WorkerCommand::Block(done)));
     }
 
     pub(super) async fn remove(&self) -> io::Result<()> {
@@ -217,7 +217,7 @@ struct Worker {
 /// The current lease, and the time of the last refresh.
 struct ActiveLease {
     lease: Lease,
-    lit_at: Instant,
+    unblocked_at: Instant,
 }
 
 /// Marks the thread as exited on drop, including after a panic.
@@ -236,7 +236,7 @@ impl Worker {
         raise_thread_priority();
         loop {
             let own = self.holding.as_ref().filter(|_| self.membership.is_none());
-            let due = own.map(|holding| holding.lit_at + REFRESH_EVERY);
+            let due = own.map(|holding| holding.unblocked_at + REFRESH_EVERY);
             let order = match due {
                 Some(due) => orders.recv_timeout(due.saturating_duration_since(Instant::now())),
                 None => orders.recv().map_err(|_| RecvTimeoutError::Disconnected),
@@ -257,13 +257,13 @@ impl Worker {
     fn execute(&mut self, order: WorkerCommand) {
         let (done, result) = match order {
             WorkerCommand::Prepare(lease, done) => (done, self.prepare(lease)),
-            WorkerCommand::Light(lease, done) => (done, self.unblock(lease)),
-            WorkerCommand::Darken(done) => (done, self.block()),
+            WorkerCommand::Unblock(lease, done) => (done, self.unblock(lease)),
+            WorkerCommand::Block(done) => (done, self.block()),
             WorkerCommand::Remove(done) => (done, self.remove()),
             WorkerCommand::Refresh => return self.refresh(),
         };
         if let Err(error) = &result {
-            self.set_error(ErrorSource::Light, Some(error.to_string()));
+            self.set_error(ErrorSource::Unblock, Some(error.to_string()));
         }
         let _gone = done.send(result);
     }
@@ -308,7 +308,7 @@ impl Worker {
         }
         let interface = self.presence.lock().guard()?;
         let link = self.presence.lock().link_watch();
-        self.holding = Some(ActiveLease { lease: lease.clone(), lit_at: Instant::now() });
+        self.holding = Some(ActiveLease { lease: lease.clone(), unblocked_at: Instant::now() });
         self.join_group(&lease);
         let announcing = AddressAnnouncer::new(self.place.address, &interface, link);
         let (earlier, token) = (Arc::clone(&self.earlier), lease.token());
@@ -317,7 +317,8 @@ impl Worker {
         let holding = self.shared.reset_conflict();
         let is_unblocked = move || lease.holds().then(|| shared.unblocked.load(Ordering::Acquire));
         let announcing = thread::Builder::new().name("announcements".to_owned()).spawn(move || {
-            announcing.run(is_unblocked, orphans, |stranger| noted.record_conflict(holding, stranger, ip));
+            announcing
+                .run(is_unblocked, orphans, |foreign_host| noted.record_conflict(holding, foreign_host, ip));
         })?;
         self.announcing = Some(announcing);
         Ok(())
@@ -339,7 +340,7 @@ impl Worker {
         };
         self.shared.unblocked.store(matches!(unblocked, Ok(true)), Ordering::Release);
         let unblocked = unblocked.map_err(io::Error::other)?;
-        self.set_error(ErrorSource::Light, None);
+        self.set_error(ErrorSource::Unblock, None);
         Ok(unblocked)
     }
 
@@ -360,13 +361,13 @@ impl Worker {
     /// Refreshes the window, or blocks the address permanently once the lease has expired.
     fn refresh(&mut self) {
         let Some(holding) = &mut self.holding else { return };
-        holding.lit_at = Instant::now();
+        holding.unblocked_at = Instant::now();
         let lease = holding.lease.clone();
         let unblocked = if lease.holds() { self.unblock_once(&lease) } else { self.block().map(|()| false) };
         match unblocked {
             Ok(true) => self.join_group(&lease),
             Ok(false) => {}
-            Err(error) => self.set_error(ErrorSource::Light, Some(error.to_string())),
+            Err(error) => self.set_error(ErrorSource::Unblock, Some(error.to_string())),
         }
     }
 
@@ -396,12 +397,12 @@ impl Worker {
         if let Some(announcing) = &self.announcing {
             announcing.thread().unpark();
         }
-        let darkened = self.firewall.block().and_then(|()| self.firewall.is_complete());
+        let blocked = self.firewall.block().and_then(|()| self.firewall.is_complete());
         if held.is_some() {
             stale_sockets::discard_lists();
         }
         self.presence.lock().unguard()?;
-        match darkened {
+        match blocked {
             Ok(true) => Ok(()),
             // Otherwise sockets closed now would send packets: an IPv6 socket does so even without its address.
             Ok(false) => self.firewall.rebuild(),
@@ -417,14 +418,14 @@ impl Worker {
         if self.is_removed {
             return Ok(());
         }
-        let darkened = self.block();
+        let blocked = self.block();
         self.presence.lock().clear()?;
-        darkened?;
+        blocked?;
         if let Some(announcing) = self.announcing.take().filter(|_| !self.firewall.blocks_raw_frames()) {
             // Without the egress rule, only the announcer's own lease check stops its next frame.
             drop(announcing.join());
         }
-        self.set_error(ErrorSource::Light, None);
+        self.set_error(ErrorSource::Unblock, None);
         self.set_error(ErrorSource::Address, None);
         self.is_removed = true;
         Ok(())
@@ -441,25 +442,25 @@ impl RefresherState {
     }
 
     fn conflict(&self) -> MutexGuard<'_, AddressConflict> {
-        self.strangers.lock()
+        self.conflict.lock()
     }
 
     /// Clears the conflict state when a holding period starts or ends. Returns the new period's number.
     fn reset_conflict(&self) -> u64 {
-        let mut strangers = self.conflict();
-        *strangers = AddressConflict { holding: strangers.holding + 1, known: None };
-        strangers.holding
+        let mut conflict = self.conflict();
+        *conflict = AddressConflict { holding: conflict.holding + 1, known: None };
+        conflict.holding
     }
 
     /// Records the conflicting host, and logs changes.
-    fn record_conflict(&self, holding: u64, stranger: Option<HardwareAddress>, ip: IpAddr) {
-        let mut strangers = self.conflict();
-        if strangers.holding != holding || strangers.known == stranger {
+    fn record_conflict(&self, holding: u64, foreign_host: Option<HardwareAddress>, ip: IpAddr) {
+        let mut conflict = self.conflict();
+        if conflict.holding != holding || conflict.known == foreign_host {
             return;
         }
-        strangers.known = stranger;
-        drop(strangers);
-        match stranger {
+        conflict.known = foreign_host;
+        drop(conflict);
+        match foreign_host {
             Some(hardware) => tracing::error!(
                 %ip, %hardware,
                 "another host answers for a floating IP, so clients may reach either; find it by this hardware address (the switch knows its port) and remove the address from it"

@@ -13,7 +13,7 @@ const LIFETIME_MAX: u32 = 10;
 /// A wall-clock deadline that never passes.
 const NEVER: u64 = u64::MAX;
 /// Longest window for which an address is unblocked. A frozen holder's kernel keeps answering for this long.
-pub const LIT_AT_MOST: Duration = Duration::from_millis(160);
+pub const UNBLOCK_WINDOW_MAX: Duration = Duration::from_millis(160);
 
 /// One layer of the dead-man switch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,9 +51,9 @@ impl Layers {
             u64::try_from((wall + time).as_nanos()).ok().filter(|_| self.deadline).unwrap_or(NEVER)
         };
         (rest >= LAST).then(|| UnblockWindow {
-            timeout: self.element.then_some(rest.min(LIT_AT_MOST)),
+            timeout: self.element.then_some(rest.min(UNBLOCK_WINDOW_MAX)),
             deadline: after(rest),
-            deadline_min: after(if self.element { rest.min(LIT_AT_MOST) } else { rest }),
+            deadline_min: after(if self.element { rest.min(UNBLOCK_WINDOW_MAX) } else { rest }),
         })
     }
 
@@ -98,12 +98,15 @@ mod tests {
         let lease = Lease::new(Token::new(1, 1), boot_now() + Duration::from_secs(60));
         let now = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos()).unwrap();
         let moment = Layers::ALL.window(&lease).unwrap();
-        assert_eq!(moment.timeout, Some(LIT_AT_MOST));
+        assert_eq!(moment.timeout, Some(UNBLOCK_WINDOW_MAX));
         assert!((now..=now + 60_100_000_000).contains(&moment.deadline), "{}", moment.deadline - now);
         assert!((now + 160_000_000..moment.deadline).contains(&moment.deadline_min));
 
         let one = |layer| Layers::only(&[layer]).window(&lease).unwrap();
-        assert_eq!((one(Layer::Element).timeout, one(Layer::Element).deadline), (Some(LIT_AT_MOST), NEVER));
+        assert_eq!(
+            (one(Layer::Element).timeout, one(Layer::Element).deadline),
+            (Some(UNBLOCK_WINDOW_MAX), NEVER)
+        );
         assert!(one(Layer::Deadline).deadline < NEVER && one(Layer::Deadline).timeout.is_none());
         assert_eq!((one(Layer::Lifetime).timeout, one(Layer::Lifetime).deadline), (None, NEVER));
         assert_eq!(Layers::only(&[Layer::Element, Layer::Deadline]).lifetime(LAST), None);

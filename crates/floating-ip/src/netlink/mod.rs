@@ -50,8 +50,8 @@ pub(crate) use client_path::DISTANT_CLIENTS;
 pub use client_path::{ClientPath, NetworkReading, client_path, is_beyond_router};
 pub use firewall::{installed_rules, remove_rules};
 pub use forwarding::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
-pub use layers::LIT_AT_MOST;
 pub use layers::Layer;
+pub use layers::UNBLOCK_WINDOW_MAX;
 pub use listeners::{HostListener, HostListeners, Program};
 pub use open_connections::{OpenConnection, abort_connections, open_connections, sending_connections};
 pub use placement::TableSharing;
@@ -95,7 +95,7 @@ struct State {
     /// Socket addresses to serve.
     addresses: Vec<SocketAddr>,
     /// `None` until the takeover succeeds. Every grant retries it.
-    keeper: Option<Arc<FirewallRefresher>>,
+    context: Option<Arc<FirewallRefresher>>,
     /// Why the takeover failed.
     not_taken: Option<String>,
     lease: Option<Lease>,
@@ -149,19 +149,19 @@ impl Netlink {
     /// Returns the firewall refresher, and starts it if needed.
     fn refresher(&self) -> Result<Arc<FirewallRefresher>, AddressProviderError> {
         let mut state = self.state();
-        if let Some(keeper) = state.keeper.as_ref().filter(|keeper| !keeper.has_ended()) {
-            return Ok(Arc::clone(keeper));
+        if let Some(context) = state.context.as_ref().filter(|context| !context.has_ended()) {
+            return Ok(Arc::clone(context));
         }
         let started = FirewallRefresher::start(self.place.clone(), self.layers, Arc::clone(&self.earlier))
             .map_err(|error| self.refused(&error));
         state.not_taken = started.as_ref().err().map(ToString::to_string);
-        let keeper = Arc::new(started?);
-        state.keeper = Some(Arc::clone(&keeper));
-        Ok(keeper)
+        let context = Arc::new(started?);
+        state.context = Some(Arc::clone(&context));
+        Ok(context)
     }
 
     fn started(&self) -> Option<Arc<FirewallRefresher>> {
-        self.state().keeper.clone()
+        self.state().context.clone()
     }
 
     fn refused(&self, error: &io::Error) -> AddressProviderError {
@@ -179,10 +179,10 @@ impl Netlink {
     }
 
     async fn attach(&self, token: Token, until: BootTime) -> Result<(), AddressProviderError> {
-        let keeper = self.refresher()?;
+        let context = self.refresher()?;
         if self.extend(token, until) {
             self.follow_ports().await?;
-            return keeper.error().map_or(Ok(()), |why| Err(self.refused(&io::Error::other(why))));
+            return context.error().map_or(Ok(()), |why| Err(self.refused(&io::Error::other(why))));
         }
         // Listeners of another lease would keep serving under that lease.
         self.stop_listening().await;
@@ -190,10 +190,10 @@ impl Netlink {
         let lease = Lease::new(token, until);
         // Store the lease first, so that `end` can end it during the setup.
         self.state().lease = Some(lease.clone());
-        let result = self.activate(&keeper, lease).await;
+        let result = self.activate(&context, lease).await;
         if result.is_err() {
             // The next grant starts over.
-            keeper.block_in_background();
+            context.block_in_background();
             self.stop_listening().await;
             if let Some(lease) = self.state().lease.take() {
                 lease.end();
@@ -220,8 +220,8 @@ impl Netlink {
         Ok(())
     }
 
-    async fn activate(&self, keeper: &FirewallRefresher, lease: Lease) -> Result<(), AddressProviderError> {
-        keeper.prepare(lease.clone()).await.map_err(|error| self.refused(&error))?;
+    async fn activate(&self, context: &FirewallRefresher, lease: Lease) -> Result<(), AddressProviderError> {
+        context.prepare(lease.clone()).await.map_err(|error| self.refused(&error))?;
         // Listen before unblocking, so that the first client is not refused.
         let acceptor = (self.accepted)(lease.clone());
         {
@@ -229,7 +229,7 @@ impl Netlink {
             let State { addresses, listening, .. } = &mut *state;
             listening.open(addresses, &acceptor, &self.runtime)?;
         }
-        keeper.unblock(lease).await.map_err(|error| self.refused(&error))
+        context.unblock(lease).await.map_err(|error| self.refused(&error))
     }
 
     async fn stop_listening(&self) {
@@ -262,8 +262,8 @@ impl AddressProvider for Netlink {
         let state = self.state();
         if let Some(lease) = state.lease.as_ref().filter(|lease| lease.token() == token) {
             lease.end();
-            if let Some(keeper) = &state.keeper {
-                keeper.block_in_background();
+            if let Some(context) = &state.context {
+                context.block_in_background();
             }
         }
     }
@@ -275,18 +275,18 @@ impl AddressProvider for Netlink {
     }
 
     fn announce_again(&self) {
-        if let Some(keeper) = self.started() {
-            keeper.announce_again();
+        if let Some(context) = self.started() {
+            context.announce_again();
         }
     }
 
     fn close(&self) -> ProviderFuture<'_, ()> {
         Box::pin(async move {
-            if let Some(keeper) = self.started().filter(|_| self.is_over()) {
+            if let Some(context) = self.started().filter(|_| self.is_over()) {
                 // Connections that close now must not send packets, because another host may already answer.
-                if let Err(error) = keeper.block().await {
+                if let Err(error) = context.block().await {
                     tracing::error!(ip = %self.place.address, %error, "blocking a floating IP failed; waiting for its window to expire");
-                    tokio::time::sleep(LIT_AT_MOST).await; // the kernel blocks the address after this time
+                    tokio::time::sleep(UNBLOCK_WINDOW_MAX).await; // the kernel blocks the address after this time
                 }
             }
             self.stop_listening().await;
@@ -300,8 +300,8 @@ impl AddressProvider for Netlink {
                 lease.end();
             }
             let removed = match self.started() {
-                Some(keeper) if keeper.has_ended() => firewall_refresher::clear(&self.place),
-                Some(keeper) => keeper.remove().await,
+                Some(context) if context.has_ended() => firewall_refresher::clear(&self.place),
+                Some(context) => context.remove().await,
                 None => Ok(()), // the address was never held
             };
             removed.map_err(|error| self.refused(&error))?;
@@ -312,15 +312,15 @@ impl AddressProvider for Netlink {
 
     fn observe(&self) -> Observation {
         let state = self.state();
-        let is_unblocked = state.keeper.as_ref().is_some_and(|keeper| keeper.is_unblocked());
+        let is_unblocked = state.context.as_ref().is_some_and(|context| context.is_unblocked());
         let answers = state.listening.are_listening() && is_unblocked;
         let error =
-            state.keeper.as_ref().and_then(|keeper| keeper.error()).or_else(|| state.not_taken.clone());
+            state.context.as_ref().and_then(|context| context.error()).or_else(|| state.not_taken.clone());
         let is_held = |lease: &&Lease| answers && error.is_none() && lease.holds();
         let attached = state.lease.as_ref().filter(is_held).map(Lease::token);
-        let stranger = state.keeper.as_ref().and_then(|keeper| keeper.conflicting_host());
+        let foreign_host = state.context.as_ref().and_then(|context| context.conflicting_host());
         let error = error.or_else(|| state.listening.error());
-        Observation { attached, error, stranger }
+        Observation { attached, error, foreign_host }
     }
 }
 

@@ -69,7 +69,7 @@ struct State {
     /// The lease that allows this node to claim the address.
     lease: Mutex<Option<Lease>>,
     /// Why the address cannot be served. Holds a placeholder until the first check.
-    trouble: Mutex<Option<String>>,
+    failure: Mutex<Option<String>>,
     /// Why one of its ports is not open while others are.
     closed_port: Mutex<Option<String>>,
 }
@@ -80,7 +80,7 @@ impl State {
     }
 
     fn error(&self) -> MutexGuard<'_, Option<String>> {
-        self.trouble.lock()
+        self.failure.lock()
     }
 
     fn addresses(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
@@ -92,9 +92,9 @@ impl State {
     }
 
     /// Records the error, and logs failures and recoveries.
-    fn set_error(&self, trouble: Option<String>) {
-        let before = std::mem::replace(&mut *self.error(), trouble.clone());
-        match trouble {
+    fn set_error(&self, failure: Option<String>) {
+        let before = std::mem::replace(&mut *self.error(), failure.clone());
+        match failure {
             Some(why) if before.as_ref() != Some(&why) => {
                 tracing::error!(ip = %self.ip, %why, "routed floating IP cannot be served");
             }
@@ -150,7 +150,7 @@ impl RoutedAddress {
             ports_changed: Notify::new(),
             admission: AtomicU8::new(Admission::Closed as u8),
             lease: Mutex::default(),
-            trouble: Mutex::new(Some("the address has not been checked yet".to_owned())),
+            failure: Mutex::new(Some("the address has not been checked yet".to_owned())),
             closed_port: Mutex::default(),
         });
         let acceptor = accepted(ServePermit(Arc::clone(&state)));
@@ -229,8 +229,8 @@ impl AddressProvider for RoutedAddress {
     }
 
     fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
-        let trouble = self.state.error().clone();
-        if trouble.is_none() {
+        let failure = self.state.error().clone();
+        if failure.is_none() {
             let mut lease = self.state.lease();
             match lease.as_ref().filter(|lease| lease.token() == token && lease.until() > BootTime::default())
             {
@@ -240,7 +240,7 @@ impl AddressProvider for RoutedAddress {
         }
         let first = self.state.addresses().first().copied();
         let address = first.unwrap_or_else(|| SocketAddr::new(self.state.address, 0));
-        let held = trouble.map_or(Ok(()), |why| Err(AddressProviderError::Refused { address, why }));
+        let held = failure.map_or(Ok(()), |why| Err(AddressProviderError::Refused { address, why }));
         Box::pin(std::future::ready(held))
     }
 
@@ -279,7 +279,11 @@ impl AddressProvider for RoutedAddress {
         let error = self.state.error().clone();
         let held = self.state.lease().as_ref().filter(|lease| lease.holds()).map(Lease::token);
         let attached = held.filter(|_| error.is_none());
-        Observation { attached, error: error.or_else(|| self.state.closed_port().clone()), stranger: None }
+        Observation {
+            attached,
+            error: error.or_else(|| self.state.closed_port().clone()),
+            foreign_host: None,
+        }
     }
 }
 

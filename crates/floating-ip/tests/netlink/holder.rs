@@ -233,8 +233,8 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
                 }
             }
             ["stranger"] => {
-                let stranger = netlink.observe().stranger;
-                println!("{WORD}{}", stranger.map_or_else(|| "nobody".to_owned(), |one| one.to_string()));
+                let foreign_host = netlink.observe().foreign_host;
+                println!("{WORD}{}", foreign_host.map_or_else(|| "nobody".to_owned(), |one| one.to_string()));
                 continue;
             }
             ["clients"] => {

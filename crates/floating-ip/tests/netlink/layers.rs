@@ -4,7 +4,7 @@ use crate::holder::{self, ALL, HolderProcess, LEASE};
 use crate::hosts::Hosts;
 use crate::measured::{Times, count};
 use crate::outside::{FrameKind, Watch};
-use crate::{ALL_KINDS, GRANULARITY, LIT_AT_MOST, V4, V6};
+use crate::{ALL_KINDS, GRANULARITY, UNBLOCK_WINDOW_MAX, V4, V6};
 use std::fmt::Debug;
 use std::net::{IpAddr, TcpStream};
 use std::thread::{self, sleep};
@@ -92,7 +92,7 @@ fn the_kernel_blocks_a_frozen_holder() {
     run_concurrently("the_kernel_blocks_a_frozen_holder", &ALL_KINDS, |hosts, address| {
         let watch = Watch::start(hosts, address);
         let mut holder = HolderProcess::start(hosts, "a", address);
-        let limit = LIT_AT_MOST + GRANULARITY;
+        let limit = UNBLOCK_WINDOW_MAX + GRANULARITY;
         let mut times = Times::new(format!("{address}: spoke after its holder was frozen"), limit);
         for round in 0..count("TWINSITE_FREEZES", 2) {
             let frozen = FrozenHolder::new(hosts, &watch, holder, address, 2 * round as u64 + 1);
@@ -131,7 +131,7 @@ fn each_layer_alone_ends_a_frozen_holder() {
     if holder::run_if_child() {
         return;
     }
-    let limits = [LIT_AT_MOST + GRANULARITY, LEASE + GRANULARITY, ADDRESS_OUTLIVES];
+    let limits = [UNBLOCK_WINDOW_MAX + GRANULARITY, LEASE + GRANULARITY, ADDRESS_OUTLIVES];
     let layers = ALL.into_iter().zip(limits);
     let kinds: Vec<_> = layers.flat_map(|layer| ALL_KINDS.map(|address| (address, layer))).collect();
     run_concurrently("each_layer_alone_ends_a_frozen_holder", &kinds, |hosts, (address, (layer, limit))| {

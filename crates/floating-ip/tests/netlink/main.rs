@@ -26,7 +26,7 @@ use hosts::hosts_or_return;
 use outside::{FrameKind, Watch};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
-use twinsite_floating_ip::{LIT_AT_MOST, take_over};
+use twinsite_floating_ip::{UNBLOCK_WINDOW_MAX, take_over};
 use twinsite_model::{FloatingIpName, InterfaceName};
 use twinsite_test_support::time_limit;
 
@@ -176,7 +176,7 @@ fn leftovers_of_a_killed_holder_are_removed() {
         hosts.inside("a", move || twinsite_floating_ip::clear(&name(), address, &eth0()).unwrap());
         let cleared = Instant::now();
         assert!(!hosts.at("a", "ip address show dev eth0").contains(&address.to_string()));
-        std::thread::sleep(LIT_AT_MOST + GRANULARITY);
+        std::thread::sleep(UNBLOCK_WINDOW_MAX + GRANULARITY);
         assert_eq!(watch.seen_after(FrameKind::Anything, cleared), 0);
 
         // The next incarnation starts with the address blocked, regardless of the cleanup.

@@ -4,7 +4,7 @@ use crate::holder::{self, HolderProcess};
 use crate::hosts::{Hosts, hosts_or_return};
 use crate::layers::run_concurrently;
 use crate::outside::{FrameKind, Watch};
-use crate::{LIT_AT_MOST, SOON, V4, V6, eth0};
+use crate::{SOON, UNBLOCK_WINDOW_MAX, V4, V6, eth0};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpStream};
 use std::time::{Duration, Instant};
@@ -133,7 +133,7 @@ fn data_of_an_earlier_incarnation_is_never_sent() {
             hosts.at("a", &command).lines().count()
         };
         assert_eq!(left(), 1, "{address}: {}", hosts.at("a", "ss --tcp --numeric --all"));
-        std::thread::sleep(LIT_AT_MOST);
+        std::thread::sleep(UNBLOCK_WINDOW_MAX);
         let mut again = HolderProcess::start(hosts, "a", address);
         again.hold(2);
         assert_eq!(left(), 0, "{address}");
@@ -164,14 +164,14 @@ fn connections_of_a_lost_address_end_in_silence() {
             if flushed {
                 hosts.at("a", "nft flush ruleset");
             }
-            std::thread::sleep((holder::LEASE + LIT_AT_MOST).saturating_sub(frozen.elapsed()));
+            std::thread::sleep((holder::LEASE + UNBLOCK_WINDOW_MAX).saturating_sub(frozen.elapsed()));
             a.thaw();
             a.close();
-            let dark = Instant::now();
+            let blocked_at = Instant::now();
             a.reset();
             a.release();
             assert_eq!(ends(&mut client, Duration::from_millis(300)), None, "{address}: it was told");
-            let seen = watch.seen_after(FrameKind::Anything, dark);
+            let seen = watch.seen_after(FrameKind::Anything, blocked_at);
             assert_eq!(seen, 0, "{address}, its rules flushed: {flushed}");
 
             // While the address is unblocked, the client does receive the reset.
@@ -190,16 +190,16 @@ fn a_foreign_host_with_the_address_is_detected() {
         return;
     }
     let hosts = hosts_or_return!("a_foreign_host_with_the_address_is_detected");
-    let stranger = hosts.at("b", "cat /sys/class/net/eth0/address").trim().to_owned();
+    let foreign_host = hosts.at("b", "cat /sys/class/net/eth0/address").trim().to_owned();
     for (address, by_hand) in [(V4, format!("{V4}/32")), (V6, format!("{V6}/128 nodad"))] {
         let mut a = HolderProcess::start(&hosts, "a", address);
         hosts.at("b", &format!("ip address add {by_hand} dev eth0"));
         let found = hosts.inside("a", move || preflight_check(address, &eth0()));
-        let is_said = |finding: &HostFinding| finding.what.contains(&stranger) && !finding.forbids;
+        let is_said = |finding: &HostFinding| finding.what.contains(&foreign_host) && !finding.forbids;
         assert!(found.iter().any(is_said), "{address}: before it is held: {found:?}");
         a.hold(1);
         let deadline = Instant::now() + SOON;
-        while a.conflicting_host() != stranger {
+        while a.conflicting_host() != foreign_host {
             assert!(Instant::now() < deadline, "{address}: {} answers", a.conflicting_host());
             std::thread::sleep(Duration::from_millis(20));
         }

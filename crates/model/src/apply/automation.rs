@@ -25,7 +25,7 @@ impl State {
             return (Effect::Unchanged, Vec::new());
         }
         self.automatic_failovers.clear();
-        self.lost_lives.clear();
+        self.lost_incarnations.clear();
         self.forget_failed_owners();
         (Effect::Done, vec![Event::BreakerReset { by: by.to_owned() }])
     }

@@ -40,7 +40,7 @@ impl State {
         self.pause.iter_mut().for_each(|pause| change(&mut pause.until));
         self.drill.iter_mut().for_each(|drill| change(&mut drill.until));
         self.automatic_failovers.iter_mut().for_each(change);
-        self.lost_lives.values_mut().for_each(|lost| change(&mut lost.at));
+        self.lost_incarnations.values_mut().for_each(|lost| change(&mut lost.at));
         self.redis.switch.iter_mut().for_each(|switch| change(&mut switch.since));
         change_all(&mut self.drains, |drain| drain.deadline.iter_mut().for_each(change));
         change_all(&mut self.sessions.pins, |pin| change(&mut pin.touched));

@@ -40,7 +40,7 @@ impl State {
         };
         check_length("the drill's name", name, DRILL_TEXT_BYTES_MAX)?;
         check_length("the name of who wants it", by, DRILL_TEXT_BYTES_MAX)?;
-        if self.nodes.get(runner).map(|life| life.incarnation) != Some(*incarnation) {
+        if self.nodes.get(runner).map(|recorded| recorded.incarnation) != Some(*incarnation) {
             return Err(Refusal::UnknownNode(*runner));
         }
         if let Some(running) = &self.drill {

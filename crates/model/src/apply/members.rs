@@ -75,7 +75,7 @@ impl State {
         let all_read = spec
             .nodes
             .iter()
-            .all(|node| self.nodes.get(&node.id).is_some_and(|life| life.format_max >= format));
+            .all(|node| self.nodes.get(&node.id).is_some_and(|recorded| recorded.format_max >= format));
         if !all_read && !DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly) {
             return Err(Refusal::FormatUnsupported(format));
         }
@@ -83,23 +83,23 @@ impl State {
         Ok((Effect::Done, vec![Event::FormatRaised(format)]))
     }
 
-    pub(super) fn record_incarnation(&mut self, node: NodeId, life: NodeIncarnation) -> HandlerResult {
+    pub(super) fn record_incarnation(&mut self, node: NodeId, recorded: NodeIncarnation) -> HandlerResult {
         if self.retired_nodes.contains(&node) {
             return Err(Refusal::RetiredNode(node));
         }
         if self.spec.as_ref().ok_or(Refusal::NoSpec)?.node(node).is_none() {
             return Err(Refusal::UnknownNode(node));
         }
-        let (reads, used) = (life.format_max, self.format);
+        let (reads, used) = (recorded.format_max, self.format);
         if reads < used {
             return Err(Refusal::FormatTooOld { node, reads, used });
         }
-        let incarnation = life.incarnation;
+        let incarnation = recorded.incarnation;
         // Incarnations of one disk increase, so a late report cannot restore an earlier one.
         if self.nodes.get(&node).is_some_and(|known| known.incarnation >= incarnation) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
-        self.nodes.insert(node, life);
+        self.nodes.insert(node, recorded);
         Ok((Effect::Done, vec![Event::NodeStarted { node, incarnation }]))
     }
 }

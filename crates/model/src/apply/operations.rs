@@ -81,10 +81,10 @@ impl State {
     }
 
     fn live(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
-        let lives = self.nodes.get(&node).is_some_and(|life| life.incarnation == incarnation);
+        let incarnations = self.nodes.get(&node).is_some_and(|recorded| recorded.incarnation == incarnation);
         let may_own =
             self.spec.as_ref().and_then(|spec| spec.node(node)).is_some_and(|node| node.kind.may_own());
-        if lives && may_own { Ok(()) } else { Err(Refusal::UnknownNode(node)) }
+        if incarnations && may_own { Ok(()) } else { Err(Refusal::UnknownNode(node)) }
     }
 
     fn begin_operation(
@@ -172,7 +172,8 @@ impl State {
             self.automatic_failovers.push_back(now);
         }
         if let Some(owner) = left.filter(|_| failed && proposal.is_by_controller()) {
-            self.lost_lives.insert(owner.node, LostIncarnation { incarnation: owner.incarnation, at: now });
+            self.lost_incarnations
+                .insert(owner.node, LostIncarnation { incarnation: owner.incarnation, at: now });
         }
         let began = Event::OperationBegan {
             ip: ip.clone(),

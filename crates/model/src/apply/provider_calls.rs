@@ -48,7 +48,7 @@ impl State {
         if !named.is_some_and(|ip| ip.provider.is_routed()) {
             return Err(Refusal::UnknownFloatingIp(ip.clone()));
         }
-        if self.nodes.get(by).map(|life| life.incarnation) != Some(*incarnation) {
+        if self.nodes.get(by).map(|recorded| recorded.incarnation) != Some(*incarnation) {
             return Err(Refusal::UnknownNode(*by));
         }
         let entry = self.provider_call_entry(ip)?;

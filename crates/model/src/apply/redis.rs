@@ -15,11 +15,11 @@ impl State {
         match command {
             RedisCommand::Begin { from, to, why } => self.begin_redis_switch(now, by, *from, *to, why),
             RedisCommand::Fence { token } => self.fence_redis(*token),
-            RedisCommand::Appoint { after, node, life, mode, permit, loss } => {
+            RedisCommand::Appoint { after, node, incarnation, mode, permit, loss } => {
                 self.redis_after(*after)?;
                 let token = Token { generation: self.generation, epoch: Epoch(self.redis.epoch.0 + 1) };
-                let (node, life, mode, permit) = (*node, *life, *mode, *permit);
-                self.appoint_redis(RedisPrimary { node, life, token, since: now, mode, permit }, *loss)
+                let (node, incarnation, mode, permit) = (*node, *incarnation, *mode, *permit);
+                self.appoint_redis(RedisPrimary { node, incarnation, token, since: now, mode, permit }, *loss)
             }
             RedisCommand::SetMode { token, mode } => {
                 self.redis_after(Some(*token))?;

@@ -180,7 +180,7 @@ impl State {
         retain(&mut self.drains, |name, _| upstreams.contains(name));
         retain(&mut self.announced, |name, _| upstreams.contains(name));
         self.nodes.retain(|id, _| spec.node(*id).is_some());
-        self.lost_lives.retain(|id, _| spec.node(*id).is_some());
+        self.lost_incarnations.retain(|id, _| spec.node(*id).is_some());
         retain(&mut self.sessions.pins, |_, pin| upstreams.contains(&pin.upstream));
         for ip in &spec.floating_ips {
             // Entries are never deleted, so that a name keeps its epoch if it is removed and added again.

@@ -126,7 +126,7 @@ fn ip() -> FloatingIpName {
 }
 
 fn record_incarnation(node: u64, incarnation: u64) -> Command {
-    Command::RecordLife {
+    Command::RecordIncarnation {
         node: NodeId(node),
         incarnation: Incarnation(incarnation),
         format_max: Format(1),

@@ -33,10 +33,10 @@ pub(super) fn command() -> BoxedStrategy<RedisCommand> {
         (of(token()), of(node()), text()).prop_map(|(from, to, why)| RedisCommand::Begin { from, to, why }),
         token().prop_map(|token| RedisCommand::Fence { token }),
         (of(token()), node(), redis_incarnation(), mode(), permit(), of(loss())).prop_map(
-            |(after, node, life, mode, permit, loss)| RedisCommand::Appoint {
+            |(after, node, incarnation, mode, permit, loss)| RedisCommand::Appoint {
                 after,
                 node,
-                life,
+                incarnation,
                 mode,
                 permit,
                 loss
@@ -49,7 +49,14 @@ pub(super) fn command() -> BoxedStrategy<RedisCommand> {
 
 pub(super) fn state() -> impl Strategy<Value = RedisState> {
     let primary = (node(), redis_incarnation(), token(), wall(), mode(), permit()).prop_map(
-        |(node, life, token, since, mode, permit)| RedisPrimary { node, life, token, since, mode, permit },
+        |(node, incarnation, token, since, mode, permit)| RedisPrimary {
+            node,
+            incarnation,
+            token,
+            since,
+            mode,
+            permit,
+        },
     );
     let switch = (of(node()), text(), text(), wall(), any::<bool>())
         .prop_map(|(to, why, by, since, fenced)| RedisSwitch { to, why, by, since, fenced });

@@ -25,7 +25,7 @@ pub(super) fn write(command: &Command) -> Wire {
         Command::PutNode { node } => Wire::PutNode(wire::PutNode { node: Some(spec::write_node(node)) }),
         Command::RetireNode { node } => Wire::RetireNode(wire::RetireNode { node: node.0 }),
         Command::RaiseFormat { format } => Wire::RaiseFormat(wire::RaiseFormat { format: format.0 }),
-        Command::RecordLife { node, incarnation, format_max, version } => {
+        Command::RecordIncarnation { node, incarnation, format_max, version } => {
             Wire::RecordLife(wire::RecordLife {
                 node: node.0,
                 incarnation: incarnation.0,
@@ -176,7 +176,7 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         Wire::PutNode(c) => Command::PutNode { node: spec::read_node(&required(c.node, "node")?)? },
         Wire::RetireNode(c) => Command::RetireNode { node: NodeId(c.node) },
         Wire::RaiseFormat(c) => Command::RaiseFormat { format: Format(c.format) },
-        Wire::RecordLife(c) => Command::RecordLife {
+        Wire::RecordLife(c) => Command::RecordIncarnation {
             node: NodeId(c.node),
             incarnation: Incarnation(c.incarnation),
             format_max: Format(c.format_max),

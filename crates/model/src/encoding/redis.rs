@@ -19,11 +19,11 @@ pub(super) fn write_command(command: &RedisCommand) -> Wire {
         RedisCommand::Fence { token } => {
             Wire::FenceRedis(wire::FenceRedis { token: Some(write_token(*token)) })
         }
-        RedisCommand::Appoint { after, node, life, mode, permit, loss } => {
+        RedisCommand::Appoint { after, node, incarnation, mode, permit, loss } => {
             Wire::AppointRedis(wire::AppointRedis {
                 after: after.map(write_token),
                 node: node.0,
-                life: life.0,
+                life: incarnation.0,
                 mode: mode.write(),
                 permit_ns: write_nanos(*permit),
                 loss: loss.map(write_loss),
@@ -47,7 +47,7 @@ pub(super) fn read_appoint(c: wire::AppointRedis) -> Result<RedisCommand, Decode
     Ok(RedisCommand::Appoint {
         after: c.after.map(read_token),
         node: NodeId(c.node),
-        life: RedisIncarnation(c.life),
+        incarnation: RedisIncarnation(c.life),
         mode: RedisMode::read_required(c.mode, "mode")?,
         permit: read_nanos(c.permit_ns),
         loss: c.loss.map(read_loss),
@@ -76,7 +76,7 @@ pub(super) fn write(state: &RedisState) -> Option<wire::SnapshotRedis> {
         epoch: state.epoch.0,
         primary: state.primary.as_ref().map(|primary| wire::SnapshotRedisPrimary {
             node: primary.node.0,
-            life: primary.life.0,
+            life: primary.incarnation.0,
             token: Some(write_token(primary.token)),
             since_ms: primary.since.0,
             mode: primary.mode.write(),
@@ -97,7 +97,7 @@ pub(super) fn read(state: wire::SnapshotRedis) -> Result<RedisState, DecodeError
     let primary = |primary: wire::SnapshotRedisPrimary| {
         Ok::<_, DecodeError>(RedisPrimary {
             node: NodeId(primary.node),
-            life: RedisIncarnation(primary.life),
+            incarnation: RedisIncarnation(primary.life),
             token: required_token(primary.token)?,
             since: WallTime(primary.since_ms),
             mode: RedisMode::read_required(primary.mode, "mode")?,

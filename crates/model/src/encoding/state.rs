@@ -62,7 +62,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         redis: redis::write(&state.redis),
         pending_spec: state.pending_spec.as_deref().map(spec::write),
         spec_settled: state.spec_settled.0,
-        lost_lives: state.lost_lives.iter().map(write_lost_incarnation).collect(),
+        lost_lives: state.lost_incarnations.iter().map(write_lost_incarnation).collect(),
         withdrawn_certificates: state.withdrawn_certificates.iter().map(certificate::write).collect(),
         acme_json: acme::write(&state.acme),
         resolved: state.resolved.iter().map(write_addresses).collect(),
@@ -150,7 +150,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         moves: Epoch(state.moves),
         pause: state.pause.map(read_pause),
         automatic_failovers: state.automatic_failovers_ms.into_iter().map(WallTime).collect(),
-        lost_lives: table(state.lost_lives, "lost_lives", |lost| Ok(read_lost_incarnation(lost)))?,
+        lost_incarnations: table(state.lost_lives, "lost_lives", |lost| Ok(read_lost_incarnation(lost)))?,
         history: state
             .history
             .into_iter()
@@ -206,24 +206,24 @@ fn table<W, K: Ord, V>(
     Ok(table)
 }
 
-fn write_node((node, life): (&NodeId, &NodeIncarnation)) -> wire::SnapshotNode {
+fn write_node((node, recorded): (&NodeId, &NodeIncarnation)) -> wire::SnapshotNode {
     wire::SnapshotNode {
         node: node.0,
-        incarnation: life.incarnation.0,
-        format_max: life.format_max.0,
-        version: life.version.clone(),
-        since_ms: life.since.0,
+        incarnation: recorded.incarnation.0,
+        format_max: recorded.format_max.0,
+        version: recorded.version.clone(),
+        since_ms: recorded.since.0,
     }
 }
 
 fn read_node(node: wire::SnapshotNode) -> (NodeId, NodeIncarnation) {
-    let life = NodeIncarnation {
+    let incarnation = NodeIncarnation {
         incarnation: Incarnation(node.incarnation),
         format_max: Format(node.format_max),
         version: node.version,
         since: WallTime(node.since_ms),
     };
-    (NodeId(node.node), life)
+    (NodeId(node.node), incarnation)
 }
 
 fn write_verdict((upstream, record): (&UpstreamName, &VerdictRecord)) -> wire::SnapshotVerdict {
@@ -272,10 +272,10 @@ fn write_floating_ip((ip, entry): (&FloatingIpName, &FloatingIpState)) -> wire::
 }
 
 fn write_failed_owners(failed: &FailedOwners) -> Option<wire::SnapshotFailedOwners> {
-    let lives = failed.lives.iter();
+    let incarnations = failed.incarnations.iter();
     (*failed != FailedOwners::default()).then(|| wire::SnapshotFailedOwners {
-        lives: lives
-            .map(|(node, life)| wire::SnapshotFailedOwner { node: node.0, incarnation: life.0 })
+        lives: incarnations
+            .map(|(node, incarnation)| wire::SnapshotFailedOwner { node: node.0, incarnation: incarnation.0 })
             .collect(),
         rounds: failed.rounds,
         last_ms: failed.last.0,
@@ -283,9 +283,10 @@ fn write_failed_owners(failed: &FailedOwners) -> Option<wire::SnapshotFailedOwne
 }
 
 fn read_failed_owners(failed: wire::SnapshotFailedOwners) -> Result<FailedOwners, DecodeError> {
-    let life = |failed: wire::SnapshotFailedOwner| Ok((NodeId(failed.node), Incarnation(failed.incarnation)));
+    let incarnation =
+        |failed: wire::SnapshotFailedOwner| Ok((NodeId(failed.node), Incarnation(failed.incarnation)));
     Ok(FailedOwners {
-        lives: table(failed.lives, "failed_owners", life)?,
+        incarnations: table(failed.lives, "failed_owners", incarnation)?,
         rounds: failed.rounds,
         last: WallTime(failed.last_ms),
     })

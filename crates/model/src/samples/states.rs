@@ -71,7 +71,7 @@ fn operation(id: u64, ended: Option<Outcome>) -> Operation {
 
 /// A state with every field set.
 pub(crate) fn rich_state() -> State {
-    let life = NodeIncarnation {
+    let incarnation = NodeIncarnation {
         incarnation: Incarnation(11),
         format_max: Format(1),
         version: "0.1.0".to_owned(),
@@ -113,7 +113,7 @@ pub(crate) fn rich_state() -> State {
         pending_spec: None,
         spec_settled: Revision(0),
         longest: LeaseBound::default(),
-        nodes: BTreeMap::from([(NodeId(1), life)]),
+        nodes: BTreeMap::from([(NodeId(1), incarnation)]),
         retired_nodes: BTreeSet::from([NodeId(9), NodeId(10)]),
         verdicts: SharedMap::from_iter([(upstream("gra-meet-1"), verdict)]),
         drains: SharedMap::from_iter([(upstream("gra-meet-2"), drain)]),
@@ -129,7 +129,7 @@ pub(crate) fn rich_state() -> State {
             reason: "kernel update".to_owned(),
         }),
         automatic_failovers: VecDeque::from([WallTime(1_799_999_000_000), WallTime(1_799_999_500_000)]),
-        lost_lives: BTreeMap::new(),
+        lost_incarnations: BTreeMap::new(),
         history: VecDeque::from([
             Arc::new(operation(30, Some(Outcome::Aborted))),
             Arc::new(operation(35, Some(Outcome::Verified))),
@@ -154,7 +154,7 @@ pub(crate) fn state_with_redis() -> State {
     let at = |ms: u64| WallTime(1_800_000_000_000 + ms);
     let primary = RedisPrimary {
         node: NodeId(1),
-        life: RedisIncarnation(77),
+        incarnation: RedisIncarnation(77),
         token: Token::new(2, 4),
         since: at(100),
         mode: RedisMode::Paired,
@@ -197,10 +197,10 @@ pub(crate) fn state_with_pending_spec() -> State {
     state.pending_spec = Some(Arc::new(wanted));
     state.spec_settled = Revision(40);
     let at = WallTime(1_800_000_000_700);
-    state.lost_lives.insert(NodeId(1), LostIncarnation { incarnation: Incarnation(11), at });
+    state.lost_incarnations.insert(NodeId(1), LostIncarnation { incarnation: Incarnation(11), at });
     change_all(&mut state.floating_ips, |ip| {
-        let lives = BTreeMap::from([(NodeId(1), Incarnation(11))]);
-        ip.failed_owners = FailedOwners { lives, rounds: 1, last: at };
+        let incarnations = BTreeMap::from([(NodeId(1), Incarnation(11))]);
+        ip.failed_owners = FailedOwners { incarnations, rounds: 1, last: at };
     });
     state
 }

@@ -97,7 +97,7 @@ pub(crate) struct LocalIncarnation {
 /// Records this node's observations and creates incident reports.
 #[derive(Debug)]
 pub(super) struct IncidentRecorder {
-    life: LocalIncarnation,
+    local: LocalIncarnation,
     /// Upper bound, in milliseconds, on how far this node's clock is ahead of the cluster's. `None` until the
     /// committed state contains this incarnation, because earlier changes predate it.
     ahead_ms: Option<i128>,
@@ -116,9 +116,9 @@ pub(super) fn is_reportable(event: &Event) -> bool {
 }
 
 impl IncidentRecorder {
-    pub(super) fn new(life: LocalIncarnation, state: Arc<State>) -> Self {
+    pub(super) fn new(local: LocalIncarnation, state: Arc<State>) -> Self {
         Self {
-            life,
+            local,
             ahead_ms: None,
             lines: VecDeque::new(),
             outside: BTreeMap::new(),
@@ -136,8 +136,8 @@ impl IncidentRecorder {
                 self.state = state;
                 self.names = NodeNames::agreed(&self.state);
                 self.compare_clocks(at);
-                let of_this_life = self.ahead_ms.is_some();
-                for event in events.iter().filter(|event| of_this_life && is_reportable(event)) {
+                let of_this_incarnation = self.ahead_ms.is_some();
+                for event in events.iter().filter(|event| of_this_incarnation && is_reportable(event)) {
                     self.change(at, event);
                 }
             }
@@ -206,8 +206,8 @@ impl IncidentRecorder {
     /// Estimates the clock offset. A change always arrives after its commit, so the smallest difference is
     /// the best estimate.
     fn compare_clocks(&mut self, at: WallTime) {
-        let is_recorded = |life: &NodeIncarnation| life.incarnation >= self.life.incarnation;
-        if self.ahead_ms.is_some() || self.state.nodes.get(&self.life.node).is_some_and(is_recorded) {
+        let is_recorded = |recorded: &NodeIncarnation| recorded.incarnation >= self.local.incarnation;
+        if self.ahead_ms.is_some() || self.state.nodes.get(&self.local.node).is_some_and(is_recorded) {
             let ahead = i128::from(at.0) - i128::from(self.state.wall.0);
             self.ahead_ms = Some(self.ahead_ms.map_or(ahead, |least| least.min(ahead)));
         }

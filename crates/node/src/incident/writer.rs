@@ -26,12 +26,12 @@ pub(crate) struct IncidentSender {
 
 impl IncidentSender {
     /// Creates the handle and its writer.
-    pub(crate) fn new(data: &Path, life: LocalIncarnation, state: Arc<State>) -> (Self, IncidentWriter) {
+    pub(crate) fn new(data: &Path, local: LocalIncarnation, state: Arc<State>) -> (Self, IncidentWriter) {
         let (seen, inbox) = mpsc::channel(WAITING_MAX);
         let writer = IncidentWriter {
             folder: data.join(FOLDER),
             inbox,
-            incident_recorder: IncidentRecorder::new(life, state),
+            incident_recorder: IncidentRecorder::new(local, state),
         };
         (Self { seen }, writer)
     }

@@ -102,7 +102,7 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
             .call
             .map_or(pb::ReportedErrandEnd::Unspecified, |(_, end)| call_outcome_to_pb(end))
             .into(),
-        stranger: view.stranger.map(|hardware| hardware.0.to_vec()),
+        stranger: view.foreign_host.map(|hardware| hardware.0.to_vec()),
         provider: view.provider.map(|provider| match provider {
             ProviderView::Able => String::new(),
             ProviderView::Unable { why } => why,
@@ -132,10 +132,10 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
             RedisRole::Primary { replicas } => (Some(replicas), false),
             RedisRole::Replica { linked } => (None, linked),
         };
-        let RedisServerView { life, offset, keys, age, silence, condition, .. } = server;
+        let RedisServerView { incarnation, offset, keys, age, silence, condition, .. } = server;
         let (age_ns, silence_ns) = (nanos(age), silence.map(nanos));
         pb::ReportedRedisServer {
-            life: life.0,
+            life: incarnation.0,
             replicas,
             linked,
             offset,
@@ -177,7 +177,7 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
         None => EndpointView::None,
     };
     let server = m.server.map(|server| RedisServerView {
-        life: RedisIncarnation(server.life),
+        incarnation: RedisIncarnation(server.life),
         part: match server.replicas {
             Some(replicas) => RedisRole::Primary { replicas },
             None => RedisRole::Replica { linked: server.linked },
@@ -380,7 +380,7 @@ fn address(
         provider: m
             .provider
             .map(|why| if why.is_empty() { ProviderView::Able } else { ProviderView::Unable { why } }),
-        stranger: m.stranger.map(hardware).transpose()?,
+        foreign_host: m.stranger.map(hardware).transpose()?,
         media: m.media.map(media).transpose()?,
         unable: m.unable.as_deref().map(bounded),
         last_clients: clients(&m.last_clients)?,

@@ -221,8 +221,8 @@ async fn only_members_may_call_and_only_as_themselves() {
     let echo = served.peers_of(second).echo(first, 16 << 10, TIMEOUT).await.unwrap();
     assert!(echo.clock.is_some_and(|clock| clock.0 > 1_700_000_000_000), "{echo:?}");
 
-    let stranger = served.peers_of(NodeId(99)).ping(first, TIMEOUT).await;
-    assert!(is_refused(&stranger, "not in the specification"), "{stranger:?}");
+    let foreign_host = served.peers_of(NodeId(99)).ping(first, TIMEOUT).await;
+    assert!(is_refused(&foreign_host, "not in the specification"), "{foreign_host:?}");
     let foreign = served.peers(served.authority.tls("twinsite://other/node/2")).ping(first, TIMEOUT).await;
     assert!(is_refused(&foreign, "no node of this cluster"), "{foreign:?}");
     let operator = format!("twinsite://{}/operator/eva", served.spec.cluster);

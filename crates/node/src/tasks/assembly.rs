@@ -81,8 +81,8 @@ pub(super) async fn run_until_stopped(
 
     let mut tasks = JoinSet::new();
     let supervisor = shared.supervisor.clone();
-    let life = LocalIncarnation { node: shared.me, incarnation: shared.incarnation };
-    let (incidents, reports) = IncidentSender::new(&data, life, shared.raft.state());
+    let incarnation = LocalIncarnation { node: shared.me, incarnation: shared.incarnation };
+    let (incidents, reports) = IncidentSender::new(&data, incarnation, shared.raft.state());
     // Not supervised, because a failed report must not stop the node.
     tasks.spawn(reports.run(outside.answers(), shared.controller_task.notices(), stop.clone()).boxed());
     let follow_stop = CancellationToken::new();
@@ -173,14 +173,14 @@ pub(super) async fn run_until_stopped(
     let listening =
         ping_peers(shared.raft.clone(), shared.peers.clone(), Arc::clone(&peers_heard), stop.clone());
     tasks.spawn(supervisor.permanent("listening to the other nodes", listening));
-    let keeper = MembershipReconciler {
+    let reconciler = MembershipReconciler {
         me: shared.me,
         name: shared.name.clone(),
         raft: shared.raft.clone(),
         controller_task: shared.controller_task.clone(),
         bootstrap_input: BootstrapInput { spec: loaded.spec.clone(), recovery },
     };
-    tasks.spawn(supervisor.permanent("the membership reconciler", keeper.run(stop.clone())));
+    tasks.spawn(supervisor.permanent("the membership reconciler", reconciler.run(stop.clone())));
     let rotating =
         super::ticket_keys::rotate(shared.raft.clone(), shared.controller_task.clone(), stop.clone());
     tasks.spawn(supervisor.permanent("the rotation of session ticket keys", rotating));
@@ -265,7 +265,7 @@ fn start_redis(
         publish_settings(loaded.node.data.clone(), shared.raft.clone(), shared.quorum.clone()).boxed(),
     );
     if loaded.me.kind.serves() {
-        let keeper = RedisRoleReconciler {
+        let reconciler = RedisRoleReconciler {
             me: shared.me,
             incarnation: shared.incarnation,
             raft: shared.raft.clone(),
@@ -273,7 +273,7 @@ fn start_redis(
             beside: shared.redis.beside.clone(),
             changed: Arc::clone(&shared.report_soon),
         };
-        tasks.spawn(supervisor.permanent("the Redis beside this node", keeper.run(stop.clone())));
+        tasks.spawn(supervisor.permanent("the Redis beside this node", reconciler.run(stop.clone())));
     }
     if loaded.node.redis.is_none() {
         return (None, shared.redis.clone());

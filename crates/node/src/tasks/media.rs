@@ -42,7 +42,7 @@ struct DesiredMediaRules {
     /// Whether our rules may exist, including leftovers of an earlier incarnation.
     may_be_there: bool,
     /// The last error, kept so that it is logged only once.
-    trouble: Option<String>,
+    failure: Option<String>,
 }
 
 impl MediaForwarder {
@@ -138,7 +138,7 @@ impl DesiredMediaRules {
         if self.rules.is_empty() && !self.may_be_there {
             return;
         }
-        let trouble = match forward_media(&self.rules) {
+        let failure = match forward_media(&self.rules) {
             Ok(changed) => {
                 self.may_be_there = !self.rules.is_empty();
                 if changed {
@@ -155,15 +155,15 @@ impl DesiredMediaRules {
             }
             Err(error) => Some(error.to_string()),
         };
-        metrics::gauge!("twinsite_media_forwarding").set(if trouble.is_none() && !self.rules.is_empty() {
+        metrics::gauge!("twinsite_media_forwarding").set(if failure.is_none() && !self.rules.is_empty() {
             1.0
         } else {
             0.0
         });
-        if let Some(trouble) = trouble.as_ref().filter(|trouble| self.trouble.as_ref() != Some(trouble)) {
-            tracing::error!("{trouble}");
+        if let Some(failure) = failure.as_ref().filter(|failure| self.failure.as_ref() != Some(failure)) {
+            tracing::error!("{failure}");
         }
-        self.trouble = trouble;
+        self.failure = failure;
     }
 }
 

@@ -208,7 +208,7 @@ impl ObservationSources {
         for (ip, ip_driver) in self.ip_driver.lock().iter() {
             let view = views.entry(ip.clone()).or_default();
             let seen = ip_driver.observe();
-            (view.held, view.stranger) = (seen.attached, seen.stranger);
+            (view.held, view.foreign_host) = (seen.attached, seen.foreign_host);
             view.drained = ip_driver.drained();
             let clients = self.proxy.as_ref().map(|proxy| proxy.last_clients(ip)).unwrap_or_default();
             (view.last_clients, view.last_routed_clients) = (clients.any, clients.routed);

@@ -108,7 +108,7 @@ impl ReadinessMonitor {
                 unable_to_serve(&state, self.shared.me, &obstacles)
             };
             let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
-            let recorded = state.nodes.get(&self.shared.me).map(|life| life.incarnation);
+            let recorded = state.nodes.get(&self.shared.me).map(|known| known.incarnation);
             let restored = (recorded > Some(self.shared.incarnation)).then(|| RESTORED.to_owned());
             let problem = removed.or_else(|| isolated.clone()).or(restored).or_else(unable);
             self.readiness.set_problem(problem.clone());

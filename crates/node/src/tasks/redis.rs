@@ -192,8 +192,8 @@ impl RedisControl for LocalRedisDriver {
 
     async fn probe(&self, at: SocketAddr) -> Result<RedisPosition, RedisAccessFailure> {
         match self.probe_client(at).ok_or(RedisAccessFailure::Connection)?.inspect().await {
-            Ok(RedisServerInfo { life, leads, history, offset, .. }) => {
-                Ok(RedisPosition { life: RedisIncarnation(life), leads, history, offset })
+            Ok(RedisServerInfo { incarnation, leads, history, offset, .. }) => {
+                Ok(RedisPosition { incarnation: RedisIncarnation(incarnation), leads, history, offset })
             }
             Err(StoreDownReason::Authentication) => Err(RedisAccessFailure::Login),
             Err(_) => Err(RedisAccessFailure::Connection),
@@ -228,7 +228,7 @@ impl RedisControl for LocalRedisDriver {
 
 fn observation(seen: &RedisServerInfo) -> RedisObservation {
     let server = RedisServerView {
-        life: RedisIncarnation(seen.life),
+        incarnation: RedisIncarnation(seen.incarnation),
         part: if seen.leads {
             RedisRole::Primary { replicas: seen.replicas }
         } else {

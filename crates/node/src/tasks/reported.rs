@@ -116,7 +116,7 @@ pub(super) fn truths(
             })
         });
         let provider = views().filter_map(|(report, view)| {
-            let trouble = match view.provider.as_ref()? {
+            let failure = match view.provider.as_ref()? {
                 ProviderView::Able => String::new(),
                 ProviderView::Unable { why } => why.clone(),
             };
@@ -133,7 +133,7 @@ pub(super) fn truths(
                     .unwrap_or_default(),
                 age_ms: view.routing.as_ref().map(|seen| api_convert::millis(seen.age)),
                 busy: view.routing.as_ref().is_some_and(|seen| seen.busy),
-                trouble,
+                trouble: failure,
             })
         });
         let unable = summary.iter().flat_map(|summary| &summary.unable).filter(|(of, ..)| of == ip);
@@ -148,7 +148,7 @@ pub(super) fn truths(
             held_by: held_by.collect(),
             outside: outside.collect(),
             stranger: views()
-                .find_map(|(_, view)| view.stranger)
+                .find_map(|(_, view)| view.foreign_host)
                 .map_or_else(String::new, |hardware| hardware.to_string()),
             unable: unable.collect(),
             segment_only: state.spec.as_ref().and_then(|spec| spec.floating_ip(ip)?.probe_target).is_none()

@@ -249,10 +249,10 @@ mod tests {
                 "{years:?}"
             );
         }
-        let stranger = credentials(&other, good);
-        assert_eq!(attempt_handshake(&stranger, &node(good)).await, Err(TlsProbeError::OtherAuthority));
+        let foreign_host = credentials(&other, good);
+        assert_eq!(attempt_handshake(&foreign_host, &node(good)).await, Err(TlsProbeError::OtherAuthority));
         // The certificate is from the other CA, but `ca` is correct, so only the server detects the mismatch.
-        let (cert, key) = (stranger.cert().to_owned(), stranger.key().to_owned());
+        let (cert, key) = (foreign_host.cert().to_owned(), foreign_host.key().to_owned());
         let half = TlsCredentials::from_pem(one.pem().into_bytes(), cert, key).unwrap();
         assert_eq!(attempt_handshake(&half, &node(good)).await, Err(TlsProbeError::OtherAuthority));
     }

@@ -232,7 +232,7 @@ pub(super) fn time(call_context: &CallContext<'_>) -> i64 {
     let seconds = |duration: Option<twinsite_model::spec::HumanDuration>| {
         i64::try_from(duration.map_or(0, |duration| duration.0.as_secs())).unwrap_or(i64::MAX)
     };
-    let wrong = call_context.schedule.now(call_context.now).find_map(|trouble| match trouble {
+    let wrong = call_context.schedule.now(call_context.now).find_map(|fault| match fault {
         ApiFault::Clock { ahead, behind } => Some(seconds(*ahead).saturating_sub(seconds(*behind))),
         _ => None,
     });
@@ -240,13 +240,13 @@ pub(super) fn time(call_context: &CallContext<'_>) -> i64 {
 }
 
 fn is_expired(name: &str, call_context: &CallContext<'_>) -> bool {
-    call_context.schedule.now(call_context.now).any(|trouble| match trouble {
+    call_context.schedule.now(call_context.now).any(|fault| match fault {
         ApiFault::ExpiredKey { key } => key.as_ref().is_none_or(|key| key == name),
         _ => false,
     })
 }
 
 fn is_revoked(needed: &str, call_context: &CallContext<'_>) -> bool {
-    let mut troubles = call_context.schedule.now(call_context.now);
-    troubles.any(|trouble| matches!(trouble, ApiFault::RevokedPermission { action } if action == needed))
+    let mut faults = call_context.schedule.now(call_context.now);
+    faults.any(|fault| matches!(fault, ApiFault::RevokedPermission { action } if action == needed))
 }

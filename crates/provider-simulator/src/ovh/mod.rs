@@ -126,7 +126,7 @@ fn dispatch(
 
 /// Counts a call against the limit of its consumer key, or against an injected limit.
 fn rate(call: &ApiRequest, call_context: &mut CallContext<'_>) -> Result<(), Refusal> {
-    let injected = call_context.schedule.now(call_context.now).find_map(|trouble| match trouble {
+    let injected = call_context.schedule.now(call_context.now).find_map(|fault| match fault {
         ApiFault::RateLimit { most, per } => Some((*most, per.0)),
         _ => None,
     });

@@ -26,12 +26,12 @@ fn at(seconds: u64) -> ScaledInstant {
 
 fn ends(line: &str) -> ApiFault {
     let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-    ScheduledApiFault::from_words("task-ends", &words).unwrap().trouble
+    ScheduledApiFault::from_words("task-ends", &words).unwrap().kind
 }
 
 impl ProviderState {
-    fn ask(&mut self, to: &str, now: ScaledInstant, troubles: &[ApiFault]) -> TaskId {
-        self.take(block(), Some(server(to)), now, troubles.iter()).unwrap().id
+    fn ask(&mut self, to: &str, now: ScaledInstant, faults: &[ApiFault]) -> TaskId {
+        self.take(block(), Some(server(to)), now, faults.iter()).unwrap().id
     }
 
     /// Immediately applies all orders that are due.
@@ -143,10 +143,10 @@ fn a_route_that_cannot_be_changed_is_the_providers_error() {
 #[test]
 fn the_configured_percentage_of_tasks_fails() {
     let mut world = world(7, "1s");
-    let troubles = [ends("how=ovh-error percent=10"), ends("how=stuck percent=5 delay=1s")];
+    let faults = [ends("how=ovh-error percent=10"), ends("how=stuck percent=5 delay=1s")];
     let mut counts = BTreeMap::new();
     for call in 0..5_000 {
-        let id = world.ask("sbg", at(10 * call), &troubles);
+        let id = world.ask("sbg", at(10 * call), &faults);
         world.pass(at(10 * call + 1));
         world.pass(at(10 * call + 9));
         *counts.entry(world.status(id).as_str()).or_insert(0) += 1;
@@ -166,8 +166,8 @@ proptest! {
     ) {
         let live = |looks: &[u64]| {
             let mut world = world(seed, "20s..90s");
-            let troubles = [ends("how=late percent=30"), ends("how=not-routed percent=30")];
-            let ids: Vec<_> = ["sbg", "gra", "sbg"].map(|to| world.ask(to, at(0), &troubles)).to_vec();
+            let faults = [ends("how=late percent=30"), ends("how=not-routed percent=30")];
+            let ids: Vec<_> = ["sbg", "gra", "sbg"].map(|to| world.ask(to, at(0), &faults)).to_vec();
             let mut looks = looks.to_vec();
             looks.sort_unstable_by(|one, other| other.cmp(one));
             let mut now = at(0);

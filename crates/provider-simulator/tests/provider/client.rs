@@ -116,7 +116,7 @@ pub(crate) async fn simulator(provider: SimulatedProvider, replaced: &[(&str, &s
     Simulator::start(provider, config, None).await.unwrap()
 }
 
-pub(crate) fn trouble(line: &str) -> ScheduledApiFault {
+pub(crate) fn fault(line: &str) -> ScheduledApiFault {
     let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
     ScheduledApiFault::from_words(&words[0], &words[1..]).unwrap()
 }

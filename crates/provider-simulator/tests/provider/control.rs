@@ -1,6 +1,6 @@
 //! The control socket and the simulator's folder.
 
-use crate::client::{Client, SBG, simulator, trouble};
+use crate::client::{Client, SBG, fault, simulator};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use twinsite_provider_simulator::control::{SimulatorRequest, SimulatorResponse, ask};
@@ -29,12 +29,12 @@ async fn view(directory: &Path) -> View {
 async fn a_fault_is_injected_listed_and_cleared() {
     let folder = tempfile::tempdir().unwrap();
     let simulator = start(SimulatedProvider::Ovh, folder.path()).await;
-    let done = control_request(folder.path(), SimulatorRequest::Trouble(trouble("down for=10m"))).await;
+    let done = control_request(folder.path(), SimulatorRequest::Fault(fault("down for=10m"))).await;
     assert_eq!(done, SimulatorResponse::Done("fault 1: down for=10m".to_owned()));
     let shown = view(folder.path()).await;
-    assert_eq!((shown.troubles[0].number, shown.troubles[0].what.as_str()), (1, "down"));
+    assert_eq!((shown.faults[0].number, shown.faults[0].what.as_str()), (1, "down"));
     assert_eq!(shown.addresses[0].block.to_string(), "198.51.100.7/32");
-    let wrong = control_request(folder.path(), SimulatorRequest::Trouble(trouble("errors status=418"))).await;
+    let wrong = control_request(folder.path(), SimulatorRequest::Fault(fault("errors status=418"))).await;
     assert!(matches!(&wrong, SimulatorResponse::Refused(why) if why.contains("418")), "{wrong:?}");
     let unknown = control_request(folder.path(), SimulatorRequest::Heal(Some(7))).await;
     assert_eq!(unknown, SimulatorResponse::Refused("there is no fault 7".to_owned()));
@@ -42,7 +42,7 @@ async fn a_fault_is_injected_listed_and_cleared() {
         control_request(folder.path(), SimulatorRequest::Heal(None)).await,
         SimulatorResponse::Done("1 fault cleared".to_owned())
     );
-    assert!(view(folder.path()).await.troubles.is_empty());
+    assert!(view(folder.path()).await.faults.is_empty());
 
     let second =
         Simulator::start(SimulatedProvider::Ovh, simulator.config().clone(), Some(folder.path())).await;

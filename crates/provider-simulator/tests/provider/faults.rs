@@ -1,6 +1,6 @@
 //! Every kind of fault, as clients observe it.
 
-use crate::client::{ADDRESS, Client, GRA, SBG, SOON, is_silent, simulator, trouble};
+use crate::client::{ADDRESS, Client, GRA, SBG, SOON, fault, is_silent, simulator};
 use http::Method;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,12 +19,12 @@ async fn ovh() -> (Simulator, Client) {
 async fn one_site_does_not_reach_the_provider_and_the_other_does() {
     let (simulator, _) = ovh().await;
     let (gra, sbg) = (Client::from(&simulator, "127.0.1.1"), Client::from(&simulator, "127.0.2.1"));
-    simulator.trouble(trouble("unreachable from=127.0.1.0/24")).unwrap();
+    simulator.fault(fault("unreachable from=127.0.1.0/24")).unwrap();
     assert!(is_silent(gra.get(PATH)).await);
     assert_eq!(sbg.get(PATH).await.status, 200);
     simulator.heal(None).unwrap();
     assert_eq!(gra.get(PATH).await.status, 200);
-    simulator.trouble(trouble("unreachable from=127.0.1.0/24,127.0.3.0/24 how=refused")).unwrap();
+    simulator.fault(fault("unreachable from=127.0.1.0/24,127.0.3.0/24 how=refused")).unwrap();
     gra.signed(Method::GET, PATH, "").await.unwrap_err();
     assert_eq!(sbg.get(PATH).await.status, 200);
 }
@@ -32,25 +32,25 @@ async fn one_site_does_not_reach_the_provider_and_the_other_does() {
 #[tokio::test]
 async fn the_provider_is_down_for_a_time() {
     let (simulator, client) = ovh().await;
-    simulator.trouble(trouble("down for=24h")).unwrap();
+    simulator.fault(fault("down for=24h")).unwrap();
     let down = client.get(PATH).await;
     assert_eq!((down.status.as_u16(), down.text.contains("<html>")), (503, true), "{}", down.text);
     simulator.heal(None).unwrap();
     // Ten minutes are 0.6 s here.
     let began = Instant::now();
-    simulator.trouble(trouble("down for=10m")).unwrap();
+    simulator.fault(fault("down for=10m")).unwrap();
     while client.get(PATH).await.status != 200 {
         assert!(began.elapsed() < SOON);
         sleep(Duration::from_millis(5)).await;
     }
     assert!(began.elapsed() > Duration::from_millis(500), "{:?}", began.elapsed());
-    assert!(simulator.view().troubles.is_empty());
+    assert!(simulator.view().faults.is_empty());
 }
 
 #[tokio::test]
 async fn silenced_calls_are_neither_answered_nor_executed() {
     let (simulator, client) = ovh().await;
-    simulator.trouble(trouble("silence calls=writes")).unwrap();
+    simulator.fault(fault("silence calls=writes")).unwrap();
     let body = format!(r#"{{"to":"{SBG}"}}"#);
     let path = format!("/ip/{ADDRESS}/move");
     let mut waits = Box::pin(client.signed(Method::POST, &path, &body));
@@ -70,7 +70,7 @@ async fn silenced_calls_are_neither_answered_nor_executed() {
 #[tokio::test]
 async fn a_call_is_carried_out_and_its_answer_is_lost() {
     let (simulator, client) = ovh().await;
-    simulator.trouble(trouble("lost-answers calls=writes")).unwrap();
+    simulator.fault(fault("lost-answers calls=writes")).unwrap();
     let (path, body) = (format!("/ip/{ADDRESS}/move"), format!(r#"{{"to":"{SBG}"}}"#));
     client.signed(Method::POST, &path, &body).await.unwrap_err();
     let task = simulator.view().tasks[0].clone();
@@ -82,7 +82,7 @@ async fn a_call_is_carried_out_and_its_answer_is_lost() {
 async fn errors_follow_the_percentage_and_the_seed() {
     let count = || async {
         let (simulator, client) = ovh().await;
-        simulator.trouble(trouble("errors status=500 percent=30")).unwrap();
+        simulator.fault(fault("errors status=500 percent=30")).unwrap();
         let mut seen = Vec::new();
         for _ in 0..60 {
             seen.push(client.get(PATH).await.status.as_u16());
@@ -99,7 +99,7 @@ async fn errors_follow_the_percentage_and_the_seed() {
 async fn every_status_has_the_shape_of_the_api() {
     let (simulator, client) = ovh().await;
     for status in twinsite_provider_simulator::STATUSES {
-        simulator.trouble(trouble(&format!("errors status={status}"))).unwrap();
+        simulator.fault(fault(&format!("errors status={status}"))).unwrap();
         let answer = client.get(PATH).await;
         assert_eq!(answer.status.as_u16(), status);
         assert!(answer.json()["class"].is_string(), "{}", answer.text);
@@ -110,7 +110,7 @@ async fn every_status_has_the_shape_of_the_api() {
 #[tokio::test]
 async fn answers_are_slow_by_the_providers_clock() {
     let (simulator, client) = ovh().await;
-    simulator.trouble(trouble("slow by=300s")).unwrap();
+    simulator.fault(fault("slow by=300s")).unwrap();
     let began = Instant::now();
     assert_eq!(client.get(PATH).await.status, 200);
     assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
@@ -119,7 +119,7 @@ async fn answers_are_slow_by_the_providers_clock() {
 #[tokio::test]
 async fn too_many_calls_are_refused_for_a_while() {
     let (simulator, client) = ovh().await;
-    simulator.trouble(trouble("rate-limit most=2 per=2h")).unwrap();
+    simulator.fault(fault("rate-limit most=2 per=2h")).unwrap();
     let mut seen = Vec::new();
     for _ in 0..3 {
         seen.push(client.get(PATH).await);
@@ -150,7 +150,7 @@ async fn tasks_end_with_the_injected_status() {
         ("cancelled", "cancelled"),
         ("not-routed", "done"),
     ] {
-        simulator.trouble(trouble(&format!("task-ends how={how}"))).unwrap();
+        simulator.fault(fault(&format!("task-ends how={how}"))).unwrap();
         let task = client.begin(SBG).await;
         client.until(task, status).await;
         assert_eq!(client.routed_to().await, GRA, "{how}");
@@ -161,7 +161,7 @@ async fn tasks_end_with_the_injected_status() {
 #[tokio::test]
 async fn routing_can_lag_behind_a_done_task() {
     let (simulator, client) = ovh().await;
-    simulator.trouble(trouble("task-ends how=routed-later delay=1000s")).unwrap();
+    simulator.fault(fault("task-ends how=routed-later delay=1000s")).unwrap();
     let began = Instant::now();
     let task = client.begin(SBG).await;
     client.until(task, "done").await;
@@ -172,7 +172,7 @@ async fn routing_can_lag_behind_a_done_task() {
     assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
 
     simulator.heal(None).unwrap();
-    simulator.trouble(trouble("task-ends how=routed-later delay=24h")).unwrap();
+    simulator.fault(fault("task-ends how=routed-later delay=24h")).unwrap();
     let task = client.begin(GRA).await;
     client.until(task, "done").await;
     assert_eq!(client.routed_to().await, SBG, "the task is done first");
@@ -181,7 +181,7 @@ async fn routing_can_lag_behind_a_done_task() {
 #[tokio::test]
 async fn a_stuck_task_is_ended_by_hand() {
     let (simulator, client) = ovh().await;
-    simulator.trouble(trouble("task-ends how=stuck")).unwrap();
+    simulator.fault(fault("task-ends how=stuck")).unwrap();
     let task = client.begin(SBG).await;
     client.until(task, "doing").await;
     simulator.ask(SimulatorRequest::EndTask { task: TaskId(task), status: Status::Done }).unwrap();
@@ -192,7 +192,7 @@ async fn a_stuck_task_is_ended_by_hand() {
 #[tokio::test]
 async fn moves_take_the_injected_duration() {
     let (simulator, client) = ovh().await;
-    simulator.trouble(trouble("task-times takes=400s")).unwrap();
+    simulator.fault(fault("task-times takes=400s")).unwrap();
     let began = Instant::now();
     let task = client.begin(SBG).await;
     client.until(task, "done").await;
@@ -202,13 +202,13 @@ async fn moves_take_the_injected_duration() {
 #[tokio::test]
 async fn a_console_move_reroutes_without_a_task() {
     let (simulator, client) = ovh().await;
-    simulator.trouble(trouble(&format!("move-by-hand address={ADDRESS} to={SBG}"))).unwrap();
+    simulator.fault(fault(&format!("move-by-hand address={ADDRESS} to={SBG}"))).unwrap();
     let began = Instant::now();
     while client.routed_to().await != SBG {
         assert!(began.elapsed() < SOON);
         sleep(Duration::from_millis(5)).await;
     }
     assert!(simulator.view().tasks.is_empty(), "no task shows it");
-    let unknown = simulator.trouble(trouble("move-by-hand address=192.0.2.1")).unwrap_err();
+    let unknown = simulator.fault(fault("move-by-hand address=192.0.2.1")).unwrap_err();
     assert!(unknown.contains("192.0.2.1"), "{unknown}");
 }

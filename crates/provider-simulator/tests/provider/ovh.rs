@@ -1,6 +1,6 @@
 //! The API of OVH: its contract, and everything that it refuses.
 
-use crate::client::{ADDRESS, Answer, Client, GRA, KEYS, SBG, SOON, sign, simulator, trouble};
+use crate::client::{ADDRESS, Answer, Client, GRA, KEYS, SBG, SOON, fault, sign, simulator};
 use http::Method;
 use serde_json::json;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -76,7 +76,7 @@ async fn an_address_is_parked() {
 async fn published_signatures_are_accepted() {
     let simulator = simulator(SimulatedProvider::Ovh, &[]).await;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-    simulator.trouble(trouble(&format!("clock behind={}s", now - 1_457_018_875))).unwrap();
+    simulator.fault(fault(&format!("clock behind={}s", now - 1_457_018_875))).unwrap();
     let client = Client::calling(&simulator, "eu.api.ovh.com");
     let send = |method, target, signature, body| {
         let headers = [
@@ -125,7 +125,7 @@ async fn unauthorised_calls_get_specific_errors() {
     let moved = client.signed_by(reader, Method::POST, "/ip/198.51.100.7/move", &body).await.unwrap();
     refused(&moved, 403, forbidden, Some("NOT_GRANTED_CALL"));
 
-    simulator.trouble(trouble("clock ahead=2m")).unwrap();
+    simulator.fault(fault("clock ahead=2m")).unwrap();
     let late = get(KEYS).await.unwrap();
     refused(&late, 400, "Client::BadRequest", Some("QUERY_TIME_OUT"));
     let time = client.send(Method::GET, "/1.0/auth/time", &[], "").await.unwrap();
@@ -133,11 +133,11 @@ async fn unauthorised_calls_get_specific_errors() {
     assert!(time.json().as_u64().unwrap().abs_diff(now + 120) <= 2, "{} {now}", time.text);
     simulator.heal(None).unwrap();
 
-    simulator.trouble(trouble("expired-key key=TDPKJdwZwAQPwKX2")).unwrap();
+    simulator.fault(fault("expired-key key=TDPKJdwZwAQPwKX2")).unwrap();
     refused(&get(KEYS).await.unwrap(), 403, forbidden, Some("INVALID_CREDENTIAL"));
     assert_eq!(get(reader).await.unwrap().status, 200, "another key is as good as before");
     simulator.heal(None).unwrap();
-    simulator.trouble(trouble("revoked-permission action=ip:apiovh:get")).unwrap();
+    simulator.fault(fault("revoked-permission action=ip:apiovh:get")).unwrap();
     refused(&get(KEYS).await.unwrap(), 403, forbidden, Some("NOT_GRANTED_CALL"));
 }
 
@@ -225,7 +225,7 @@ async fn invalid_requests_are_rejected() {
 async fn one_task_works_at_a_time_and_the_last_call_wins() {
     let simulator = simulator(SimulatedProvider::Ovh, &[]).await;
     let client = Client::new(&simulator);
-    simulator.trouble(trouble("task-ends how=stuck")).unwrap();
+    simulator.fault(fault("task-ends how=stuck")).unwrap();
     let first = client.begin(GRA).await;
     simulator.heal(None).unwrap();
     let (second, last) = (client.begin(GRA).await, client.begin(SBG).await);

@@ -1,6 +1,6 @@
 //! Hetzner's Robot: its contract, its errors and its limits.
 
-use crate::client::{Answer, Client, SOON, is_silent, simulator, trouble};
+use crate::client::{Answer, Client, SOON, fault, is_silent, simulator};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::Method;
@@ -106,11 +106,11 @@ async fn every_documented_error_is_given() {
     refused(&again, 409, "FAILOVER_ALREADY_ROUTED");
 
     for (how, code) in [("ovh-error", "FAILOVER_FAILED"), ("cancelled", "FAILOVER_NOT_COMPLETE")] {
-        simulator.trouble(trouble(&format!("task-ends how={how}"))).unwrap();
+        simulator.fault(fault(&format!("task-ends how={how}"))).unwrap();
         refused(&robot.post(ONE, "active_server_ip=203.0.113.2").await, 500, code);
         simulator.heal(None).unwrap();
     }
-    simulator.trouble(trouble("task-ends how=stuck")).unwrap();
+    simulator.fault(fault("task-ends how=stuck")).unwrap();
     let mut stuck = Box::pin(robot.call(Method::POST, ONE, "active_server_ip=203.0.113.2"));
     let began = Instant::now();
     while !simulator.view().addresses[0].is_busy {
@@ -131,7 +131,7 @@ async fn a_move_responds_immediately_if_configured() {
     let answers = [("password = \"secret\"", "password = \"secret\"\nanswers = \"at-once\"")];
     let simulator = simulator(SimulatedProvider::HetznerRobot, &answers).await;
     let robot = Robot::new(&simulator);
-    simulator.trouble(trouble("task-ends how=stuck")).unwrap();
+    simulator.fault(fault("task-ends how=stuck")).unwrap();
     let taken = robot.post(ONE, "active_server_ip=203.0.113.2").await.json();
     assert_eq!(taken["failover"]["active_server_ip"], "203.0.113.2");
     assert_eq!(robot.get(ONE).await.json()["failover"]["active_server_ip"], "203.0.113.1");

@@ -1,6 +1,6 @@
 //! Real routing changes between a router and two servers, each in its own network namespace.
 
-use crate::client::{ADDRESS, Client, GRA, SBG, simulator, trouble};
+use crate::client::{ADDRESS, Client, GRA, SBG, fault, simulator};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io::{Read, Write};
@@ -116,7 +116,7 @@ async fn packets_follow_the_providers_routing() {
     let task = client.begin(SBG).await;
     client.until(task, "done").await;
     assert_eq!(network.answers().as_deref(), Ok("sbg"), "when it says that it is done");
-    simulator.trouble(trouble("task-ends how=not-routed")).unwrap();
+    simulator.fault(fault("task-ends how=not-routed")).unwrap();
     let task = client.begin(GRA).await;
     client.until(task, "done").await;
     assert_eq!(network.answers().as_deref(), Ok("sbg"), "it only says so");

@@ -92,14 +92,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_client_with_unread_data_times_out() {
         let limit = Duration::from_millis(50);
-        let given = |asks: bool| {
+        let given = |is_requested: bool| {
             let mut first = true;
             with_stall_timeout(poll_fn(move |_| {
                 let stream = current_stream().unwrap();
                 stream.set_limit(limit);
                 if std::mem::take(&mut first) {
                     stream.start();
-                    if asks {
+                    if is_requested {
                         stream.stop();
                     }
                 }

@@ -26,13 +26,13 @@ impl Proxy {
             self.inner.clients.note(authority.ip(), port, client.ip());
         }
         let is_clear = scheme == Scheme::Http;
-        let Some(seat) = self.inner.admission.acquire(&core.taken, &stream, &table.limits, is_clear) else {
+        let Some(permit) = self.inner.admission.acquire(&core.taken, &stream, &table.limits, is_clear) else {
             return;
         };
         let group = self.group_of(authority);
         let counted = group.count(CounterKind::Connection);
         let open = self.inner.connections.track(&stream, &group);
-        core.give(AcceptedConnection { stream, scheme, group, counted, seat, open });
+        core.give(AcceptedConnection { stream, scheme, group, counted, permit, open });
     }
 
     fn group_of(&self, authority: Arc<dyn LeaseCheck>) -> Arc<Group> {

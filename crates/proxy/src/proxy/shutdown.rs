@@ -28,8 +28,8 @@ impl Proxy {
     /// listener of an address before it checks the interface.
     async fn refuse(&self) {
         let address_listeners = std::mem::take(&mut *self.inner.address_listeners.lock());
-        for door in &address_listeners {
-            if let Err(error) = SockRef::from(door).bind_device_by_index_v4(NO_INTERFACE) {
+        for fixture in &address_listeners {
+            if let Err(error) = SockRef::from(fixture).bind_device_by_index_v4(NO_INTERFACE) {
                 // Before Linux 5.7 this needs CAP_NET_RAW. Without it, only connections in the next microseconds are reset.
                 tracing::debug!(%error, "cannot make the listener refuse connections before it closes");
             }

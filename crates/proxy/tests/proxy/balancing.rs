@@ -138,8 +138,8 @@ async fn ip_hash_uses_the_client_behind_a_trusted_proxy() {
         used.insert(responder(&answer));
     }
     assert!(used.len() > 1, "24 clients of one upstream");
-    let stranger = IpAddr::from([127, 0, 1, 8]);
-    let answer = ask_through(stranger, "198.51.100.1").await;
+    let other_client = IpAddr::from([127, 0, 1, 8]);
+    let answer = ask_through(other_client, "198.51.100.1").await;
     assert_eq!(responder(&answer), expected("127.0.1.8"));
     assert!(answer.to_lowercase().contains("x-forwarded-for: 127.0.1.8\r\n"), "{answer}");
     assert!(answer.to_lowercase().contains("x-forwarded-proto: http\r\n"), "{answer}");

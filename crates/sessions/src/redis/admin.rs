@@ -25,7 +25,7 @@ pub struct RedisServerInfo {
     /// Product and release series, such as "Redis 7.0". A series may not read the copy that a newer one sends.
     pub version: String,
     /// The process incarnation: a prefix of the run ID.
-    pub life: u64,
+    pub incarnation: u64,
     /// Whether the server is a primary.
     pub leads: bool,
     /// Number of replicas that are in sync.
@@ -75,7 +75,7 @@ impl RedisServerInfo {
                 fields.into_iter().find(|(known, _)| *known == name).map(|(_, value)| value)
             };
             match key {
-                "run_id" => seen.life = id_prefix(value),
+                "run_id" => seen.incarnation = id_prefix(value),
                 "master_replid" => seen.history = id_prefix(value),
                 // Valkey also reports a fixed `redis_version`.
                 "valkey_version" => seen.version = series("Valkey", value),
@@ -321,7 +321,7 @@ mod tests {
             slave2:ip=10.0.0.5,port=6380,state=online,offset=0,lag=0\r\n\
             master_repl_offset:28\r\n# Keyspace\r\ndb0:keys=5,expires=5,avg_ttl=1\r\ndb3:keys=2,expires=0,avg_ttl=0\r\n";
         let expected = RedisServerInfo {
-            life: 255,
+            incarnation: 255,
             leads: true,
             replicas: 1,
             acknowledged: 14,

@@ -80,7 +80,7 @@ pub(super) struct ConnectionManager {
     pub scripts: Scripts,
     pub live: ArcSwapOption<StoreConnection>,
     pub status: watch::Sender<StoreStatus>,
-    pub lives: watch::Sender<u64>,
+    pub incarnations: watch::Sender<u64>,
     /// Requests an immediate health check, after a command failed or the token changed.
     pub check_requested: Notify,
     /// The fatal connection error that a command encountered, if any.
@@ -100,7 +100,7 @@ impl ConnectionManager {
             config,
             live: ArcSwapOption::empty(),
             status: watch::Sender::new(starting),
-            lives: watch::Sender::new(0),
+            incarnations: watch::Sender::new(0),
             check_requested: Notify::new(),
             verdict: Mutex::default(),
             asserted: Mutex::default(),
@@ -189,7 +189,7 @@ impl ConnectionManager {
         }
         let live = Arc::new(live);
         self.live.store(Some(Arc::clone(&live)));
-        self.lives.send_modify(|life| *life += 1);
+        self.incarnations.send_modify(|incarnation| *incarnation += 1);
         self.set_status(Ok(StoreRole::Primary));
         let why = loop {
             let _ = timeout(self.config.beat_interval, self.check_requested.notified()).await;
@@ -201,7 +201,7 @@ impl ConnectionManager {
             }
             match self.heartbeat(&mut beats).await {
                 Ok(false) => {}
-                Ok(true) => self.lives.send_modify(|life| *life += 1),
+                Ok(true) => self.incarnations.send_modify(|incarnation| *incarnation += 1),
                 Err(why) => break why,
             }
         };

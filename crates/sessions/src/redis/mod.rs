@@ -210,7 +210,7 @@ impl PinStore for RedisStore {
             };
             if blank == "1" {
                 // Redis was emptied since the last heartbeat. This batch is stored; the node's other pins must follow.
-                self.link.lives.send_modify(|life| *life += 1);
+                self.link.incarnations.send_modify(|incarnation| *incarnation += 1);
             }
             stored.iter().map(|pin| parse(pin)).collect()
         })
@@ -273,6 +273,6 @@ impl PinStore for RedisStore {
     }
 
     fn incarnations(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.link.lives.subscribe())
+        Some(self.link.incarnations.subscribe())
     }
 }

@@ -39,9 +39,11 @@ const ALIGNMENT: usize = 4;
 #[serde(rename_all = "kebab-case")]
 pub enum FirewallState {
     /// Blocked: the rules drop the packets.
-    Dark,
+    #[serde(rename = "dark")]
+    Blocked,
     /// Unblocked: the rules currently let the packets through.
-    Light,
+    #[serde(rename = "light")]
+    Unblocked,
     /// The host has no rules that could drop the packets.
     Missing,
 }
@@ -62,7 +64,7 @@ impl HostAddressState {
     /// Whether the host answers for the address in any way. ARP alone is enough to take other hosts' traffic.
     /// A present but blocked address is silent, so several hosts may be in that state.
     pub fn answers(self) -> bool {
-        self.present && self.gate != FirewallState::Dark
+        self.present && self.gate != FirewallState::Blocked
     }
 }
 
@@ -210,7 +212,7 @@ impl Firewall {
             }
         }
         // The set changed during every read, and no read contained the element.
-        Ok(FirewallState::Dark)
+        Ok(FirewallState::Blocked)
     }
 
     /// Reads the response. Returns `None` if the set changed during the read and the element was not seen.
@@ -238,8 +240,8 @@ impl Firewall {
             }
         }
         Ok(match (is_unblocked, is_whole) {
-            (true, _) => Some(FirewallState::Light),
-            (false, true) => Some(FirewallState::Dark),
+            (true, _) => Some(FirewallState::Unblocked),
+            (false, true) => Some(FirewallState::Blocked),
             (false, false) => None,
         })
     }
@@ -307,10 +309,12 @@ mod tests {
     fn a_blocked_or_absent_address_does_not_answer() {
         let holding = |present, gate| HostAddressState { present, gate, listening: None };
         assert!(
-            holding(true, FirewallState::Light).answers() && holding(true, FirewallState::Missing).answers()
+            holding(true, FirewallState::Unblocked).answers()
+                && holding(true, FirewallState::Missing).answers()
         );
         assert!(
-            !holding(true, FirewallState::Dark).answers() && !holding(false, FirewallState::Light).answers()
+            !holding(true, FirewallState::Blocked).answers()
+                && !holding(false, FirewallState::Unblocked).answers()
         );
     }
 }

@@ -121,13 +121,13 @@ mod tests {
     #[test]
     fn a_zombie_is_not_alive() {
         let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
-        let life = ProcessIdentity::of(child.id()).unwrap();
-        life.signal(Signal::KILL).unwrap();
-        assert!(life.wait(Duration::from_secs(10)));
-        assert!(fs::exists(format!("/proc/{}", life.pid)).unwrap(), "its parent has not asked yet");
-        assert_eq!(ProcessState::of(life.pid), ProcessState::Gone);
+        let identity = ProcessIdentity::of(child.id()).unwrap();
+        identity.signal(Signal::KILL).unwrap();
+        assert!(identity.wait(Duration::from_secs(10)));
+        assert!(fs::exists(format!("/proc/{}", identity.pid)).unwrap(), "its parent has not asked yet");
+        assert_eq!(ProcessState::of(identity.pid), ProcessState::Gone);
         child.wait().unwrap();
-        life.signal(Signal::KILL).unwrap();
+        identity.signal(Signal::KILL).unwrap();
     }
 
     #[test]

@@ -107,15 +107,15 @@ impl Participant {
         sleep(self.plan.say_every.mul_f64(fastrand::f64())).await;
         let mut pause = self.plan.reconnect;
         while self.login != Login::Rejected {
-            if let Ok(mut seat) = self.join_room().await {
+            if let Ok(mut connection) = self.join_room().await {
                 pause = self.plan.reconnect;
                 if self.login == Login::Stored {
                     self.complete_login().await;
                 }
-                let ended = self.exchange_messages(&mut seat).await;
-                self.client.recorder.tunnel_lost(seat.tunnel, Instant::now());
+                let ended = self.exchange_messages(&mut connection).await;
+                self.client.recorder.tunnel_lost(connection.tunnel, Instant::now());
                 if ended == DisconnectReason::Silent {
-                    self.client.spawn(probe_abandoned_socket(self.client.clone(), seat));
+                    self.client.spawn(probe_abandoned_socket(self.client.clone(), connection));
                 }
             }
             sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
@@ -192,21 +192,21 @@ impl Participant {
         })
     }
 
-    async fn exchange_messages(&self, seat: &mut RoomConnection) -> DisconnectReason {
+    async fn exchange_messages(&self, connection: &mut RoomConnection) -> DisconnectReason {
         let mut ticks = interval(self.plan.say_every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                heard = next(&mut seat.socket) => match heard {
-                    Ok(heard) => seat.note(&self.client, &heard),
+                heard = next(&mut connection.socket) => match heard {
+                    Ok(heard) => connection.note(&self.client, &heard),
                     Err(_) => return DisconnectReason::Broken,
                 },
                 _ = ticks.tick() => {
-                    let oldest = seat.unanswered.front();
+                    let oldest = connection.unanswered.front();
                     if oldest.is_some_and(|(_, sent_at)| sent_at.elapsed() > self.plan.silence_max) {
                         return DisconnectReason::Silent;
                     }
-                    if seat.send_message().await.is_err() {
+                    if connection.send_message().await.is_err() {
                         return DisconnectReason::Broken;
                     }
                 }
@@ -278,17 +278,17 @@ async fn next(socket: &mut Socket) -> Result<ServerMessage, WsError> {
 }
 
 /// Keeps sending and receiving on an abandoned WebSocket. No message should arrive there any more.
-async fn probe_abandoned_socket(client: Client, mut seat: RoomConnection) {
+async fn probe_abandoned_socket(client: Client, mut connection: RoomConnection) {
     let mut ticks = interval(SPEAK_ON_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            heard = next(&mut seat.socket) => match heard {
-                Ok(heard) => seat.note(&client, &heard),
+            heard = next(&mut connection.socket) => match heard {
+                Ok(heard) => connection.note(&client, &heard),
                 Err(_) => return,
             },
             _ = ticks.tick() => {
-                if seat.send_message().await.is_err() {
+                if connection.send_message().await.is_err() {
                     return;
                 }
             }

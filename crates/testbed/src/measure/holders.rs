@@ -87,8 +87,9 @@ mod tests {
 
     #[test]
     fn an_address_that_moves_between_queries_is_on_one_host() {
-        let (unblocked, blocked) = (holding(true, FirewallState::Light), holding(true, FirewallState::Dark));
-        let absent = holding(false, FirewallState::Dark);
+        let (unblocked, blocked) =
+            (holding(true, FirewallState::Unblocked), holding(true, FirewallState::Blocked));
+        let absent = holding(false, FirewallState::Blocked);
         let moved = seen(vec![host("gra-1", &[unblocked, absent]), host("sbg-1", &[unblocked])]);
         assert_eq!(moved, BTreeMap::from([("sbg-1".parse().unwrap(), unblocked)]));
         let twice = seen(vec![host("gra-1", &[unblocked, unblocked]), host("sbg-1", &[unblocked])]);
@@ -106,10 +107,13 @@ mod tests {
             to: from + Duration::from_millis(30),
             holders: hosts.iter().map(|(name, gate)| (name.parse().unwrap(), holding(true, *gate))).collect(),
         };
-        let legal = [period(&[]), period(&[("gra-1", FirewallState::Dark), ("sbg-1", FirewallState::Light)])];
+        let legal =
+            [period(&[]), period(&[("gra-1", FirewallState::Blocked), ("sbg-1", FirewallState::Unblocked)])];
         assert_eq!(doubly_answered(&legal), (Duration::ZERO, Vec::new()));
-        let (lasted, lines) =
-            doubly_answered(&[period(&[("gra-1", FirewallState::Missing), ("sbg-1", FirewallState::Light)])]);
+        let (lasted, lines) = doubly_answered(&[period(&[
+            ("gra-1", FirewallState::Missing),
+            ("sbg-1", FirewallState::Unblocked),
+        ])]);
         assert_eq!(lasted, Duration::from_millis(30));
         assert!(lines[0].line.contains("gra-1 and sbg-1"), "{lines:?}");
     }

@@ -28,7 +28,7 @@ pub(super) async fn serve_participant(
     mut presence: RoomMembership,
     upgrade: OnUpgrade,
 ) {
-    let seat = presence.seat;
+    let connection = presence.connection;
     if let Ok(Ok(upgraded)) = timeout(STALL_MAX, upgrade).await {
         let config = WebSocketConfig::default()
             .max_message_size(Some(MESSAGE_BYTES_MAX))
@@ -40,7 +40,7 @@ pub(super) async fn serve_participant(
             tracing::debug!(%error, "a participant is gone");
         }
     }
-    participant.instance.rooms.leave(&participant.room, seat);
+    participant.instance.rooms.leave(&participant.room, connection);
 }
 
 /// Rejects a participant permanently. The meeting service treats a client without a readable session as a hijacker.

@@ -25,7 +25,7 @@ struct Peer {
 
 #[derive(Debug, Default)]
 struct RoomTable {
-    next_seat: u64,
+    next_connection: u64,
     rooms: BTreeMap<String, BTreeMap<ConnectionId, Peer>>,
 }
 
@@ -45,7 +45,7 @@ pub(super) enum CapacityError {
 /// A participant's membership in a room.
 #[derive(Debug)]
 pub(super) struct RoomMembership {
-    pub(super) seat: ConnectionId,
+    pub(super) connection: ConnectionId,
     pub(super) inbox: mpsc::Receiver<Utf8Bytes>,
     /// The participants that were already in the room.
     pub(super) others: Vec<String>,
@@ -63,16 +63,16 @@ impl Rooms {
         if inner.rooms.len() >= ROOMS_MAX && !inner.rooms.contains_key(room) {
             return Err(CapacityError::Rooms);
         }
-        let seat = ConnectionId(inner.next_seat);
-        inner.next_seat += 1;
+        let connection = ConnectionId(inner.next_connection);
+        inner.next_connection += 1;
         let peers = inner.rooms.entry(room.to_owned()).or_default();
         if peers.len() >= PEERS_PER_ROOM_MAX {
             return Err(CapacityError::Peers);
         }
         let others = peers.values().map(|other| other.id.clone()).collect();
         let (outbox, inbox) = mpsc::channel(QUEUE_MAX);
-        peers.insert(seat, Peer { id: peer.to_owned(), outbox });
-        Ok(RoomMembership { seat, inbox, others })
+        peers.insert(connection, Peer { id: peer.to_owned(), outbox });
+        Ok(RoomMembership { connection, inbox, others })
     }
 
     /// Sends a message to all participants of the room. A participant whose queue is full is removed, which
@@ -84,10 +84,10 @@ impl Rooms {
     }
 
     /// Removes a participant. The room is removed with its last participant.
-    pub(super) fn leave(&self, room: &str, seat: ConnectionId) {
+    pub(super) fn leave(&self, room: &str, connection: ConnectionId) {
         let mut inner = self.lock();
         if let Some(peers) = inner.rooms.get_mut(room) {
-            peers.remove(&seat);
+            peers.remove(&connection);
             if peers.is_empty() {
                 inner.rooms.remove(room);
             }
@@ -123,8 +123,8 @@ mod tests {
         let bert = rooms.enter("board", "bert").unwrap();
         assert_eq!(bert.others, ["anna"]);
         assert_eq!(rooms.counts(), (1, 2));
-        rooms.leave("board", anna.seat);
-        rooms.leave("board", bert.seat);
+        rooms.leave("board", anna.connection);
+        rooms.leave("board", bert.connection);
         assert_eq!(rooms.counts(), (0, 0));
     }
 
@@ -143,10 +143,10 @@ mod tests {
     #[test]
     fn a_room_has_a_bound() {
         let rooms = Rooms::default();
-        let seats: Vec<_> =
+        let connections: Vec<_> =
             (0..PEERS_PER_ROOM_MAX).map(|n| rooms.enter("board", &n.to_string()).unwrap()).collect();
         assert_eq!(rooms.enter("board", "one-more").unwrap_err(), CapacityError::Peers);
-        rooms.leave("board", seats[0].seat);
+        rooms.leave("board", connections[0].connection);
         assert!(rooms.enter("board", "one-more").is_ok());
     }
 }

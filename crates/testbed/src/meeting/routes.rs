@@ -73,7 +73,7 @@ async fn route(
         "/rooms" => json_answer(&rooms_by_key(instance)),
         // In the truncated mode, WebSocket upgrades fail too.
         "/socket.io/" | "/ws" if answers != ResponseMode::Truncated => {
-            if asks_for_websocket(request.headers()) {
+            if wants_websocket(request.headers()) {
                 join(instance, request, session).await
             } else {
                 let why = "this sample speaks WebSocket only; ask for an upgrade";
@@ -177,7 +177,7 @@ fn switch_protocols(accept: &str) -> FullResponse {
     answer
 }
 
-fn asks_for_websocket(headers: &HeaderMap) -> bool {
+fn wants_websocket(headers: &HeaderMap) -> bool {
     let says = |name: HeaderName, word: &str| {
         let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
         values.flat_map(|value| value.split(',')).any(|part| part.trim().eq_ignore_ascii_case(word))

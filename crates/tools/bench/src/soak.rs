@@ -70,15 +70,15 @@ async fn soak(rig: &mut Rig, options: &SoakOptions, requests: &Cell<(u64, u64)>)
         sleep_until(began + Duration::from_mins(minute.into())).await;
         for node in rig.voters() {
             let mut both = rig.process(&node.name);
-            let lives = processes.entry(node.name.clone()).or_default();
-            lives.push(both.clone());
-            lives.dedup();
+            let runs = processes.entry(node.name.clone()).or_default();
+            runs.push(both.clone());
+            runs.dedup();
             both.extend(rig.cluster.pids().of(&ProcessName::Guardian(node.name.clone())));
             let data = rig.cluster.directory().join(node.name.as_str()).join("data");
             history.add(node.name.as_str(), Usage::of(minute.into(), &both, &data));
         }
         let restarts: Vec<_> =
-            processes.iter().map(|(node, lives)| format!("{node} {}", lives.len() - 1)).collect();
+            processes.iter().map(|(node, runs)| format!("{node} {}", runs.len() - 1)).collect();
         let (served, failed) = requests.get();
         table = format!(
             "{}\n{minute} faults in {minute} minutes. Requests: {served} served, {failed} failed. Restarts: {}.\n",

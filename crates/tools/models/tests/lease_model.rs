@@ -73,7 +73,7 @@ struct Token {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct CommittedState {
     owner: usize,
-    life: u8,
+    incarnation: u8,
     token: Token,
     revoked: bool,
     /// Whether the owner is known to be unable to answer.
@@ -96,7 +96,7 @@ struct Leader {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 struct Node {
-    life: u8,
+    incarnation: u8,
     /// The token under which the node answers, and the true time at which it stops.
     answers: Option<(Token, u8)>,
     /// The newest token that this incarnation has given up.
@@ -105,9 +105,9 @@ struct Node {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum Message {
-    Renew { node: usize, life: u8, token: Token, sent: u8 },
-    Grant { node: usize, life: u8, token: Token, sent: u8 },
-    Released { node: usize, life: u8, token: Token },
+    Renew { node: usize, incarnation: u8, token: Token, sent: u8 },
+    Grant { node: usize, incarnation: u8, token: Token, sent: u8 },
+    Released { node: usize, incarnation: u8, token: Token },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -153,16 +153,16 @@ impl Lease {
     /// Whether a leader grants a renewal at the end of its quorum round. The round may have been confirmed
     /// before a successor was elected, and be processed only now.
     fn grants(&self, world: &ModelState, leader: usize, renewal: Message, was_revoked: bool) -> bool {
-        let Message::Renew { node, life, token, .. } = renewal else { return false };
+        let Message::Renew { node, incarnation, token, .. } = renewal else { return false };
         let this = &world.leaders[leader];
         // A deposed leader decides from the newest state that it knows.
         let agreed = &world.agreed;
         let in_time = this.knows == token.epoch && (token.epoch == 1) == (node == 0);
-        let same_life = agreed.life == life || agreed.token != token || !self.rule(OmittedRule::Incarnation);
+        let same_incarnation = agreed.incarnation == incarnation || agreed.token != token || !self.rule(OmittedRule::Incarnation);
         let not_revoked = !was_revoked || !self.rule(OmittedRule::CommittedRevoke);
         let not_proposed = !this.proposed_revoke || !self.rule(OmittedRule::ProposedRevoke);
         let not_released = !this.heard_released || !self.rule(OmittedRule::ReleasedIsFinal);
-        this.believes && in_time && same_life && not_revoked && not_proposed && not_released
+        this.believes && in_time && same_incarnation && not_revoked && not_proposed && not_released
     }
 
     fn has_ended(&self, node: &Node, token: Token) -> bool {
@@ -194,7 +194,7 @@ impl Model for Lease {
             leaders: [leader, Leader::default()],
             agreed: CommittedState {
                 owner: 0,
-                life: 0,
+                incarnation: 0,
                 token: Token { generation: 1, epoch: 1 },
                 revoked: false,
                 fenced: false,
@@ -226,7 +226,7 @@ impl Model for Lease {
                 actions.push(Action::Stop(node));
             }
             actions.push(Action::SayReleased(node));
-            if node == 0 && world.nodes[node].life == 0 {
+            if node == 0 && world.nodes[node].incarnation == 0 {
                 actions.push(Action::Restart(node));
             }
         }
@@ -283,8 +283,8 @@ impl Model for Lease {
             }
             Action::OldLeaderReturns => {
                 // The old majority suffices to re-elect and confirm this leader within its own generation.
-                let asks_first = self.rule(OmittedRule::Generation);
-                if asks_first {
+                let checks_first = self.rule(OmittedRule::Generation);
+                if checks_first {
                     return None;
                 }
                 world.leaders[0].believes = true;
@@ -298,13 +298,13 @@ impl Model for Lease {
                     None => Token { generation: 1, epoch: 1 },
                 };
                 let given = node == 0 || token.epoch > 1 && world.agreed.owner == node;
-                let its_life =
-                    this.life == 0 || world.agreed.life == this.life || !self.rule(OmittedRule::Incarnation);
-                if !given || !its_life || self.has_ended(this, token) {
+                let its_incarnation =
+                    this.incarnation == 0 || world.agreed.incarnation == this.incarnation || !self.rule(OmittedRule::Incarnation);
+                if !given || !its_incarnation || self.has_ended(this, token) {
                     return None;
                 }
-                let (life, sent) = (this.life, world.now);
-                world.messages.insert(Message::Renew { node, life, token, sent });
+                let (incarnation, sent) = (this.incarnation, world.now);
+                world.messages.insert(Message::Renew { node, incarnation, token, sent });
             }
             Action::RoundBegins(leader, message) => {
                 let confirmed = leader == world.elected || !self.rule(OmittedRule::FreshRound);
@@ -321,21 +321,21 @@ impl Model for Lease {
             }
             Action::RoundEnds(leader) => {
                 let (message, was_revoked) = world.leaders[leader].round.take()?;
-                let Message::Renew { node, life, token, sent } = message else { return None };
+                let Message::Renew { node, incarnation, token, sent } = message else { return None };
                 let old = self.grants_of_older_generation(&world, leader, message);
                 if !self.grants(&world, leader, message, was_revoked) && !old {
                     return Some(world);
                 }
-                world.messages.insert(Message::Grant { node, life, token, sent });
+                world.messages.insert(Message::Grant { node, incarnation, token, sent });
                 world.leaders[leader].last_grant = Some(world.now);
             }
             Action::GrantArrives(message) => {
-                let Message::Grant { node, life, token, sent } = message else { return None };
+                let Message::Grant { node, incarnation, token, sent } = message else { return None };
                 world.messages.remove(&message);
                 let from = if self.rule(OmittedRule::LeaseFromSend) { sent } else { world.now };
                 let end = from + LEASE + DRIFT;
                 let this = &mut world.nodes[node];
-                let counts = this.life == life && !self.has_ended(this, token);
+                let counts = this.incarnation == incarnation && !self.has_ended(this, token);
                 if counts && end > world.now && this.answers.is_none_or(|(_, known)| end > known) {
                     this.answers = Some((token, end));
                 }
@@ -360,13 +360,13 @@ impl Model for Lease {
                 this.ended = Some(token);
             }
             Action::SayReleased(node) => {
-                let life = world.nodes[node].life;
+                let incarnation = world.nodes[node].incarnation;
                 let token = match (world.nodes[node].ended, world.nodes[node].answers) {
                     (Some(token), _) => token,
                     (None, Some((token, _))) if !self.rule(OmittedRule::StopBeforeReleased) => token,
                     _ => return None,
                 };
-                if !world.messages.insert(Message::Released { node, life, token }) {
+                if !world.messages.insert(Message::Released { node, incarnation, token }) {
                     return None;
                 }
             }
@@ -387,11 +387,11 @@ impl Model for Lease {
                 // The process exits and stops answering. Its guardian sends the release.
                 let this = &mut world.nodes[node];
                 let held = this.answers.take();
-                let life = this.life;
-                this.life += 1;
+                let incarnation = this.incarnation;
+                this.incarnation += 1;
                 this.ended = None;
                 if let Some((token, _)) = held {
-                    world.messages.insert(Message::Released { node, life, token });
+                    world.messages.insert(Message::Released { node, incarnation, token });
                 }
             }
             Action::CompleteFence => {
@@ -409,7 +409,7 @@ impl Model for Lease {
                 let token = Token { generation, epoch: 2 };
                 world.agreed = CommittedState {
                     owner,
-                    life: world.nodes[owner].life,
+                    incarnation: world.nodes[owner].incarnation,
                     token,
                     revoked: false,
                     fenced: false,

@@ -58,7 +58,7 @@ impl OmittedRule {
 struct ModelCall {
     id: u8,
     by: usize,
-    life: u8,
+    incarnation: u8,
     recalled: bool,
 }
 
@@ -91,7 +91,7 @@ enum Phase {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Node {
-    life: u8,
+    incarnation: u8,
     phase: Phase,
     /// The newest call that this incarnation has finished.
     ended: u8,
@@ -145,8 +145,8 @@ impl ProviderCallModel {
     fn is_mine(&self, world: &ModelState, node: usize) -> Option<ModelCall> {
         let this = &world.nodes[node];
         let call = this.knows?;
-        let same_life = call.life == this.life || !self.rule(OmittedRule::Incarnation);
-        (call.by == node && same_life && this.ended < call.id).then_some(call)
+        let same_incarnation = call.incarnation == this.incarnation || !self.rule(OmittedRule::Incarnation);
+        (call.by == node && same_incarnation && this.ended < call.id).then_some(call)
     }
 
     fn waited(&self, world: &ModelState) -> bool {
@@ -165,7 +165,7 @@ impl Model for ProviderCallModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<ModelState> {
-        let node = Node { life: 0, phase: Phase::Idle, ended: 0, knows: None };
+        let node = Node { incarnation: 0, phase: Phase::Idle, ended: 0, knows: None };
         vec![ModelState {
             now: 0,
             term: 1,
@@ -198,7 +198,7 @@ impl Model for ProviderCallModel {
                 Action::Call(node),
                 Action::ProviderAnswers(node),
             ]);
-            if world.nodes[node].life == 0 && node == 0 {
+            if world.nodes[node].incarnation == 0 && node == 0 {
                 actions.push(Action::Restart(node));
             }
         }
@@ -229,8 +229,8 @@ impl Model for ProviderCallModel {
                     return None;
                 }
                 world.last_call += 1;
-                let life = world.nodes[by].life;
-                world.call = Some(ModelCall { id: world.last_call, by, life, recalled: false });
+                let incarnation = world.nodes[by].incarnation;
+                world.call = Some(ModelCall { id: world.last_call, by, incarnation, recalled: false });
                 world.recalled_at = None;
             }
             Action::Recall => {
@@ -247,7 +247,7 @@ impl Model for ProviderCallModel {
             Action::HearEnd(node) => {
                 let call = world.call?;
                 let this = &world.nodes[node];
-                if call.by != node || call.life != this.life || this.ended != call.id {
+                if call.by != node || call.incarnation != this.incarnation || this.ended != call.id {
                     return None;
                 }
                 (world.call, world.recalled_at) = (None, None);
@@ -303,7 +303,7 @@ impl Model for ProviderCallModel {
             Action::Restart(node) => {
                 // The restart also closes the node's connection to the provider.
                 world.nodes[node] =
-                    Node { life: 1, phase: Phase::Idle, ended: 0, knows: world.nodes[node].knows };
+                    Node { incarnation: 1, phase: Phase::Idle, ended: 0, knows: world.nodes[node].knows };
             }
         }
         Some(world)

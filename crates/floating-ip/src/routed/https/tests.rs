@@ -57,8 +57,8 @@ async fn distinguishes_unsent_requests_from_lost_responses() {
     // No listener, an untrusted certificate, no TLS.
     let nobody: ProviderEndpoint = "https://localhost:1/1.0".parse().unwrap();
     assert!(matches!(ask(&right.at(nobody), SOON, None).await, Err(HttpsError::NotSent(_))));
-    let stranger = StrictServer::start(|_| MockResponse::Nothing).await;
-    let untrusted = HttpsClient::new(server.endpoint("/1.0"), Some(&stranger.authorities())).unwrap();
+    let foreign_host = StrictServer::start(|_| MockResponse::Nothing).await;
+    let untrusted = HttpsClient::new(server.endpoint("/1.0"), Some(&foreign_host.authorities())).unwrap();
     let refused = ask(&untrusted, SOON, None).await;
     assert!(matches!(&refused, Err(HttpsError::NotSent(why)) if why.contains("TLS")), "{refused:?}");
     assert_eq!(server.requests().len(), 1, "what is not sent does not arrive");

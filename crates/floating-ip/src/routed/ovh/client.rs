@@ -437,8 +437,8 @@ impl Client {
         }
         let given: AccessToken = serde_json::from_slice(&answer.body)
             .map_err(|_| HttpsError::NotSent(format!("{tokens} returned an invalid token response")))?;
-        let life = Duration::from_secs(given.expires_in).saturating_sub(TOKEN_SPARE);
-        let bearer = Bearer { token: given.access_token.clone(), until: Instant::now() + life };
+        let process = Duration::from_secs(given.expires_in).saturating_sub(TOKEN_SPARE);
+        let bearer = Bearer { token: given.access_token.clone(), until: Instant::now() + process };
         *self.bearer.lock() = Some(bearer);
         Ok(given.access_token)
     }

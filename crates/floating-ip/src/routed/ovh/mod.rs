@@ -153,8 +153,8 @@ impl Route {
                 true
             }
             Ok(seen) => {
-                if let Some(trouble) = seen.failure() {
-                    tracing::warn!(ip = %self.to.ip, task, "OVH move task failed: {trouble}");
+                if let Some(failure) = seen.failure() {
+                    tracing::warn!(ip = %self.to.ip, task, "OVH move task failed: {failure}");
                 }
                 seen.has_ended()
             }

@@ -326,8 +326,8 @@ async fn preflight_finds_obstacles_to_a_move() {
 
 #[tokio::test]
 async fn a_token_is_cached_until_shortly_before_expiry() {
-    let (given, life) = (Arc::new(Mutex::new(0_u64)), Arc::new(Mutex::new(3_600)));
-    let (count, lasts) = (Arc::clone(&given), Arc::clone(&life));
+    let (given, process) = (Arc::new(Mutex::new(0_u64)), Arc::new(Mutex::new(3_600)));
+    let (count, lasts) = (Arc::clone(&given), Arc::clone(&process));
     let server = StrictServer::start(move |request| {
         let mut given = count.lock();
         if request.path == "/auth/oauth2/token" {
@@ -357,7 +357,7 @@ async fn a_token_is_cached_until_shortly_before_expiry() {
     assert_eq!(*given.lock(), 1);
     // The second token is rejected, so a third is requested, once.
     *given.lock() = 2;
-    *life.lock() = 30;
+    *process.lock() = 30;
     api.routing().await.unwrap();
     assert_eq!(*given.lock(), 4, "one that is as good as over is used once");
 }

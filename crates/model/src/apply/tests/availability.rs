@@ -59,7 +59,7 @@ fn the_breaker_never_holds_back_the_replacement_of_a_lost_owner() {
     for lost in 0..6 {
         let (from, to) = if lost % 2 == 0 { (1, 2) } else { (2, 1) };
         replace(&mut cluster, Reason::OwnerSilent, to, true);
-        cluster.done(Command::RecordLife {
+        cluster.done(Command::RecordIncarnation {
             node: NodeId(from),
             incarnation: Incarnation(100 + lost),
             format_max: Format::NEWEST,
@@ -94,18 +94,18 @@ fn a_failed_owner_is_remembered_until_a_change_or_success() {
     replace(&mut cluster, Reason::OwnerSilent, 2, false);
     replace(&mut cluster, Reason::OwnerStopped, 3, false);
     let failed = |cluster: &Cluster| cluster.state.floating_ips[&ip()].failed_owners.clone();
-    let life = cluster.state.nodes[&NodeId(2)].incarnation;
-    assert!(failed(&cluster).contains(NodeId(2), life), "{:?}", failed(&cluster));
-    assert!(!failed(&cluster).contains(NodeId(2), Incarnation(life.0 + 1)));
+    let incarnation = cluster.state.nodes[&NodeId(2)].incarnation;
+    assert!(failed(&cluster).contains(NodeId(2), incarnation), "{:?}", failed(&cluster));
+    assert!(!failed(&cluster).contains(NodeId(2), Incarnation(incarnation.0 + 1)));
     let restored = decode_state(&encode_state(&cluster.state)).unwrap();
     assert_eq!(restored, cluster.state);
     cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 9));
-    assert!(failed(&cluster).lives.is_empty());
+    assert!(failed(&cluster).incarnations.is_empty());
 
     replace(&mut cluster, Reason::OwnerStopped, 2, true);
-    assert!(!failed(&cluster).lives.is_empty(), "node 3 was never seen from outside");
+    assert!(!failed(&cluster).incarnations.is_empty(), "node 3 was never seen from outside");
     replace(&mut cluster, Reason::OwnerSilent, 3, true);
-    assert!(failed(&cluster).lives.is_empty(), "node 2 served");
+    assert!(failed(&cluster).incarnations.is_empty(), "node 2 served");
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn a_manual_move_clears_failed_owners() {
     let by_hand =
         Proposal { by: "operator anna".to_owned(), ..Proposal::by_controller(WallTime(9_000), command) };
     assert!(cluster.apply(&by_hand).result.is_ok());
-    assert!(cluster.state.floating_ips[&ip()].failed_owners.lives.is_empty());
+    assert!(cluster.state.floating_ips[&ip()].failed_owners.incarnations.is_empty());
 }
 
 #[test]

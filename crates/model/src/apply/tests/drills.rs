@@ -82,7 +82,7 @@ fn one_drill_at_a_time_on_a_live_node() {
     let second = begin(&cluster, MINUTE);
     cluster.refused(second, &Refusal::DrillRunning(drill));
     cluster.done(end(drill));
-    cluster.done(Command::RecordLife {
+    cluster.done(Command::RecordIncarnation {
         node: NodeId(3),
         incarnation: Incarnation(31),
         format_max: Format::DRILLS,

@@ -66,8 +66,9 @@ impl Draft {
         let running = entry.and_then(|entry| entry.operation.as_ref());
         let operation = OperationId(running.map_or(0, |operation| operation.id.0) + off);
         let node = NodeId(self.node);
-        let incarnation =
-            Incarnation(state.nodes.get(&node).map_or(1, |life| life.incarnation.0).wrapping_sub(off));
+        let incarnation = Incarnation(
+            state.nodes.get(&node).map_or(1, |recorded| recorded.incarnation.0).wrapping_sub(off),
+        );
         let names = ["gra-meet-1", "gra-meet-2", "sbg-meet-1", "sbg-meet-2", "not-there"];
         let upstream = samples::upstream(names[self.upstream]);
         let session = state.session_token();
@@ -81,7 +82,7 @@ impl Draft {
             1 => Command::PutNode { node: samples::spec().nodes[(self.node as usize - 1) % 5].clone() },
             2 if self.number == 0 => Command::RetireNode { node },
             2 => Command::RaiseFormat { format: Format(self.number as u32 % 5) },
-            3 => Command::RecordLife {
+            3 => Command::RecordIncarnation {
                 node,
                 incarnation: Incarnation(self.number),
                 format_max: if self.fits { Format::NEWEST } else { Format::FIRST },
@@ -200,13 +201,13 @@ fn started() -> State {
     let first = Command::ApplySpec { spec: Arc::new(samples::spec()) };
     state.apply(1, &Proposal::by_controller(WallTime(1), first)).result.unwrap();
     for node in 1..=5 {
-        let life = Command::RecordLife {
+        let incarnation = Command::RecordIncarnation {
             node: NodeId(node),
             incarnation: Incarnation(1),
             format_max: Format::NEWEST,
             version: String::new(),
         };
-        state.apply(1 + node, &Proposal::by_controller(WallTime(1), life)).result.unwrap();
+        state.apply(1 + node, &Proposal::by_controller(WallTime(1), incarnation)).result.unwrap();
     }
     let raise = Command::RaiseFormat { format: Format::NEWEST };
     state.apply(7, &Proposal::by_controller(WallTime(1), raise)).result.unwrap();

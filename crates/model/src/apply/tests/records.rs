@@ -88,7 +88,7 @@ fn the_format_rises_when_every_member_reads_it() {
     cluster.refused(raise.clone(), &Refusal::FormatUnsupported(Format(2)));
     for node in 1..=5 {
         cluster.refused(raise.clone(), &Refusal::FormatUnsupported(Format(2)));
-        cluster.done(Command::RecordLife {
+        cluster.done(Command::RecordIncarnation {
             node: NodeId(node),
             incarnation: crate::ids::Incarnation(node * 10 + 1),
             format_max: Format(2),

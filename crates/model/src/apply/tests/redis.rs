@@ -21,7 +21,7 @@ fn appoint_with(after: Option<u64>, node: u64, loss: Option<RedisLoss>) -> Comma
     Command::Redis(RedisCommand::Appoint {
         after: after.map(|epoch| Token::new(1, epoch)),
         node: NodeId(node),
-        life: RedisIncarnation(node),
+        incarnation: RedisIncarnation(node),
         mode: RedisMode::Solo,
         permit: Duration::from_millis(1_600),
         loss,

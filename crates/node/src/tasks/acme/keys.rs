@@ -4,7 +4,6 @@
 use crate::peer::on_store;
 use crate::tasks::proposer;
 use crate::tasks::shared::NodeShared;
-use futures_util::FutureExt;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -111,7 +111,7 @@ impl SimulationRun {
 
 fn describe_node(raft: &Raft) -> String {
     let (status, state) = (raft.status().borrow().clone(), raft.state());
-    let formats: Vec<_> = state.nodes.values().map(|life| life.format_max.0).collect();
+    let formats: Vec<_> = state.nodes.values().map(|recorded| recorded.format_max.0).collect();
     let (revision, format, stopped) = (state.revision, state.format.0, &status.stopped);
     let role = if status.is_leader { "leader" } else { "follower" };
     let leads = if status.is_leader {

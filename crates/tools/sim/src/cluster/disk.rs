@@ -41,7 +41,7 @@ struct State {
     health: DiskBehaviour,
     syncing: bool,
     /// Incarnation of the process that uses the disk. Pending work of earlier incarnations is ignored.
-    life: u64,
+    incarnation: u64,
     random: fastrand::Rng,
     closed: Option<DiskError>,
     /// A stored bit has flipped.
@@ -61,7 +61,7 @@ impl SimDisk {
             waiting: Vec::new(),
             health,
             syncing: false,
-            life: 0,
+            incarnation: 0,
             random,
             closed: None,
             is_damaged: false,
@@ -118,7 +118,7 @@ impl SimDisk {
         for batch in waiting.into_iter().take(kept) {
             state.keep(batch.writes);
         }
-        state.life += 1;
+        state.incarnation += 1;
         state.syncing = false;
         state.closed = None;
         lost
@@ -130,20 +130,20 @@ impl SimDisk {
             return;
         }
         state.syncing = true;
-        let (life, count) = (state.life, state.waiting.len());
+        let (incarnation, count) = (state.incarnation, state.waiting.len());
         let DiskBehaviour { sync_min, sync_max, .. } = state.health;
         let span = u64::try_from(sync_max.saturating_sub(sync_min).as_nanos()).unwrap_or(u64::MAX);
         let takes = sync_min + Duration::from_nanos(state.random.u64(..=span));
         let disk = self.clone();
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(takes).await;
-            disk.end_sync(life, count);
+            disk.end_sync(incarnation, count);
         }));
     }
 
-    fn end_sync(&self, life: u64, count: usize) {
+    fn end_sync(&self, incarnation: u64, count: usize) {
         let mut state = self.state();
-        if state.life != life {
+        if state.incarnation != incarnation {
             return;
         }
         state.syncing = false;
@@ -201,11 +201,11 @@ impl Disk for SimDisk {
         match urgency {
             WritePriority::Now => self.begin_sync(&mut state),
             WritePriority::Eventually => {
-                let (disk, life) = (self.clone(), state.life);
+                let (disk, incarnation) = (self.clone(), state.incarnation);
                 drop(spawn(ProcessId::WORLD, async move {
                     SimRuntime::sleep(EVENTUALLY).await;
                     let mut state = disk.state();
-                    if state.life == life {
+                    if state.incarnation == incarnation {
                         disk.begin_sync(&mut state);
                     }
                 }));

@@ -22,10 +22,10 @@ const SLOW_SYNC: Duration = Duration::from_millis(400);
 
 impl SimulationRun {
     pub(super) fn inject_random_fault(&mut self, number: u64) {
-        if self.plan.misfortunes.is_empty() {
+        if self.plan.fault_kinds.is_empty() {
             return;
         }
-        let which = self.plan.misfortunes[self.random.usize(..self.plan.misfortunes.len())];
+        let which = self.plan.fault_kinds[self.random.usize(..self.plan.fault_kinds.len())];
         self.inject_fault(number, which);
     }
 

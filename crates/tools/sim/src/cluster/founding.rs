@@ -166,8 +166,9 @@ impl FoundingRun {
     fn has_quorum(&self, nodes: &[usize]) -> bool {
         let knows_all = |raft: &Raft| {
             let state = raft.state();
-            let life = |node: &usize| state.nodes.get(&self.id(*node)).map(|life| life.incarnation);
-            nodes.iter().all(|node| life(node) == Some(self.cluster.nodes[*node].incarnation()))
+            let recorded =
+                |node: &usize| state.nodes.get(&self.id(*node)).map(|recorded| recorded.incarnation);
+            nodes.iter().all(|node| recorded(node) == Some(self.cluster.nodes[*node].incarnation()))
         };
         self.leader(nodes).is_some()
             && nodes.iter().all(|node| self.cluster.nodes[*node].peek(knows_all) == Some(true))

@@ -178,11 +178,11 @@ impl LivenessChecker {
     }
 
     /// Returns the longest downtime that the rule allows. `lives` means that the owner runs but clients cannot reach it.
-    pub(super) fn longest(&self, lives: bool) -> TrueTime {
+    pub(super) fn longest(&self, incarnations: bool) -> TrueTime {
         let Limits { takeover, detection, routed_detection, attempt, provider } = self.limits;
         let routed = self.addresses.values().any(|address| address.is_routed);
         let detection = if routed { routed_detection } else { detection };
-        let more = if lives { detection + 3 * attempt } else { 0 };
+        let more = if incarnations { detection + 3 * attempt } else { 0 };
         takeover + more + if routed { provider } else { 0 }
     }
 
@@ -230,10 +230,11 @@ impl LivenessChecker {
             return;
         }
         let address = address.clone();
-        let dark_since = address.answered.max(self.excused);
+        let unserved_since = address.answered.max(self.excused);
         let routed = if address.is_routed { self.limits.provider } else { 0 };
-        let dark_since = if address.is_routed { dark_since.max(self.provider_failed) } else { dark_since };
-        if now.saturating_sub(dark_since) <= self.limits.takeover + routed {
+        let unserved_since =
+            if address.is_routed { unserved_since.max(self.provider_failed) } else { unserved_since };
+        if now.saturating_sub(unserved_since) <= self.limits.takeover + routed {
             return;
         }
         self.judged += 1;
@@ -242,7 +243,7 @@ impl LivenessChecker {
         let longest =
             candidates.filter(|group| applied >> group.candidate & 1 == 1).min_by_key(|group| group.since);
         let Some(group) = longest else { return };
-        let since = dark_since.max(group.since);
+        let since = unserved_since.max(group.since);
         let Some(more) = self.more_time(&address, group.candidate, since) else { return };
         let allowed = self.limits.takeover + routed + more;
         if now.saturating_sub(since) <= allowed {

@@ -23,7 +23,7 @@ pub(super) struct DurabilityChecker {
     /// The incarnation of the newest primary's server.
     last: Option<RedisIncarnation>,
     /// The agreed server incarnation for each token.
-    lives: BTreeMap<Token, RedisIncarnation>,
+    incarnations: BTreeMap<Token, RedisIncarnation>,
     /// Reported loss that is not checked yet: the time since which writes may be lost.
     unchecked_loss: TrueTime,
     /// Acknowledged writes, with the time of each.
@@ -48,7 +48,7 @@ impl Default for DurabilityChecker {
             newest: None,
             last: None,
             unchecked_loss: TrueTime::MAX,
-            lives: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
             writes: BTreeMap::new(),
             answered: BTreeMap::new(),
             lost: 0,
@@ -62,7 +62,7 @@ impl Default for DurabilityChecker {
 impl DurabilityChecker {
     /// Checks and records a write that was acknowledged to a meeting server.
     pub(super) fn acknowledge(&mut self, done: &EndpointWrite, now: TrueTime, oracle: &mut Oracle) {
-        let EndpointWrite { write, written, by, under, life } = *done;
+        let EndpointWrite { write, written, by, under, incarnation } = *done;
         if Some(under) <= self.over || Some(under) < self.newest {
             let detail = format!(
                 "a write through the endpoint of {by} is answered under {under}, but {:?} has ended and {:?} is agreed",
@@ -70,9 +70,9 @@ impl DurabilityChecker {
             );
             oracle.report(Rule::OnePrimary, now, detail);
         }
-        if let Some(agreed) = self.lives.get(&under).filter(|agreed| **agreed != life) {
+        if let Some(agreed) = self.incarnations.get(&under).filter(|agreed| **agreed != incarnation) {
             let detail = format!(
-                "a write under {under} is answered by server incarnation {life:?}, but {agreed:?} is agreed"
+                "a write under {under} is answered by server incarnation {incarnation:?}, but {agreed:?} is agreed"
             );
             oracle.report(Rule::OnePrimary, now, detail);
         }
@@ -114,14 +114,16 @@ impl DurabilityChecker {
         let is_requested = self.requested.get(&primary.node) == Some(&self.newest);
         self.newest = Some(primary.token);
         self.appointed += 1;
-        self.lives.insert(primary.token, primary.life);
-        let former = self.last.replace(primary.life);
+        self.incarnations.insert(primary.token, primary.incarnation);
+        let former = self.last.replace(primary.incarnation);
         let change = redis.moves.back().filter(|change| change.token == primary.token);
         let loss = self.reported_loss(change.and_then(|change| change.loss), former, servers, drift_ppm);
         self.unchecked_loss = self.unchecked_loss.min(loss);
         let there = address(state, primary.node).and_then(|at| {
             servers.with(at, |server| {
-                server.is_running(primary.life).then(|| (server.lacks(&self.writes), server.is_empty()))
+                server
+                    .is_running(primary.incarnation)
+                    .then(|| (server.lacks(&self.writes), server.is_empty()))
             })
         });
         // If the server has exited or restarted, it is not this primary and will not be used. The missing
@@ -169,7 +171,7 @@ impl DurabilityChecker {
         // Measured by a clock that may be slow.
         let last = nanos(last) / u64::from(1_000_000 - drift_ppm) * 1_000_000;
         // No write reached the former primary after its exit or its revocation.
-        let ended = former.and_then(|life| servers.ended(life)).unwrap_or(TrueTime::MAX);
+        let ended = former.and_then(|incarnation| servers.ended(incarnation)).unwrap_or(TrueTime::MAX);
         let since = ended.min(self.over_since).saturating_sub(last);
         let pauses = self.clock_pauses.iter().rev();
         pauses.fold(

@@ -30,7 +30,7 @@ pub(super) struct EndpointWrite {
     pub(super) by: NodeId,
     pub(super) under: Token,
     /// The incarnation of the server that applied it.
-    pub(super) life: RedisIncarnation,
+    pub(super) incarnation: RedisIncarnation,
 }
 
 /// Events at the endpoints since the last check.
@@ -149,13 +149,13 @@ impl Endpoint {
         let done = self.servers.ask(self.peers.node, way.server, move |server| server.write(write)).await;
         let Some(done) = done else { return };
         self.servers.record_response(self.peers.node);
-        let Some((written, life)) = done else { return };
+        let Some((written, incarnation)) = done else { return };
         let permits = |may: HeldPermit| may.token == way.token && SimRuntime::boot_now() < may.until;
         let counts = self.looks_too_early || self.permit().is_some_and(permits);
         let mut story = self.events();
         if counts {
             let (by, under) = (self.peers.node, way.token);
-            story.acknowledged.push(EndpointWrite { write, written, by, under, life });
+            story.acknowledged.push(EndpointWrite { write, written, by, under, incarnation });
         } else {
             story.late += 1;
         }

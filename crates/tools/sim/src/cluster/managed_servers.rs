@@ -61,7 +61,7 @@ pub(super) struct Server {
     pub(super) node: NodeId,
     machine: MachineId,
     process: Option<ProcessId>,
-    life: RedisIncarnation,
+    incarnation: RedisIncarnation,
     leads: bool,
     follows: Option<SocketAddr>,
     linked: bool,
@@ -91,7 +91,7 @@ impl Server {
             node,
             machine,
             process: None,
-            life: RedisIncarnation(0),
+            incarnation: RedisIncarnation(0),
             leads: false,
             follows: None,
             linked: false,
@@ -109,8 +109,8 @@ impl Server {
     }
 
     /// Whether this incarnation is still running.
-    pub(super) fn is_running(&self, life: RedisIncarnation) -> bool {
-        self.life == life && self.process.is_some()
+    pub(super) fn is_running(&self, incarnation: RedisIncarnation) -> bool {
+        self.incarnation == incarnation && self.process.is_some()
     }
 
     /// Deletes the files of a stopped server.
@@ -163,7 +163,7 @@ impl Server {
             let now = Executor::now();
             self.append(self.has.len(), &[(write, now)]);
             self.offset += WRITE_BYTES;
-            (now, self.life)
+            (now, self.incarnation)
         })
     }
 
@@ -185,7 +185,7 @@ impl Server {
         // Redis reports whole seconds.
         let silence = |heard| Duration::from_secs((Executor::now() - heard) / (1_000 * MS) + 1);
         let server = RedisServerView {
-            life: self.life,
+            incarnation: self.incarnation,
             part,
             offset: self.offset,
             keys: self.has.len() as u64,
@@ -261,8 +261,8 @@ impl Servers {
     /// Adds an empty server on a node's host.
     pub(super) fn add(&self, at: SocketAddr, node: NodeId, machine: MachineId) {
         let mut known = self.known();
-        let life = known.get(&at).map_or(RedisIncarnation(0), |former| former.life);
-        known.insert(at, Server { life, ..Server::new(node, machine) });
+        let incarnation = known.get(&at).map_or(RedisIncarnation(0), |former| former.incarnation);
+        known.insert(at, Server { incarnation, ..Server::new(node, machine) });
     }
 
     /// Starts a stopped server as an unlinked replica, with the data on its disk.
@@ -271,12 +271,12 @@ impl Servers {
             if server.process.is_some() {
                 return None;
             }
-            let life = RedisIncarnation(Executor::number());
+            let incarnation = RedisIncarnation(Executor::number());
             let has = std::mem::take(&mut server.has);
             let process = Executor::add_process(server.machine);
             let faults = server.faults;
             *server = Server {
-                life,
+                incarnation,
                 has,
                 faults,
                 process: Some(process),
@@ -299,16 +299,16 @@ impl Servers {
                 let synced = Executor::now().saturating_sub(UNSYNCED_MAX);
                 server.has.retain(|(_, written)| *written < synced);
             }
-            Some((server.process.take()?, server.life))
+            Some((server.process.take()?, server.incarnation))
         });
-        let Some((process, life)) = process.flatten() else { return };
+        let Some((process, incarnation)) = process.flatten() else { return };
         Executor::kill(process);
-        self.ended.lock().insert(life, Executor::now());
+        self.ended.lock().insert(incarnation, Executor::now());
     }
 
     /// Returns the exit time of an incarnation, if it has exited.
-    pub(super) fn ended(&self, life: RedisIncarnation) -> Option<TrueTime> {
-        self.ended.lock().get(&life).copied()
+    pub(super) fn ended(&self, incarnation: RedisIncarnation) -> Option<TrueTime> {
+        self.ended.lock().get(&incarnation).copied()
     }
 
     /// Freezes or resumes a server.
@@ -329,12 +329,12 @@ impl Servers {
         let (sender, receiver) = oneshot::channel();
         let servers = self.clone();
         drop(spawn(ProcessId::WORLD, async move {
-            let (to, life, process) =
-                servers.with(at, |server| (server.node, server.life, server.process))?;
+            let (to, incarnation, process) =
+                servers.with(at, |server| (server.node, server.incarnation, server.process))?;
             servers.travel(from, to, at).await?;
             let serving = servers.clone();
             let answer = spawn(process?, async move {
-                serving.with(at, |server| (server.life == life).then(|| what(server))).flatten()
+                serving.with(at, |server| (server.incarnation == incarnation).then(|| what(server))).flatten()
             });
             let answer = answer.await.ok().flatten()?;
             servers.travel(to, from, at).await?;
@@ -492,7 +492,7 @@ impl RedisControl for LocalRedisControl {
 
     async fn probe(&self, at: SocketAddr) -> Result<RedisPosition, RedisAccessFailure> {
         let position = |server: &mut Server| RedisPosition {
-            life: server.life,
+            incarnation: server.incarnation,
             leads: server.leads,
             history: server.history,
             offset: server.offset,

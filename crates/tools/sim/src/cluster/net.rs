@@ -113,8 +113,8 @@ impl Net {
     }
 
     /// Connects a node's process to the network.
-    pub(super) fn attach(&self, node: NodeId, process: ProcessId, door: MessageHandlers) {
-        self.links().nodes.insert(node, (process, Arc::new(door)));
+    pub(super) fn attach(&self, node: NodeId, process: ProcessId, handlers: MessageHandlers) {
+        self.links().nodes.insert(node, (process, Arc::new(handlers)));
     }
 
     /// Disconnects a node's process. Calls to it are refused immediately.
@@ -198,11 +198,11 @@ impl Net {
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
                 let target = net.links().nodes.get(&to).cloned();
-                let Some((process, door)) = target else {
+                let Some((process, handlers)) = target else {
                     return net.send_response(to, from, Err(refused()), answer);
                 };
                 drop(spawn(process, async move {
-                    let result = ask(door).await;
+                    let result = ask(handlers).await;
                     net.send_response(to, from, result, answer);
                 }));
             }));
@@ -276,13 +276,13 @@ impl NetHandle {
         F: Future<Output = Option<A>> + Send + 'static,
     {
         // A guardian whose node has ended sends no header.
-        let own = self.net.links().nodes.get(&self.node).map(|(_, door)| Arc::clone(door));
-        let header = own.map(|door| door.request_handler.raft.header(to));
-        let answer = self.net.carry(self.node, to, move |door| {
+        let own = self.net.links().nodes.get(&self.node).map(|(_, handlers)| Arc::clone(handlers));
+        let header = own.map(|handlers| handlers.request_handler.raft.header(to));
+        let answer = self.net.carry(self.node, to, move |handlers| {
             let (ask, header) = (ask.clone(), header.clone());
             async move {
-                header.iter().try_for_each(|header| door.inbound.admit_caller(header))?;
-                ask(door.request_handler.clone()).await.ok_or_else(busy)
+                header.iter().try_for_each(|header| handlers.inbound.admit_caller(header))?;
+                ask(handlers.request_handler.clone()).await.ok_or_else(busy)
             }
         });
         SimRuntime::timeout(timeout, answer).await.unwrap_or_else(|_| Err(silent()))
@@ -295,7 +295,8 @@ impl NetHandle {
         timeout: Duration,
         ask: impl Fn(&Sessions) -> A + Clone + Send + 'static,
     ) -> Result<A, TransportError> {
-        let answer = self.net.carry(self.node, to, move |door| std::future::ready(Ok(ask(&door.sessions))));
+        let answer =
+            self.net.carry(self.node, to, move |handlers| std::future::ready(Ok(ask(&handlers.sessions))));
         SimRuntime::timeout(timeout, answer).await.unwrap_or_else(|_| Err(silent()))
     }
 
@@ -417,9 +418,9 @@ impl Transport for NetHandle {
         message: pb::ExchangeRequest,
         _: Duration,
     ) -> Result<pb::ExchangeResponse, TransportError> {
-        let ask = move |door: Arc<MessageHandlers>| {
+        let ask = move |handlers: Arc<MessageHandlers>| {
             let message = message.clone();
-            async move { Ok(door.inbound.exchange(message).await?) }
+            async move { Ok(handlers.inbound.exchange(message).await?) }
         };
         self.net.carry(self.node, to.node, ask).await
     }
@@ -433,9 +434,9 @@ impl Transport for NetHandle {
         if self.net.is_cut(self.node, to.node) {
             self.net.links().lost_snapshots += 1;
         }
-        let ask = move |door: Arc<MessageHandlers>| {
+        let ask = move |handlers: Arc<MessageHandlers>| {
             let snapshot = snapshot.clone();
-            async move { Ok(door.inbound.install_snapshot(snapshot).await?) }
+            async move { Ok(handlers.inbound.install_snapshot(snapshot).await?) }
         };
         self.net.carry(self.node, to.node, ask).await
     }

@@ -42,9 +42,9 @@ pub(super) struct Node {
     /// The newest log format that the running binary reads. An upgrade takes effect at the next start.
     pub(super) runs_format: Format,
     /// Number of starts.
-    pub(super) lives: u64,
+    pub(super) incarnations: u64,
     guardian: Option<(ProcessId, Guardian)>,
-    life: Arc<Mutex<NodeProcessState>>,
+    incarnation: Arc<Mutex<NodeProcessState>>,
 }
 
 impl Node {
@@ -64,9 +64,9 @@ impl Node {
             process: None,
             format: Format::NEWEST,
             runs_format: Format::NEWEST,
-            lives: 0,
+            incarnations: 0,
             guardian: None,
-            life: Arc::new(Mutex::new(NodeProcessState::Starting)),
+            incarnation: Arc::new(Mutex::new(NodeProcessState::Starting)),
         }
     }
 
@@ -77,7 +77,7 @@ impl Node {
 
     /// Returns the current incarnation.
     pub(super) fn incarnation(&self) -> Incarnation {
-        Incarnation(self.lives)
+        Incarnation(self.incarnations)
     }
 
     /// Returns the machine's guardian, starting one if needed.
@@ -101,13 +101,13 @@ impl Node {
         self.runs_format = self.format;
         let guardian = self.guardian(mistake == Some(SeededBug::GuardianSpeaksTooSoon));
         guardian.clear(self.incarnation());
-        self.lives += 1;
+        self.incarnations += 1;
         let process_start = process_start(process, self.incarnation(), guardian);
-        let life = Arc::new(Mutex::new(NodeProcessState::Starting));
-        self.life = Arc::clone(&life);
+        let incarnation = Arc::new(Mutex::new(NodeProcessState::Starting));
+        self.incarnation = Arc::clone(&incarnation);
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         drop(spawn(process, async move {
-            let become_ = |to| *life.lock() = to;
+            let become_ = |to| *incarnation.lock() = to;
             match begin(process_start, disk).await {
                 Ok(running) => {
                     let supervisor = running.supervisor.clone();
@@ -127,10 +127,10 @@ impl Node {
         else {
             return;
         };
-        let (life, me) = (Arc::clone(&self.life), self.id);
+        let (incarnation, me) = (Arc::clone(&self.incarnation), self.id);
         drop(spawn(process, async move {
             running.end(me).await;
-            *life.lock() = NodeProcessState::Ended;
+            *incarnation.lock() = NodeProcessState::Ended;
         }));
     }
 
@@ -162,7 +162,7 @@ impl Node {
     }
 
     fn process_state(&self) -> MutexGuard<'_, NodeProcessState> {
-        self.life.lock()
+        self.incarnation.lock()
     }
 
     /// Returns the node's handles, if it has finished starting.

@@ -44,7 +44,7 @@ impl SimulationRun {
         }
         if self.random.u32(..100) < self.plan.behaviour.restless && self.provider.is_used() {
             let to = self.nodes[self.random.usize(..self.nodes.len())].id;
-            return self.event(|life, _| life.moved_by_hand(to));
+            return self.event(|incarnation, _| incarnation.moved_by_hand(to));
         }
         let heard = Arc::clone(&self.heard);
         let record = move |what| heard.lock().push(what);
@@ -113,7 +113,10 @@ impl SimulationRun {
                     name: "sim".to_owned(),
                     person: "ada".to_owned(),
                     runner: node,
-                    incarnation: state.nodes.get(&node).map_or(Incarnation(0), |life| life.incarnation),
+                    incarnation: state
+                        .nodes
+                        .get(&node)
+                        .map_or(Incarnation(0), |recorded| recorded.incarnation),
                     timeout,
                 },
                 (3, Some(drill)) => OperatorAction::EndDrill {

@@ -15,7 +15,7 @@ use twinsite_model::{FloatingIpName, Generation, NodeId, Pin, RequestId, Revisio
 /// The last observed state of a node.
 struct NodeObservation {
     /// The node's incarnation. After a crash, a node may show an older state until a leader contacts it.
-    life: u64,
+    incarnation: u64,
     state: Arc<State>,
     leads: Option<u64>,
 }
@@ -97,7 +97,7 @@ impl Oracle {
     ) {
         for node in nodes {
             let Some((generation, leads, term, state)) = node.peek(seen) else { continue };
-            if self.seen.get(&node.id).is_some_and(|seen| seen.life != node.lives) {
+            if self.seen.get(&node.id).is_some_and(|seen| seen.incarnation != node.incarnations) {
                 self.seen.remove(&node.id);
             }
             self.check_node(node, generation, leads.then_some(term), state, now, trace);
@@ -113,7 +113,7 @@ impl Oracle {
         now: TrueTime,
         trace: &mut Trace,
     ) {
-        let (id, life) = (node.id, node.lives);
+        let (id, incarnation) = (node.id, node.incarnations);
         let before = self.seen.get(&id);
         if before.is_none_or(|before| before.leads != leads)
             && let Some(term) = leads
@@ -139,7 +139,7 @@ impl Oracle {
             }
             self.moved(id, generation, was, &state, now, trace);
         }
-        self.seen.insert(id, NodeObservation { life, state, leads });
+        self.seen.insert(id, NodeObservation { incarnation, state, leads });
     }
 
     fn moved(

@@ -79,7 +79,7 @@ const ALL: [ClusterFault; 35] = [
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) spec: Arc<ClusterSpec>,
-    pub(super) misfortunes: Vec<ClusterFault>,
+    pub(super) fault_kinds: Vec<ClusterFault>,
     /// The run's only fault, if it has a single unrepaired one.
     pub(super) lasting: Option<ClusterFault>,
     /// Mean time between two faults.
@@ -117,15 +117,15 @@ impl Plan {
         // Use a separate random generator, so that these draws do not change the other draws of a seed.
         let mut apart = fastrand::Rng::with_seed(!random.get_seed());
         let few = random.u32(1..=3);
-        let misfortunes = ALL.into_iter().filter(|_| random.u32(..4) < few);
-        let mut misfortunes: Vec<_> = misfortunes.collect();
+        let fault_kinds = ALL.into_iter().filter(|_| random.u32(..4) < few);
+        let mut fault_kinds: Vec<_> = fault_kinds.collect();
         let rooms = RoomsPlan {
             redis: random.bool(),
             settle: Duration::from_millis(random.u64(500..=5_000)),
             keep_interval: Duration::from_millis(random.u64(500..=2_000)),
             visit_every: Duration::from_millis(random.u64(50..=500)),
         };
-        misfortunes.retain(|injected_fault| rooms.redis || !injected_fault.is_of_redis());
+        fault_kinds.retain(|injected_fault| rooms.redis || !injected_fault.is_of_redis());
         let delay_min = random.u64(20_000..=MS);
         let far = random.u32(..4) == 0;
         let drift_ppm = if random.u32(..3) == 0 { 99_000 } else { random.i32(0..=1_000) };
@@ -143,22 +143,22 @@ impl Plan {
             // The time of a call includes its confirmation by a quorum, which takes a follower up to three round trips.
             call.0 += Duration::from_nanos(6 * delay_min);
         }
-        let mut trouble = fastrand::Rng::with_seed(random.get_seed().rotate_left(7));
-        let managed = (trouble.u32(..3) == 0 && manages).then(|| ManagedPlan {
-            lag_max: Duration::from_millis(trouble.u64(5..=800)),
-            write_every: Duration::from_millis(trouble.u64(5..=60)),
+        let mut fault_random = fastrand::Rng::with_seed(random.get_seed().rotate_left(7));
+        let managed = (fault_random.u32(..3) == 0 && manages).then(|| ManagedPlan {
+            lag_max: Duration::from_millis(fault_random.u64(5..=800)),
+            write_every: Duration::from_millis(fault_random.u64(5..=60)),
         });
         if managed.is_some() {
             specify(&mut spec);
-            let several = ManagedRedisFault::ALL.into_iter().filter(|_| trouble.bool());
-            misfortunes.extend(several.map(ClusterFault::Managed));
+            let several = ManagedRedisFault::ALL.into_iter().filter(|_| fault_random.bool());
+            fault_kinds.extend(several.map(ClusterFault::Managed));
         }
         let drills = if apart.u32(..3) == 0 { apart.u32(1..=6) } else { 0 };
         let lasting: Vec<_> = ALL.into_iter().filter(|injected_fault| injected_fault.may_last()).collect();
         let lasting = (apart.u32(..6) == 0).then(|| lasting[apart.usize(..lasting.len())]);
         let mut plan = Self {
             spec: Arc::new(spec),
-            misfortunes,
+            fault_kinds,
             lasting,
             every: Duration::from_millis(random.u64(50..=1_500)),
             network_conditions: NetworkConditions {
@@ -198,7 +198,7 @@ impl Plan {
             managed,
         };
         PartialFailure::add_to(&mut plan, &mut apart);
-        RedisImpairment::add_to(&mut plan, &mut trouble);
+        RedisImpairment::add_to(&mut plan, &mut fault_random);
         if plan.lasting.is_some() { plan.without_random_failures() } else { plan }
     }
 
@@ -247,7 +247,7 @@ impl Plan {
         }
         if mistake.is_about_provider_calls() {
             // Cause frequent provider calls by nodes that are paused or lag behind the log.
-            plan.misfortunes = vec![
+            plan.fault_kinds = vec![
                 ClusterFault::Freeze,
                 ClusterFault::Suspend,
                 ClusterFault::Isolation,
@@ -260,7 +260,7 @@ impl Plan {
         match mistake {
             // An answer must be in flight when its node stops, and the node must learn late of the next primary.
             SeededBug::Rule(DisabledRule::PermitFromReceipt) => {
-                plan.misfortunes =
+                plan.fault_kinds =
                     vec![ClusterFault::Freeze, ClusterFault::Suspend, ClusterFault::SiteIsolation];
                 plan.every = Duration::from_millis(700);
                 plan.network_conditions =
@@ -274,11 +274,11 @@ impl Plan {
                 let way_max = Duration::from_millis(200);
                 plan.every = Duration::from_millis(600);
                 plan.behaviour = ProviderBehaviour { way_max, restless: 6, ..ProviderBehaviour::CALM };
-                plan.misfortunes = vec![ClusterFault::Freeze, ClusterFault::MovedByHand];
+                plan.fault_kinds = vec![ClusterFault::Freeze, ClusterFault::MovedByHand];
                 plan
             }
             SeededBug::Rule(DisabledRule::UnhealthySiteNeverOwns) => {
-                plan.misfortunes = vec![ClusterFault::Upstreams, ClusterFault::SiteIsolation];
+                plan.fault_kinds = vec![ClusterFault::Upstreams, ClusterFault::SiteIsolation];
                 plan.without_random_failures()
             }
             _ => plan,
@@ -311,9 +311,9 @@ impl Plan {
     /// Describes the plan for the trace.
     pub(super) fn describe(&self) -> String {
         let Self { spec, every, network_conditions, disk, pace, drift_ppm, rooms, managed, .. } = self;
-        let misfortunes = self.lasting.map_or_else(|| self.misfortunes.clone(), |only| vec![only]);
+        let fault_kinds = self.lasting.map_or_else(|| self.fault_kinds.clone(), |only| vec![only]);
         format!(
-            "{} nodes, {} addresses, {}; {misfortunes:?} every {every:?}; {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm",
+            "{} nodes, {} addresses, {}; {fault_kinds:?} every {every:?}; {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm",
             spec.nodes.len(),
             spec.floating_ips.len(),
             spec.profile
@@ -402,7 +402,7 @@ impl Plan {
         spec.floating_ips.truncate(1);
         Self {
             spec: Arc::new(spec),
-            misfortunes: Vec::new(),
+            fault_kinds: Vec::new(),
             lasting: None,
             every: ms(1_000),
             network_conditions: NetworkConditions { delay_min: MS, delay_max: 2 * MS, lost: 0, doubled: 0 },
@@ -452,7 +452,7 @@ impl SeededBug {
                 Self::AnswerAfterPermit
                     | Self::Rule(
                         DisabledRule::RedisNotWaitedFor
-                            | DisabledRule::RedisLifeIgnored
+                            | DisabledRule::RedisIncarnationIgnored
                             | DisabledRule::PermitFromReceipt
                             | DisabledRule::PermitAfterStop
                             | DisabledRule::EndpointNotWaitedFor
@@ -467,7 +467,7 @@ impl RedisImpairment {
         if plan.managed.is_none() {
             return;
         }
-        plan.misfortunes
+        plan.fault_kinds
             .extend(Self::OF_SERVICE.into_iter().filter(|_| random.u32(..3) == 0).map(Self::fault));
         if plan.lasting.is_some() && random.bool() {
             Self::OF_SERVICE[random.usize(..Self::OF_SERVICE.len())].make_lasting(plan);
@@ -477,7 +477,7 @@ impl RedisImpairment {
     /// Adds empty and stale servers to a third of the plans with a managed Redis.
     pub(super) fn add_bad_copies_to(plan: &mut Plan, random: &mut fastrand::Rng) {
         if plan.managed.is_some() && random.u32(..3) == 1 {
-            plan.misfortunes.extend(Self::BAD_COPIES.map(Self::fault));
+            plan.fault_kinds.extend(Self::BAD_COPIES.map(Self::fault));
             if plan.lasting.is_some() {
                 Self::BAD_COPIES[random.usize(..Self::BAD_COPIES.len())].make_lasting(plan);
             }
@@ -497,7 +497,7 @@ impl PartialFailure {
             [HostProbes::None, HostProbes::Refused, HostProbes::Answered, HostProbes::OnlyTarget]
                 [random.usize(..4)];
         if random.u32(..3) == 0 {
-            plan.misfortunes.extend(
+            plan.fault_kinds.extend(
                 PARTIAL_FAILURES.into_iter().filter(|_| random.u32(..4) == 0).map(ClusterFault::Partial),
             );
         }

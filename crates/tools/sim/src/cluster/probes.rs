@@ -103,7 +103,7 @@ impl ProbeSource for SimProbes {
                 call: call_status.call,
                 provider: provider_statuses.get(ip).map(ProviderCallStatus::provider),
                 outside: outside.get(ip).cloned(),
-                stranger: None,
+                foreign_host: None,
                 media: None, // media datagrams are not simulated
                 unable: obstacle.filter(|_| serves).and_then(|obstacle| obstacle.found(held.is_some())),
                 last_clients: clients(Distance::Segment),

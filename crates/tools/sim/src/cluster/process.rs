@@ -176,7 +176,7 @@ pub(super) async fn begin(
     drop(SimRuntime::spawn(supervisor.permanent("the reporter", reporter.run(stop.clone()))));
     let listening = ping_peers(raft.clone(), process_start.end.clone(), heard, stop.clone());
     drop(SimRuntime::spawn(supervisor.permanent("listening to the other nodes", listening)));
-    let keeper = MembershipReconciler {
+    let reconciler = MembershipReconciler {
         me,
         name: name(me),
         raft: raft.clone(),
@@ -186,7 +186,7 @@ pub(super) async fn begin(
             recovery: process_start.recovery.clone(),
         },
     };
-    drop(SimRuntime::spawn(supervisor.permanent("the membership reconciler", keeper.run(stop))));
+    drop(SimRuntime::spawn(supervisor.permanent("the membership reconciler", reconciler.run(stop))));
     let request_handler = PeerRequestHandler {
         me,
         peers: process_start.end.clone(),
@@ -214,7 +214,7 @@ fn start_redis_tasks(
 ) -> (Option<PermitIssuer>, LocalRedisStatus) {
     let (me, beside) = (process_start.end.node, LocalRedisStatus::default());
     let Some(HostRedis { servers, line }) = process_start.redis.clone() else { return (None, beside) };
-    let keeper = RedisRoleReconciler {
+    let reconciler = RedisRoleReconciler {
         me,
         incarnation: process_start.incarnation,
         raft: raft.clone(),
@@ -222,7 +222,7 @@ fn start_redis_tasks(
         beside: beside.clone(),
         changed: Arc::clone(changed),
     };
-    drop(SimRuntime::spawn(supervisor.permanent("the Redis beside a node", keeper.run(stop.clone()))));
+    drop(SimRuntime::spawn(supervisor.permanent("the Redis beside a node", reconciler.run(stop.clone()))));
     let permits = PermitIssuer::new(Arc::clone(changed));
     let asking = permits.clone().run(
         (me, process_start.incarnation),

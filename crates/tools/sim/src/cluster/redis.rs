@@ -60,7 +60,7 @@ pub(super) struct RoomCreation {
 struct Server {
     data: Data,
     /// The server's incarnation. A connection is valid for one incarnation only.
-    life: u64,
+    incarnation: u64,
     /// The nodes on whose hosts the primary and the replica run.
     beside: [NodeId; 2],
     clock_errors: [u64; 2],
@@ -129,7 +129,7 @@ impl Server {
 
     /// Ends the incarnation, which breaks every connection.
     fn end(&mut self, down_for: TrueTime) {
-        self.life += 1;
+        self.incarnation += 1;
         self.down_until = Executor::now() + down_for;
         (self.hangs_until, self.refuses) = (0, None);
     }
@@ -173,7 +173,7 @@ impl Redis {
         let server = Server {
             replica: data.clone(),
             data,
-            life: 0,
+            incarnation: 0,
             beside,
             clock_errors: [0; 2].map(|_: u64| random.u64(..=CLOCK_ERROR_MAX)),
             on_its_way: VecDeque::new(),
@@ -266,20 +266,20 @@ impl Redis {
                 None => std::future::pending().await,
             }
         }
-        let life = {
+        let incarnation = {
             let server = self.server();
             if Executor::now() < server.down_until {
                 return Err(StoreDownReason::Refused);
             }
-            server.life
+            server.incarnation
         };
         let (line, queue) = mpsc::unbounded_channel();
-        drop(spawn(ProcessId::WORLD, self.clone().carry(life, node, queue)));
+        drop(spawn(ProcessId::WORLD, self.clone().carry(incarnation, node, queue)));
         Ok(line)
     }
 
     /// Delivers requests in order, as TCP does. Lost ones are retransmitted even if the client timed out long ago.
-    async fn carry(self, life: u64, node: NodeId, mut queue: mpsc::UnboundedReceiver<PendingRequest>) {
+    async fn carry(self, incarnation: u64, node: NodeId, mut queue: mpsc::UnboundedReceiver<PendingRequest>) {
         while let Some(PendingRequest { at, request, reply_sender }) = queue.recv().await {
             let (mut begun, mut again, mut times) = (at, SENT_AGAIN_AFTER, 0);
             let way = loop {
@@ -295,7 +295,7 @@ impl Redis {
             };
             let arrives = begun + nanos(way);
             SimRuntime::sleep(Duration::from_nanos(arrives.saturating_sub(Executor::now()))).await;
-            let reply = self.serve(life, node, &request).await;
+            let reply = self.serve(incarnation, node, &request).await;
             let Some(way) = self.draw_delay(node, false) else { continue };
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
@@ -304,7 +304,12 @@ impl Redis {
         }
     }
 
-    async fn serve(&self, life: u64, node: NodeId, request: &Request) -> Result<Reply, StoreDownReason> {
+    async fn serve(
+        &self,
+        incarnation: u64,
+        node: NodeId,
+        request: &Request,
+    ) -> Result<Reply, StoreDownReason> {
         loop {
             let hangs_until = self.server().hangs_until;
             let now = Executor::now();
@@ -315,7 +320,7 @@ impl Redis {
             SimRuntime::sleep(Duration::from_nanos((hangs_until - now).min(100 * MS))).await;
         }
         let mut server = self.server();
-        if server.life != life || Executor::now() < server.down_until {
+        if server.incarnation != incarnation || Executor::now() < server.down_until {
             return Err(StoreDownReason::Closed);
         }
         match request {
@@ -362,7 +367,7 @@ impl DisabledScriptRules {
         Self {
             token_check: mistake == Some(SeededBug::ScriptForgetsTokenCheck),
             maximum: mistake == Some(SeededBug::ScriptForgetsMaximum),
-            peers_first: mistake == Some(SeededBug::YoungStoreAsksNobody),
+            peers_first: mistake == Some(SeededBug::YoungStoreSkipsPeers),
         }
     }
 }

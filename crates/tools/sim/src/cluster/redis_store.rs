@@ -32,7 +32,7 @@ struct Link {
     quorum: QuorumLossTracker,
     room_log: RoomLog,
     status: watch::Sender<StoreStatus>,
-    lives: watch::Sender<u64>,
+    incarnations: watch::Sender<u64>,
     check_requested: Notify,
     kept: Mutex<LinkState>,
 }
@@ -65,7 +65,7 @@ impl SimStore {
             quorum,
             room_log,
             status: watch::Sender::new(StoreStatus::Down { why: StoreDownReason::Starting }),
-            lives: watch::Sender::new(0),
+            incarnations: watch::Sender::new(0),
             check_requested: Notify::new(),
             kept: Mutex::default(),
         });
@@ -115,7 +115,7 @@ impl Link {
             return why;
         }
         self.state().line = Some(line.clone());
-        self.lives.send_modify(|life| *life += 1);
+        self.incarnations.send_modify(|incarnation| *incarnation += 1);
         self.status.send_replace(StoreStatus::Up { role: StoreRole::Primary });
         let why = loop {
             let _ = SimRuntime::timeout(BEAT_INTERVAL, self.check_requested.notified()).await;
@@ -124,7 +124,7 @@ impl Link {
             }
             match self.heartbeat(&line).await {
                 Ok(false) => {}
-                Ok(true) => self.lives.send_modify(|life| *life += 1),
+                Ok(true) => self.incarnations.send_modify(|incarnation| *incarnation += 1),
                 Err(why) => break why,
             }
         };
@@ -241,7 +241,7 @@ impl PinStore for SimStore {
             match self.0.write(token, ScriptCommand::Keep { pins, ttl: millis(ttl) }).await? {
                 Answer::Confirmed { blank, pins } => {
                     if blank {
-                        self.0.lives.send_modify(|life| *life += 1);
+                        self.0.incarnations.send_modify(|incarnation| *incarnation += 1);
                     }
                     Ok(pins)
                 }
@@ -294,6 +294,6 @@ impl PinStore for SimStore {
     }
 
     fn incarnations(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.0.lives.subscribe())
+        Some(self.0.incarnations.subscribe())
     }
 }

@@ -39,7 +39,7 @@ impl Run {
         } else {
             None
         });
-        let life = || match self.inside(|| super::founding::execute(self)) {
+        let incarnation = || match self.inside(|| super::founding::execute(self)) {
             // A seeded bug that has a founding run can appear only there.
             Some(founding) if founding.violation.is_some() || self.mistake.is_some() => founding,
             founding => {
@@ -50,7 +50,7 @@ impl Run {
                 report
             }
         };
-        catch_unwind(AssertUnwindSafe(life)).unwrap_or_else(|panic| {
+        catch_unwind(AssertUnwindSafe(incarnation)).unwrap_or_else(|panic| {
             let message = panic.downcast_ref::<&str>().map(ToString::to_string);
             let message = message.or_else(|| panic.downcast_ref::<String>().cloned());
             let detail = message.unwrap_or_else(|| "without a message".to_owned());
@@ -69,9 +69,9 @@ mod tests {
     fn a_run_leaks_no_memory() {
         let run = Run::of(1);
         let left = run.inside(|| {
-            let life = SimulationRun::begin(&run);
-            let left = life.net.watch_memory();
-            assert!(life.run().violation.is_none());
+            let incarnation = SimulationRun::begin(&run);
+            let left = incarnation.net.watch_memory();
+            assert!(incarnation.run().violation.is_none());
             left
         });
         assert!(!left(), "the network is still held by somebody");

@@ -237,12 +237,12 @@ impl SimulationRun {
     }
 
     fn inject_faults(&mut self) {
-        let mut next_misfortune = 2_000 * MS;
+        let mut next_fault = 2_000 * MS;
         while Executor::now() < STORMY && self.oracle.has_no_violation() {
-            self.run_with_requests(next_misfortune.min(STORMY));
+            self.run_with_requests(next_fault.min(STORMY));
             if Executor::now() < STORMY {
                 self.event(Self::inject_random_fault);
-                next_misfortune = Executor::now() + self.around(self.plan.every);
+                next_fault = Executor::now() + self.around(self.plan.every);
             }
         }
     }
@@ -262,9 +262,9 @@ impl SimulationRun {
             self.plan.lasting = None;
             return;
         }
-        self.event(|life, number| life.inject_fault(number, injected_fault));
-        let owner_lives = matches!(injected_fault, ClusterFault::Obstacle(_));
-        self.run_with_requests(settled + self.liveness.longest(owner_lives) + 1_000 * MS);
+        self.event(|incarnation, number| incarnation.inject_fault(number, injected_fault));
+        let owner_runs = matches!(injected_fault, ClusterFault::Obstacle(_));
+        self.run_with_requests(settled + self.liveness.longest(owner_runs) + 1_000 * MS);
         self.plan.lasting = None;
     }
 

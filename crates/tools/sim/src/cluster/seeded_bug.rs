@@ -32,7 +32,7 @@ pub enum SeededBug {
     /// The script of a session store keeps the first token that it has seen.
     ScriptForgetsMaximum,
     /// A recently emptied session store places rooms before the peers were asked.
-    YoungStoreAsksNobody,
+    YoungStoreSkipsPeers,
     /// An endpoint of the managed Redis checks its permit when it sends a command, not when the response arrives.
     AnswerAfterPermit,
     /// Disables one safety rule in the product's code. Requires the feature `seeded-faults`.
@@ -96,7 +96,7 @@ impl SeededBug {
             Self::WatchMisses,
             Self::ScriptForgetsTokenCheck,
             Self::ScriptForgetsMaximum,
-            Self::YoungStoreAsksNobody,
+            Self::YoungStoreSkipsPeers,
             Self::AnswerAfterPermit,
         ];
         let rules = DisabledRule::ALL.into_iter().filter(|_| DisabledRules::AVAILABLE).map(Self::Rule);
