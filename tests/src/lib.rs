@@ -166,7 +166,6 @@ pub fn run_command_within(mut command: Command, limit: Duration) -> CommandOutpu
 
 /// A running cluster with an operator's client file.
 pub struct TestCluster {
-    /// The cluster.
     pub cluster: Cluster,
     client: PathBuf,
 }

@@ -12,7 +12,6 @@ use twinsite_testbed::process::LoopbackBlock;
 
 /// The files of one stopped node, which a test can corrupt before running it.
 pub struct LoneNode {
-    /// The folder.
     pub folder: tempfile::TempDir,
     /// The layout that the files follow.
     pub layout: Layout,
@@ -97,7 +96,6 @@ impl LoneNode {
         self.write(file, &text.replacen(old, new, 1));
     }
 
-    /// The path of a file.
     pub fn path(&self, file: &str) -> PathBuf {
         self.folder.path().join(file)
     }

@@ -30,7 +30,6 @@ fn pause() -> Duration {
     Duration::from_millis(if is_strict() { 5 } else { 20 })
 }
 
-/// An acknowledged write.
 #[derive(Debug, Clone)]
 struct AcknowledgedWrite {
     key: String,

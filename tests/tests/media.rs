@@ -10,7 +10,6 @@ use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, wait_until};
 
 const SOON: Duration = Duration::from_secs(40);
 
-/// A cluster in a lab.
 struct Cluster(PersistentLab);
 
 impl Cluster {

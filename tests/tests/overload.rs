@@ -24,7 +24,6 @@ use twinsite_tests::{CommandOutput, LoneNode, count, metric, program, run};
 const SOON: Duration = Duration::from_secs(60);
 /// The upstream's response time.
 const WORK: Duration = Duration::from_millis(100);
-/// The clients' timeout.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: meet.example.org\r\n\r\n";
 

@@ -18,7 +18,6 @@ pub struct CommitRefusal(pub String);
 pub struct TxtRecord {
     /// The record's full name.
     pub name: String,
-    /// The value.
     pub value: String,
 }
 
@@ -33,7 +32,6 @@ pub struct TxtChange {
 
 /// The issuer's view of its cluster. Calls that need a leader wait for one.
 pub trait ClusterLink: Send + Sync {
-    /// Returns this node.
     fn me(&self) -> NodeId;
     /// Returns this node's wall clock.
     fn now(&self) -> WallTime;

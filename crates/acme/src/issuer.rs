@@ -33,7 +33,6 @@ pub struct CertificateIssuer {
 }
 
 impl CertificateIssuer {
-    /// Creates the issuer.
     pub fn new(cluster: Arc<dyn ClusterLink>, acme: AcmeSpec, certificates: BTreeSet<HostNames>) -> Self {
         Self { cluster, acme, certificates, reviews: BTreeMap::new(), checks: BTreeMap::new() }
     }

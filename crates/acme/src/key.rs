@@ -39,7 +39,6 @@ impl PrivateKey {
         Ok(Self { id: key_id(&key_pair(&pem)?.subject_public_key_info()), pem })
     }
 
-    /// Returns the identifier.
     pub const fn id(&self) -> &KeyId {
         &self.id
     }

@@ -24,7 +24,6 @@ impl KeyStore {
         Self { directory: data.join("keys") }
     }
 
-    /// Returns the directory.
     pub fn directory(&self) -> &Path {
         &self.directory
     }

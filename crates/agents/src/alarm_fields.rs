@@ -6,7 +6,6 @@ use twinsite_model::{FloatingIpName, NodeId};
 /// Subject of an alarm. A field that does not apply is left out of the log line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct AlarmFields<'a> {
-    /// The floating IP.
     pub(crate) ip: Option<&'a str>,
     /// The affected node, or the list of missing nodes.
     pub(crate) node: Option<String>,

@@ -46,9 +46,7 @@ pub trait ExternalProbes: Send + 'static {
 
 /// Task that delivers the announced address to the meeting instances.
 pub struct AnnouncementTask<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> {
-    /// This node.
     pub me: NodeId,
-    /// Raft handle.
     pub raft: Consensus<M>,
     /// Time of the last known quorum.
     pub quorum: QuorumWatch,

@@ -46,7 +46,6 @@ const TOKENS_MAX: usize = 4;
 /// One replication message for one connection log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyncMessage {
-    /// The address.
     pub ip: FloatingIpName,
     /// The token under which the owner accepted these connections.
     pub token: Token,
@@ -85,9 +84,7 @@ pub trait ConnectionSync: Clone + Send + Sync + 'static {
 /// Connections opened or closed since the last poll, for one address and token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangedConnections {
-    /// The address.
     pub ip: FloatingIpName,
-    /// The token.
     pub token: Token,
     /// Each connection, and whether it is open now.
     pub connections: Vec<(ConnectionTuple, bool)>,

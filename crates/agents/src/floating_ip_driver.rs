@@ -83,7 +83,6 @@ struct CommandQueue {
 #[derive(Default)]
 struct PendingCommands {
     stop: Option<StopRequest>,
-    /// New ports to serve.
     ports: Option<ServedPorts>,
     /// The latest grant, received after any pending stop.
     hold: Option<(Token, BootTime)>,

@@ -36,11 +36,8 @@ impl FloatingIpHandles {
 
 /// Node-wide dependencies of the per-address tasks.
 pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
-    /// This node.
     pub me: NodeId,
-    /// This node's incarnation.
     pub incarnation: Incarnation,
-    /// Raft handle.
     pub raft: Consensus<M>,
     /// The local controller, used while this node is the leader.
     pub controller_task: ControllerHandle,

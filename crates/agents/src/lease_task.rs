@@ -39,9 +39,7 @@ pub type AssignedDriver = Option<Arc<dyn FloatingIpDriver>>;
 /// Identifies a lease: the address, the node and its incarnation.
 #[derive(Clone)]
 pub(crate) struct LeaseIdentity {
-    /// The address.
     pub(crate) ip: FloatingIpName,
-    /// This node.
     pub(crate) node: NodeId,
     /// This node's incarnation.
     pub(crate) incarnation: Incarnation,

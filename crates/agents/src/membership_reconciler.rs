@@ -30,13 +30,9 @@ pub struct BootstrapInput {
 
 /// Task that bootstraps the cluster and reconciles the membership while this node is the leader.
 pub struct MembershipReconciler<M: NodeRuntime> {
-    /// This node.
     pub me: NodeId,
-    /// This node's name.
     pub name: NodeName,
-    /// Raft handle.
     pub raft: Consensus<M>,
-    /// The controller.
     pub controller_task: ControllerHandle,
     /// Initial specification and recovery record.
     pub bootstrap_input: BootstrapInput,

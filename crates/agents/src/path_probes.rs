@@ -24,7 +24,6 @@ const STEADY_AFTER: usize = 12;
 /// may be a rate limit.
 const DOUBT_FACTOR: u32 = 4;
 
-/// The size of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeSize {
     /// Only the handshake.

@@ -17,13 +17,10 @@ const PASS_ON_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The server side of [`PeerRpc`].
 pub struct PeerRequestHandler<M: NodeRuntime, P: PeerRpc> {
-    /// This node.
     pub me: NodeId,
     /// Client for the other nodes.
     pub peers: P,
-    /// The controller.
     pub controller_task: ControllerHandle,
-    /// Raft handle.
     pub raft: Consensus<M>,
 }
 

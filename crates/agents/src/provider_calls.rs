@@ -39,13 +39,9 @@ const READ_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// Makes the provider calls for one address during one incarnation of a node.
 pub struct ProviderCallRunner<M: NodeRuntime, P: PeerRpc> {
-    /// The address.
     pub ip: FloatingIpName,
-    /// This node.
     pub me: NodeId,
-    /// This node's incarnation.
     pub incarnation: Incarnation,
-    /// Raft handle.
     pub raft: Consensus<M>,
     /// Peer client, used to reach the leader.
     pub peers: P,

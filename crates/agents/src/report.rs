@@ -71,9 +71,7 @@ impl PendingVotes {
 
 /// Task that sends this node's reports.
 pub struct Reporter<M: NodeRuntime, P: PeerRpc, O: ProbeSource> {
-    /// This node.
     pub me: NodeId,
-    /// Raft handle.
     pub raft: Consensus<M>,
     /// The local controller, used while this node is the leader.
     pub controller_task: ControllerHandle,
@@ -85,7 +83,6 @@ pub struct Reporter<M: NodeRuntime, P: PeerRpc, O: ProbeSource> {
     pub routes: Routes,
     /// Exchanges views and request counts with the other nodes.
     pub provider_statuses: ProviderStatusMap,
-    /// Source of the observations.
     pub observations: O,
 }
 

@@ -7,7 +7,6 @@ use twinsite_model::{DisabledRule, DisabledRules, Token};
 /// The announcement stored for an instance. A field that cannot be parsed is `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoredAnnouncement {
-    /// The address.
     pub address: Option<IpAddr>,
     /// The token stored beside the address.
     pub token: Option<Token>,

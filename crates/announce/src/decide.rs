@@ -18,19 +18,15 @@ pub enum ObservedLocation {
     },
 }
 
-/// An observation of a floating IP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FloatingIpObservation {
-    /// The address.
     pub address: IpAddr,
-    /// Its observed location.
     pub seen: ObservedLocation,
 }
 
 /// An address to announce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Announcement {
-    /// The address.
     pub address: IpAddr,
     /// Version of the cluster state behind this decision. It grows with every owner change of any floating
     /// IP, because the tokens of two addresses are not comparable. An announcement with an older token never

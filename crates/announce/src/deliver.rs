@@ -27,9 +27,7 @@ pub enum AnnounceError {
     File {
         /// The operation.
         what: &'static str,
-        /// The file.
         path: PathBuf,
-        /// The I/O error.
         source: io::Error,
     },
     /// The stored announcement has a newer token.
@@ -37,7 +35,6 @@ pub enum AnnounceError {
         "cannot write {path}: {why}; if an earlier cluster on this host wrote the file, remove {path}.token"
     )]
     Stale {
-        /// The file.
         path: PathBuf,
         /// The two tokens.
         #[source]

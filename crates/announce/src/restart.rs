@@ -9,7 +9,6 @@ const COMES_BACK_TIMEOUT: Duration = Duration::from_mins(2);
 /// An instance of a site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instance {
-    /// Its name.
     pub upstream: UpstreamName,
     /// Whether it announces the wrong address.
     pub is_wrong: bool,

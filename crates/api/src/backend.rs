@@ -39,7 +39,6 @@ pub struct MoveResponse {
 /// The placement of a room.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoomLocation {
-    /// The room's key.
     pub room: RoomKey,
     /// The upstream that serves the room.
     pub upstream: UpstreamName,

@@ -127,7 +127,6 @@ const FIELD: &str = "field";
 /// Identity and address of the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderHint {
-    /// The leader's node id.
     pub node: NodeId,
     /// The leader's node name.
     pub name: String,

@@ -17,13 +17,10 @@ const BEHIND_MAX: usize = 1_024;
 /// One revision.
 #[derive(Debug)]
 pub struct RevisionEvents {
-    /// The revision.
     pub revision: Revision,
-    /// The generation at this revision.
     pub generation: Generation,
     /// The leader's wall clock.
     pub at: WallTime,
-    /// The events of this revision.
     pub events: Vec<Event>,
     names: Arc<NodeNames>,
     wire: OnceLock<Vec<(u32, v1::Event)>>,

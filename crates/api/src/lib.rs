@@ -23,7 +23,7 @@ mod unread;
 
 /// The generated types of `proto/twinsite/v1`.
 pub mod v1 {
-    #![allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
+    #![allow(unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
     include!("../generated/twinsite.v1.rs");
 }
 

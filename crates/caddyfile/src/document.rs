@@ -39,7 +39,6 @@ pub struct Directive {
 pub struct Word {
     /// The text, without quotation marks.
     pub text: String,
-    /// Source location.
     pub place: SourceLocation,
     /// Whether the word was quoted or a heredoc. Braces in such a word do not delimit blocks.
     pub is_quoted: bool,

@@ -7,15 +7,12 @@ use crate::text::UnsetVariable;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {problem}")]
 pub struct CaddyfileError {
-    /// Source location.
     pub place: SourceLocation,
-    /// The kind of error.
     pub problem: SyntaxErrorKind,
     /// The variables that expanded to an empty text, and may have caused the error.
     pub unset_variables: Vec<UnsetVariable>,
 }
 
-/// The kinds of syntax error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SyntaxErrorKind {
     /// The file exceeds the size limit.

@@ -8,9 +8,7 @@ use std::sync::Arc;
 pub struct SourceLocation {
     /// The file name for messages.
     pub file: Arc<str>,
-    /// The line.
     pub line: usize,
-    /// The column.
     pub column: usize,
 }
 

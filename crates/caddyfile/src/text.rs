@@ -21,9 +21,7 @@ pub(crate) struct Character {
 /// An environment variable that is not set and has no default.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsetVariable {
-    /// Its name.
     pub name: String,
-    /// Source location.
     pub place: SourceLocation,
 }
 

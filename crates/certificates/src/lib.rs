@@ -34,7 +34,6 @@ pub struct CertificateAuthority {
 
 /// A certificate and its key, in PEM.
 pub struct IssuedCertificate {
-    /// The certificate.
     pub certificate: String,
     /// The private key.
     pub key: String,

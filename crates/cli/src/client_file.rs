@@ -26,7 +26,6 @@ const PLACES: [&str; 2] = ["client.toml", "/etc/twinsite/client.toml"];
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientFile {
-    /// The cluster's name.
     pub cluster: ClusterName,
     /// API addresses of the nodes. Any of them accepts any call.
     pub endpoints: Vec<SocketAddr>,
@@ -106,7 +105,6 @@ impl ClientFile {
         Ok(caller(&self.cluster, &certificates)?)
     }
 
-    /// Writes the file.
     pub fn write(&self, path: &Path) -> Result<(), CliError> {
         let failed = |source| CliError::Write { path: path.to_owned(), source };
         let text = toml::to_string(self).map_err(|error| failed(std::io::Error::other(error)))?;

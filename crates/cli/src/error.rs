@@ -87,7 +87,6 @@ pub enum CliError {
     /// An output file cannot be written.
     #[error("cannot write {}: {source}", path.display())]
     Write {
-        /// The file.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,

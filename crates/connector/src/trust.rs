@@ -51,7 +51,6 @@ pub enum TlsSetupError {
     /// A CA file cannot be used.
     #[error("{}: {problem}; name a PEM file with the certificates of authorities", path.display())]
     Authorities {
-        /// The file.
         path: PathBuf,
         /// The reason.
         problem: String,

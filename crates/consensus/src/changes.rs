@@ -13,7 +13,6 @@ use twinsite_model::{Event, NodeId, Revision, State};
 /// One applied revision.
 #[derive(Debug, Clone)]
 pub struct StateChange {
-    /// The revision.
     pub revision: Revision,
     /// The events of this revision. Empty after a snapshot, which skips revisions.
     pub events: Vec<Event>,

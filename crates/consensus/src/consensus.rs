@@ -334,7 +334,6 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.shared.published.is_retired(node)
     }
 
-    /// This node.
     pub fn node(&self) -> NodeId {
         self.shared.options.node
     }

@@ -39,10 +39,7 @@ pub enum RaftStopReason {
     #[error(
         "node {peer} knows this node with another disk, so this node has lost its Raft state: move its data directory away, and give it a new node id with `twinsite members replace`; to start a new cluster instead, move the data directories of all nodes away"
     )]
-    LostDisk {
-        /// The peer.
-        peer: NodeId,
-    },
+    LostDisk { peer: NodeId },
     /// A majority of the voters belongs to another founding.
     #[error(
         "a majority of the voters (nodes {}) has another history than this node, because the cluster was founded twice: this data directory may have the only real history, so do not delete it; to keep it, stop them and run `twinsite recover` here; to keep theirs, move it away and give this node a new id with `twinsite members replace`",
@@ -165,7 +162,6 @@ impl ReadError {
 /// Reason why a wait failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
-    /// The wait timed out.
     #[error("the wait timed out")]
     TimedOut,
     /// The node stopped.
@@ -194,16 +190,13 @@ pub enum MembershipError {
     /// The id belonged to a node that was removed.
     #[error("node id {0} belongs to a removed node: choose a new id")]
     Retired(NodeId),
-    /// The node is already a member.
     #[error("node {0} is a member already")]
     AlreadyMember(NodeId),
-    /// The node is not a member.
     #[error("node {0} is not a member")]
     NotMember(NodeId),
     /// The learner has not caught up.
     #[error("node {node} is {behind} log entries behind: wait until it has caught up")]
     NotCaughtUp {
-        /// The node.
         node: NodeId,
         /// Its lag, in log entries.
         behind: u64,
@@ -251,7 +244,6 @@ pub enum TransferError {
     /// transfer was attempted.
     #[error("node {node} does not respond within {} ms, and would take over too late", .timeout.as_millis())]
     TooSlow {
-        /// The node.
         node: NodeId,
         /// The required response time.
         timeout: Duration,
@@ -259,7 +251,6 @@ pub enum TransferError {
     /// The target's log is behind. No transfer was attempted.
     #[error("node {node} is {behind} log entries behind")]
     NotCaughtUp {
-        /// The node.
         node: NodeId,
         /// Its lag, in log entries.
         behind: u64,

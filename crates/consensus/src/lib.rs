@@ -35,7 +35,7 @@ mod wire;
 
 /// The wire types, generated from `proto/twinsite/internal/v1/raft.proto`.
 pub mod pb {
-    #![allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
+    #![allow(unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
     include!("../generated/twinsite.internal.v1.rs");
 }
 

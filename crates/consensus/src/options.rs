@@ -21,9 +21,7 @@ pub enum ElectionBias {
 /// Configuration of one node's Raft instance.
 #[derive(Debug, Clone)]
 pub struct RaftOptions {
-    /// The cluster.
     pub cluster: ClusterName,
-    /// This node.
     pub node: NodeId,
     /// The newest encoding that this program reads. An entry in a newer one stops the node.
     pub format_max: Format,

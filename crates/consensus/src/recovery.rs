@@ -37,7 +37,6 @@ pub enum RecoveryError {
 pub struct RecoveryOutcome {
     /// The removed members.
     pub lost: Vec<NodeId>,
-    /// The new generation.
     pub generation: Generation,
     /// Number of entries that the survivor did not know to be committed, and that now are.
     pub adopted: u64,

@@ -18,7 +18,6 @@ impl fmt::Display for LogIndex {
     }
 }
 
-/// Role of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberRole {
     /// The member votes.
@@ -32,7 +31,6 @@ pub enum MemberRole {
 pub struct MemberStatus {
     /// The member's address, before translation.
     pub address: String,
-    /// The member's role.
     pub role: MemberRole,
     /// The last entry that the member is known to have on disk. Available on the leader only.
     pub matched: Option<LogIndex>,
@@ -41,13 +39,11 @@ pub struct MemberStatus {
 /// Raft status of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// This node.
     pub node: NodeId,
     /// Whether the node participates. It starts once any voter's lease granted by its previous incarnation has expired.
     pub started: bool,
     /// Reason why the node stopped participating.
     pub stopped: Option<RaftStopReason>,
-    /// The term.
     pub term: u64,
     /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
@@ -63,14 +59,12 @@ pub struct RaftStatus {
     pub snapshot: Option<LogIndex>,
     /// The last entry purged from the log.
     pub purged: Option<LogIndex>,
-    /// The members.
     pub members: BTreeMap<NodeId, MemberStatus>,
     /// Whether a membership change is in progress: the configuration is joint, or not committed yet.
     pub is_changing: bool,
 }
 
 impl RaftStatus {
-    /// The voters.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> {
         self.members.iter().filter(|(_, member)| member.role == MemberRole::Voter).map(|(node, _)| *node)
     }

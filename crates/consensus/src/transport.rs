@@ -23,7 +23,6 @@ pub enum RaftTrafficClass {
     Urgent,
     /// Log entries.
     Append,
-    /// Snapshots.
     Snapshot,
 }
 
@@ -32,7 +31,6 @@ pub enum RaftTrafficClass {
 pub struct SnapshotTransfer {
     /// Sender, recipient and snapshot metadata.
     pub opening: pb::SnapshotOpening,
-    /// The content.
     pub content: Bytes,
 }
 

@@ -11,7 +11,6 @@ use twinsite_model::{
 /// Explanation of the current state of one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// The address.
     pub ip: FloatingIpName,
     /// Whether the explaining node is the leader. A follower knows only the committed state, without reports.
     pub by_leader: bool,
@@ -32,13 +31,10 @@ pub struct Explanation {
 /// The owner of an address, and how it became the owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerExplanation {
-    /// The node.
     pub node: NodeId,
     /// Its name, if it is in the specification.
     pub name: Option<NodeName>,
-    /// Its site.
     pub site: Option<SiteName>,
-    /// Its token.
     pub token: Token,
     /// Time at which it became the owner.
     pub since: WallTime,
@@ -55,11 +51,8 @@ pub struct OwnerExplanation {
 /// The running move of an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MoveExplanation {
-    /// The operation.
     pub operation: OperationId,
-    /// The kind of move.
     pub kind: OperationKind,
-    /// The reason for the move.
     pub reason: Reason,
     /// The intended owner.
     pub target: NodeId,
@@ -105,15 +98,9 @@ pub enum NoMoveReason {
     /// The owner's site has no healthy upstream, and a move would close tunnels that still work.
     OpenTunnels,
     /// There is a reason to move, and a rule forbids it.
-    RulesForbid {
-        /// The reason to move.
-        reason: Reason,
-        /// The rules.
-        rules: Vec<RuleResult>,
-    },
+    RulesForbid { reason: Reason, rules: Vec<RuleResult> },
     /// There is a reason to move, but no candidate.
     NoCandidate {
-        /// The reason to move.
         reason: Reason,
         /// The reason that excludes each node.
         unfit: Vec<String>,
@@ -152,13 +139,11 @@ pub enum Forecast {
 /// One node as a possible owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CandidateExplanation {
-    /// The node.
     pub node: NodeId,
     /// Rank among the candidates, with 0 the best; `None` if the node is not a candidate.
     pub rank: Option<u32>,
     /// Reason why the node is not a candidate.
     pub unfit: Option<String>,
-    /// Its grade.
     pub grade: Grade,
     /// The cause, unless the grade is good.
     pub grade_cause: Option<String>,

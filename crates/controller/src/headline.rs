@@ -22,7 +22,6 @@ pub struct Summary {
 pub enum Headline {
     /// Clients do not get the service at this address.
     NotServed(FloatingIpName),
-    /// This address is moving to this node.
     Moving(FloatingIpName, NodeId),
     /// Users notice this alarm.
     Alarm(Alarm),
@@ -54,7 +53,6 @@ pub enum Severity {
 }
 
 impl Headline {
-    /// Returns the severity.
     pub const fn severity(&self) -> Severity {
         match self {
             Self::NotServed(_) | Self::Alarm(_) | Self::Lossy(_) => Severity::Critical,

@@ -18,7 +18,6 @@ use twinsite_model::{
 pub struct InMemoryCluster {
     /// The committed state.
     pub state: State,
-    /// The leader's controller.
     pub leader: Controller,
     term: u64,
     index: u64,

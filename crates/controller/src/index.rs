@@ -61,7 +61,6 @@ pub(crate) struct Index {
 /// Changes found by a refresh.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// Whether the specification changed.
     pub(crate) spec: bool,
     /// Upstreams whose committed verdict changed.
     pub(crate) verdicts: Vec<UpstreamName>,
@@ -140,7 +139,6 @@ impl Index {
         self.ips.get(name).copied()
     }
 
-    /// Returns the site of an upstream.
     pub(crate) fn upstream_site(&self, name: &UpstreamName) -> Option<&SiteName> {
         self.upstream_sites.get(name)
     }

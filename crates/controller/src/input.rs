@@ -56,26 +56,15 @@ pub enum Input {
         renewal: Renewal,
     },
     /// A quorum round ended. On success, the accompanying `state` is applied at least up to its read index.
-    RoundDone {
-        /// The round.
-        round: RoundId,
-        /// Its outcome.
-        outcome: Result<(), QuorumRoundError>,
-    },
+    RoundDone { round: RoundId, outcome: Result<(), QuorumRoundError> },
     /// An owner or its guardian has released a token permanently.
     Released(Release),
     /// A proposal has completed. If it was applied, the accompanying `state` includes it.
-    ProposalDone {
-        /// The proposal.
-        ticket: ProposalId,
-        /// Its outcome.
-        outcome: Result<ApplyResult, ProposalFailure>,
-    },
+    ProposalDone { ticket: ProposalId, outcome: Result<ApplyResult, ProposalFailure> },
     /// An operator request.
     Operator {
         /// ID for the response.
         call: CallId,
-        /// The request.
         request: Box<OperatorRequest>,
     },
     /// Time has passed: [`crate::Controller::next_wake`] is due.

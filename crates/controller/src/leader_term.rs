@@ -92,15 +92,12 @@ pub(crate) struct LeaderTerm {
 /// Subject of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
-    /// The journal of an address.
     Journal(FloatingIpName),
     /// The provider's routing of an address.
     Routing(FloatingIpName),
     /// The choice of the primary Redis.
     Redis,
-    /// A node's incarnation.
     Incarnation(NodeId),
-    /// Verdicts.
     Verdicts,
     /// The announced addresses.
     Announced,
@@ -120,7 +117,6 @@ pub(crate) enum Subject {
     Request(CallId),
 }
 
-/// A pending proposal.
 #[derive(Debug, Clone)]
 pub(crate) struct PendingProposal {
     pub(crate) subject: Subject,

@@ -13,7 +13,6 @@ const ALIGNED_ADDRESSES_MIN: usize = 10;
 /// Maximum number of unanswered renewals. Older ones are dropped, and their responses are ignored.
 const OUTSTANDING_MAX: usize = 64;
 
-/// An input to the lease client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaseClientInput {
     /// The committed owner of the address, sent on every state change.
@@ -52,7 +51,6 @@ pub enum LeaseClientInput {
     /// The token is fully stopped: listeners are closed and the address is verified to be gone. Responds to
     /// [`LeaseClientAction::Stop`].
     Stopped {
-        /// The token.
         token: Token,
         /// Number of the completed stop. The address may have been held again between an earlier stop and the latest one.
         number: u64,
@@ -75,18 +73,15 @@ pub enum LeaseClientAction {
     SendRenew(Renewal),
     /// Serve the address under this token, no longer than `until`.
     Hold {
-        /// The token.
         token: Token,
         /// End of the lease, on this machine's clock.
         until: BootTime,
     },
     /// Stop serving, and respond with [`LeaseClientInput::Stopped`] when all resources are released.
     Stop {
-        /// The token.
         token: Token,
         /// Sequence number of this stop.
         number: u64,
-        /// The reason for the stop.
         why: LeaseStopReason,
     },
     /// Send this release to the leader. Repeated until the state shows another owner.

@@ -6,7 +6,6 @@ use twinsite_model::{FloatingIpName, Incarnation, NodeId, Token};
 /// An owner's request to renew its lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Renewal {
-    /// The address.
     pub ip: FloatingIpName,
     /// The owner.
     pub node: NodeId,
@@ -83,13 +82,10 @@ impl RenewalRefusal {
 /// another owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Release {
-    /// The address.
     pub ip: FloatingIpName,
-    /// The node.
     pub node: NodeId,
     /// The incarnation that held the address.
     pub incarnation: Incarnation,
-    /// The token.
     pub token: Token,
     /// The sender of the release.
     pub by: ReleaseSource,

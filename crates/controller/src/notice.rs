@@ -12,7 +12,6 @@ use twinsite_model::{
 /// A decision to move an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
-    /// The address.
     pub ip: FloatingIpName,
     /// The kind of move.
     pub kind: OperationKind,
@@ -35,7 +34,6 @@ pub enum Notice {
     WouldHave(Decision),
     /// An address should move but is blocked. Emitted once per change of the cause.
     Blocked {
-        /// The address.
         ip: FloatingIpName,
         /// The reason to move.
         reason: Reason,
@@ -46,11 +44,8 @@ pub enum Notice {
     },
     /// The owner was silent for more than half of a lease, and renewed in time: it was nearly replaced.
     NearlyMoved {
-        /// The address.
         ip: FloatingIpName,
-        /// The owner.
         owner: NodeId,
-        /// Its token.
         token: Token,
         /// Time between the last grant before the silence and the first one after it.
         silent_for: Duration,
@@ -81,13 +76,9 @@ pub enum Alarm {
         tolerated: u32,
     },
     /// No other node could take this address.
-    NoStandby {
-        /// The address.
-        ip: FloatingIpName,
-    },
+    NoStandby { ip: FloatingIpName },
     /// No node serves an address, and the cluster does not repair that automatically.
     NotServed {
-        /// The address.
         ip: FloatingIpName,
         /// The reason that the cluster waits.
         obstacle: Obstacle,
@@ -98,50 +89,32 @@ pub enum Alarm {
         until: WallTime,
     },
     /// No external probe has confirmed a move.
-    NotVerified {
-        /// The address.
-        ip: FloatingIpName,
-        /// The operation.
-        operation: OperationId,
-    },
+    NotVerified { ip: FloatingIpName, operation: OperationId },
     /// The committed owner, the held address, the external probes and the announcements are inconsistent.
     Drift {
-        /// The address.
         ip: FloatingIpName,
         /// The inconsistency.
         what: Drift,
     },
     /// A host outside the cluster also answers for an address.
     AddressConflict {
-        /// The address.
         ip: FloatingIpName,
         /// The host's hardware address.
         hardware: HardwareAddress,
     },
     /// The provider does not route an address to its committed owner. The previous owner keeps serving if it can.
-    FailoverPending {
-        /// The address.
-        ip: FloatingIpName,
-    },
+    FailoverPending { ip: FloatingIpName },
     /// A node has provider credentials for an address, but could not move it.
-    ProviderUnable {
-        /// The address.
-        ip: FloatingIpName,
-        /// The node.
-        node: NodeId,
-    },
+    ProviderUnable { ip: FloatingIpName, node: NodeId },
     /// A node may own an address, but could not serve it now.
     NodeUnable {
-        /// The address.
         ip: FloatingIpName,
-        /// The node.
         node: NodeId,
         /// The problem and its remedy, in one line.
         why: String,
     },
     /// A node has a lesser fault.
     NodeDegraded {
-        /// The node.
         node: NodeId,
         /// The subject of the fault.
         kind: FaultKind,
@@ -150,23 +123,18 @@ pub enum Alarm {
     },
     /// A high share of the requests through a node fails.
     RequestsFail {
-        /// The node.
         node: NodeId,
         /// The route, the upstream and the kind of failure, in one line.
         why: String,
     },
     /// Media sent to an address misses some instances, or reaches the wrong ones.
     MediaLost {
-        /// The address.
         ip: FloatingIpName,
         /// The affected instances, as far as they are reported.
         upstreams: Vec<UpstreamName>,
     },
     /// No upstream of a site is healthy.
-    SiteUnhealthy {
-        /// The site.
-        site: SiteName,
-    },
+    SiteUnhealthy { site: SiteName },
     /// No server of the managed Redis can be used: meeting servers wait, and then get errors.
     RedisMissing,
     /// The primary of the managed Redis has no replica, so its data would be lost with it.
@@ -287,31 +255,19 @@ pub enum Obstacle {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Drift {
     /// The committed owner does not hold the address.
-    OwnerDoesNotHold {
-        /// The owner.
-        owner: NodeId,
-    },
+    OwnerDoesNotHold { owner: NodeId },
     /// A node other than the owner holds the address.
-    HeldByOther {
-        /// The node.
-        node: NodeId,
-        /// Its token.
-        token: Token,
-    },
+    HeldByOther { node: NodeId, token: Token },
     /// External probes reach another node.
     OutsideSeesOther {
         /// The node that answers.
         node: NodeId,
-        /// Its token.
         token: Token,
     },
     /// External probes get no response.
     OutsideSilent,
     /// External probes get no response at one port.
-    PortSilent {
-        /// The port.
-        port: u16,
-    },
+    PortSilent { port: u16 },
     /// Many large external probes fail.
     OutsideLossy,
     /// A meeting instance announces an address that does not match the owner's location.

@@ -21,7 +21,6 @@ pub struct OperatorRequest {
     pub expected_revision: Option<Revision>,
     /// Refuse unless these objects are at their revisions.
     pub preconditions: Vec<Precondition>,
-    /// The requested action.
     pub action: OperatorAction,
 }
 
@@ -32,7 +31,6 @@ pub enum OperatorAction {
     Move(MoveRequest),
     /// Abort the running move of an address.
     Abort {
-        /// The address.
         ip: FloatingIpName,
         /// The reason for the abort.
         detail: String,
@@ -48,7 +46,6 @@ pub enum OperatorAction {
     Resume,
     /// Begin or end the draining of an upstream.
     SetDrain {
-        /// The upstream.
         upstream: UpstreamName,
         /// Whether the upstream should drain.
         draining: bool,
@@ -67,7 +64,6 @@ pub enum OperatorAction {
     WithdrawCertificate {
         /// Its serial number.
         serial: CertificateSerial,
-        /// Reason.
         reason: String,
     },
     /// Renew or import a server certificate.
@@ -99,9 +95,7 @@ pub enum OperatorAction {
     },
     /// Record the outcome of a drill.
     EndDrill {
-        /// The drill.
         drill: DrillId,
-        /// Its outcome.
         outcome: DrillOutcome,
         /// Its report as JSON.
         summary: String,
@@ -112,10 +106,7 @@ pub enum OperatorAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OperatorAnswer {
     /// The request changed the state.
-    Done {
-        /// The revision.
-        revision: Revision,
-    },
+    Done { revision: Revision },
     /// The state was already as requested.
     Unchanged {
         /// The revision of the state.
@@ -128,7 +119,6 @@ pub enum OperatorAnswer {
     },
     /// A move began; follow the operation.
     Began {
-        /// The operation.
         operation: OperationId,
         /// The revision of the state.
         revision: Revision,
@@ -202,7 +192,6 @@ pub enum OperatorRefusal {
     RedisNotReady {
         /// The name of its node.
         node: String,
-        /// Reason for the refusal.
         why: &'static str,
     },
     /// The leader has not received all reports yet.

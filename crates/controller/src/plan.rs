@@ -12,7 +12,6 @@ use twinsite_model::{FailoverStats, FloatingIpName, MoveKind, MoveRequest, NodeI
 /// Result of the dry run of a move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
-    /// The address.
     pub ip: FloatingIpName,
     /// The kind of move.
     pub kind: OperationKind,
@@ -37,7 +36,6 @@ pub struct Plan {
 /// One step of a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MovePlanStep {
-    /// The step.
     pub step: Step,
     /// Description of the step.
     pub what: String,

@@ -179,7 +179,6 @@ pub(crate) fn pending(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
 /// The provider's routing of an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// Routed to a node.
     To(NodeId),
     /// Routed to a target outside the cluster.
     Elsewhere,

@@ -44,7 +44,6 @@ pub fn report_freshness(timing: &Timing) -> Duration {
 /// A node's observations, sent to the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeReport {
-    /// The reporting node.
     pub node: NodeId,
     /// The node's current incarnation.
     pub incarnation: Incarnation,
@@ -78,7 +77,6 @@ pub struct NodeReport {
     pub site_reachable: bool,
     /// Rooms of the embedded store that are in use on the node and must not expire.
     pub rooms_in_use: Vec<RoomKey>,
-    /// The node's load.
     pub load: LoadView,
     /// Observations of the managed Redis.
     pub redis: RedisView,
@@ -93,9 +91,7 @@ pub struct NodeReport {
 /// A node's health vote for one upstream, with rise and fall applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpstreamView {
-    /// The upstream.
     pub upstream: UpstreamName,
-    /// Whether the upstream is healthy.
     pub healthy: bool,
     /// Result of the last probe, in one line.
     pub detail: String,
@@ -245,12 +241,7 @@ pub struct HealthDigest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OutsideView {
     /// A node responded and identified itself.
-    Answered {
-        /// The node.
-        node: NodeId,
-        /// Its token.
-        token: Token,
-    },
+    Answered { node: NodeId, token: Token },
     /// There was no valid response.
     Silent {
         /// The silent port, if the observer names one.

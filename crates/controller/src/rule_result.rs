@@ -5,9 +5,7 @@ use twinsite_model::SafetyRule;
 /// Result of evaluating one rule for one move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuleResult {
-    /// The rule.
     pub rule: SafetyRule,
-    /// Whether it is satisfied.
     pub satisfied: bool,
     /// Whether the operator overrode the rule by name.
     pub overridden: bool,

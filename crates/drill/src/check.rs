@@ -6,7 +6,6 @@ use std::borrow::Cow;
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// The check's name.
     pub name: Cow<'static, str>,
     /// Whether the check passed.
     pub holds: bool,

@@ -31,7 +31,6 @@ impl Lease {
         Self(Arc::new(Inner { token, until: AtomicU64::new(nanos(until)) }))
     }
 
-    /// The token.
     pub fn token(&self) -> Token {
         self.0.token
     }

@@ -7,7 +7,6 @@ use std::net::{IpAddr, SocketAddr};
 pub struct ConnectionTuple {
     /// The client's address, as the owner sees it.
     pub client: IpAddr,
-    /// The client's port.
     pub client_port: u16,
     /// The floating IP's port.
     pub port: u16,

@@ -45,7 +45,6 @@ pub enum AddressProviderError {
     /// The kernel rejected the request.
     #[error("{address}: {why}")]
     Refused {
-        /// The address.
         address: SocketAddr,
         /// The kernel's error.
         why: String,
@@ -53,9 +52,7 @@ pub enum AddressProviderError {
     /// The address cannot be added to or removed from its interface.
     #[error("{ip} on `{interface}`: {why}")]
     Interface {
-        /// The address.
         ip: IpAddr,
-        /// The interface.
         interface: String,
         /// The cause and the remedy.
         why: String,

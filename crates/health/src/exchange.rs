@@ -16,7 +16,6 @@ use twinsite_connector::{
 /// Number of body bytes that are kept. The rest is read and discarded.
 const BODY_BYTES_KEPT: usize = 64 * 1024;
 
-/// A response.
 #[derive(Debug, Clone)]
 pub(crate) struct ProbeResponse {
     pub(crate) status: StatusCode,

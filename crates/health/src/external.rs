@@ -41,9 +41,7 @@ pub(crate) const WHO_PATH: &str = "/.well-known/twinsite";
 pub enum ExternalProbeResult {
     /// A node of a cluster answered.
     Answered {
-        /// The cluster.
         cluster: String,
-        /// The node.
         node: NodeId,
         /// The token under which it answers.
         token: Token,

@@ -34,7 +34,6 @@ const GREETING: &str = "twinsite-media 1";
 /// An instance to probe through a floating IP.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MediaTarget {
-    /// The floating IP.
     pub ip: FloatingIpName,
     /// The instance that should answer.
     pub upstream: UpstreamName,

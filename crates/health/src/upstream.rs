@@ -29,7 +29,6 @@ const SPACING_MAX: Duration = Duration::from_millis(5);
 /// An upstream to probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpstreamTarget {
-    /// The upstream's name.
     pub name: UpstreamName,
     /// Connection settings.
     pub target: ConnectTarget,

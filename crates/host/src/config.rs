@@ -118,7 +118,6 @@ pub struct InstanceConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct CommandLine {
-    /// The program.
     pub program: String,
     /// The program's arguments.
     pub arguments: Vec<String>,

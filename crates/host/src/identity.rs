@@ -28,16 +28,10 @@ pub struct TlsCredentials {
 pub enum CredentialsError {
     /// A file cannot be read.
     #[error("{}: {source}; check tls.ca, tls.cert and tls.key", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// A file holds no usable certificate or key.
     #[error("{}: {problem}", path.display())]
     Unusable {
-        /// The file.
         path: PathBuf,
         /// The problem and its remedy.
         problem: String,
@@ -45,7 +39,6 @@ pub enum CredentialsError {
     /// The certificate belongs to another subject.
     #[error("{}: the certificate belongs to {found}, this node is {expected}; give it its own certificate", path.display())]
     Other {
-        /// The file.
         path: PathBuf,
         /// The names in the certificate.
         found: String,

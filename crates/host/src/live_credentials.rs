@@ -49,7 +49,6 @@ pub enum InstallError {
     Data {
         /// The directory.
         path: PathBuf,
-        /// The I/O error.
         source: std::io::Error,
     },
 }

@@ -20,7 +20,6 @@ pub enum PrimarySource {
     Cluster,
     /// A fixed server.
     Url(String),
-    /// Sentinels.
     Sentinels {
         /// Name of the primary at the Sentinels.
         name: String,

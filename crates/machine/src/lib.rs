@@ -34,7 +34,6 @@ const PROCESSORS_MAX: usize = 16;
 /// A period in which a processor did not run a thread that was due.
 #[derive(Debug)]
 struct Stall {
-    /// The processor.
     processor: usize,
     /// When the thread should have woken.
     from: Instant,
@@ -62,7 +61,6 @@ pub struct StallMonitor {
 }
 
 impl StallMonitor {
-    /// Starts monitoring.
     pub fn start() -> std::io::Result<Self> {
         let allowed = sched_getaffinity(None)?;
         let processors = (0..CpuSet::MAX_CPU).filter(|processor| allowed.is_set(*processor));

@@ -92,7 +92,6 @@ impl AcmeState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AcmeAccount {
-    /// The account's URL.
     pub url: String,
     /// The key that signs the account's requests.
     pub key: KeyId,
@@ -192,7 +191,6 @@ pub struct ChallengeResponse {
     pub kind: ChallengeKind,
     /// The host name, without a wildcard label.
     pub host: String,
-    /// The challenge's token.
     pub token: String,
     /// The token with the account's thumbprint (RFC 8555 section 8.1).
     pub key_authorization: String,
@@ -202,7 +200,6 @@ pub struct ChallengeResponse {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OrderFailure {
-    /// Number of failures.
     pub count: u32,
     /// The last error, with its remedy.
     pub error: String,
@@ -219,10 +216,7 @@ pub struct OrderFailure {
 #[serde(deny_unknown_fields, rename_all = "snake_case")]
 pub enum AcmeCommand {
     /// Appoints the node that orders certificates.
-    AppointIssuer {
-        /// The node.
-        node: NodeId,
-    },
+    AppointIssuer { node: NodeId },
     /// Records or removes an account.
     SetAccount {
         /// The proposer, which must be the issuer.
@@ -238,19 +232,14 @@ pub enum AcmeCommand {
         issuer: NodeId,
         /// The certificate's host names.
         hosts: HostNames,
-        /// The new record.
         record: Arc<ManagedCertificate>,
     },
     /// Requests a renewal now, regardless of the schedule.
-    Renew {
-        /// The certificates.
-        certificates: BTreeSet<HostNames>,
-    },
+    Renew { certificates: BTreeSet<HostNames> },
     /// Installs a certificate from another source. The cluster renews it like its own.
     Import {
         /// The certificate's host names.
         hosts: HostNames,
-        /// The certificate.
         certificate: Arc<IssuedCertificate>,
     },
     /// Records the result of a check of an authority and its account.

@@ -57,7 +57,6 @@ pub struct Withdrawal {
     pub since: WallTime,
     /// The operator who withdrew the certificate.
     pub by: String,
-    /// Reason for the withdrawal.
     pub reason: String,
 }
 

@@ -34,7 +34,6 @@ pub struct Proposal {
     pub expected_revision: Option<Revision>,
     /// Refuse unless these objects are at their revisions.
     pub preconditions: Vec<Precondition>,
-    /// The command.
     pub command: Command,
 }
 
@@ -42,7 +41,6 @@ pub struct Proposal {
 const CONTROLLER: &str = "controller";
 
 impl Proposal {
-    /// Creates a proposal of the controller.
     pub fn by_controller(at: WallTime, command: Command) -> Self {
         Self {
             at,
@@ -89,20 +87,11 @@ impl Proposal {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Command {
     /// Replaces the specification. It was validated before it was proposed.
-    ApplySpec {
-        /// The new specification.
-        spec: Arc<ClusterSpec>,
-    },
+    ApplySpec { spec: Arc<ClusterSpec> },
     /// Adds a node to the specification, or changes one.
-    PutNode {
-        /// The node.
-        node: NodeSpec,
-    },
+    PutNode { node: NodeSpec },
     /// Removes a node permanently. Its id is never reused.
-    RetireNode {
-        /// The node.
-        node: NodeId,
-    },
+    RetireNode { node: NodeId },
     /// Lets the cluster use a newer encoding.
     RaiseFormat {
         /// The encoding.
@@ -110,9 +99,7 @@ pub enum Command {
     },
     /// Records a node's current incarnation.
     RecordIncarnation {
-        /// The node.
         node: NodeId,
-        /// The incarnation.
         incarnation: Incarnation,
         /// The newest format that the node reads.
         format_max: Format,
@@ -126,7 +113,6 @@ pub enum Command {
     },
     /// Starts or stops draining an upstream.
     SetDrain {
-        /// The upstream.
         upstream: UpstreamName,
         /// Whether to drain the upstream.
         draining: bool,
@@ -135,7 +121,6 @@ pub enum Command {
     },
     /// Begins a move. From its fence step on, the old owner gets no more grants.
     BeginOperation {
-        /// The address.
         ip: FloatingIpName,
         /// The kind of move.
         kind: OperationKind,
@@ -147,38 +132,24 @@ pub enum Command {
         from: Option<Token>,
         /// The node that will own the address.
         target: NodeId,
-        /// The target's incarnation.
         target_incarnation: Incarnation,
         /// Safety rules overridden by name.
         overrides: Vec<SafetyRule>,
     },
     /// Records the start of a step.
-    StartStep {
-        /// The address.
-        ip: FloatingIpName,
-        /// The operation.
-        operation: OperationId,
-        /// The step.
-        step: Step,
-    },
+    StartStep { ip: FloatingIpName, operation: OperationId, step: Step },
     /// Records the end of a step other than `Fence` and `Move`.
     FinishStep {
-        /// The address.
         ip: FloatingIpName,
-        /// The operation.
         operation: OperationId,
-        /// The step.
         step: Step,
-        /// The step's result.
         result: StepResult,
         /// One line of detail.
         detail: String,
     },
     /// Records that the old owner can no longer act.
     CompleteFence {
-        /// The address.
         ip: FloatingIpName,
-        /// The operation.
         operation: OperationId,
         /// How the old owner was fenced.
         fence: Fence,
@@ -186,39 +157,26 @@ pub enum Command {
         detail: String,
     },
     /// Gives the target the next token. Refused unless the fence is complete.
-    Assign {
-        /// The address.
-        ip: FloatingIpName,
-        /// The operation.
-        operation: OperationId,
-    },
+    Assign { ip: FloatingIpName, operation: OperationId },
     /// Changes the target before the token is issued.
     Retarget {
-        /// The address.
         ip: FloatingIpName,
-        /// The operation.
         operation: OperationId,
-        /// The new target.
         target: NodeId,
-        /// The new target's incarnation.
         target_incarnation: Incarnation,
         /// The reason for the change.
         detail: String,
     },
     /// Ends an operation whose target holds the address.
     CloseOperation {
-        /// The address.
         ip: FloatingIpName,
-        /// The operation.
         operation: OperationId,
         /// The operation's outcome.
         outcome: Outcome,
     },
     /// Aborts an operation. Rejected once the target has the token.
     AbortOperation {
-        /// The address.
         ip: FloatingIpName,
-        /// The operation.
         operation: OperationId,
         /// The reason for the abort.
         detail: String,
@@ -239,7 +197,6 @@ pub enum Command {
     ResetBreaker,
     /// The first command after a forced recovery.
     RaiseGeneration {
-        /// The new generation.
         generation: Generation,
         /// The operator's statement: the lost machines, and any attestation.
         statement: String,
@@ -253,7 +210,6 @@ pub enum Command {
     },
     /// Places a room in the embedded store, if the room is unplaced or is on the upstream `replace`.
     PinRoom {
-        /// The room.
         room: RoomKey,
         /// The upstream for the room.
         upstream: UpstreamName,
@@ -264,7 +220,6 @@ pub enum Command {
     },
     /// Confirms rooms that are in use.
     TouchRooms {
-        /// The rooms.
         rooms: Vec<RoomKey>,
         /// The writer's session token.
         token: Token,
@@ -276,7 +231,6 @@ pub enum Command {
     },
     /// Orders a node to call the provider. Rejected while another provider call for the address is in progress.
     SendProviderCall {
-        /// The address.
         ip: FloatingIpName,
         /// The node that makes the call.
         by: NodeId,
@@ -290,21 +244,9 @@ pub enum Command {
         timeout: Duration,
     },
     /// Recalls a provider call: if it has not started yet, it must not start.
-    RecallProviderCall {
-        /// The address.
-        ip: FloatingIpName,
-        /// The provider call.
-        call: ProviderCallId,
-    },
+    RecallProviderCall { ip: FloatingIpName, call: ProviderCallId },
     /// Records the end of a provider call.
-    EndProviderCall {
-        /// The address.
-        ip: FloatingIpName,
-        /// The provider call.
-        call: ProviderCallId,
-        /// The call's outcome.
-        end: ProviderCallOutcome,
-    },
+    EndProviderCall { ip: FloatingIpName, call: ProviderCallId, end: ProviderCallOutcome },
     /// Begins a drill on this cluster. Rejected while a drill would interfere with other work.
     BeginDrill {
         /// The scenario's name.
@@ -320,25 +262,19 @@ pub enum Command {
     },
     /// Asks the runner to end the drill.
     StopDrill {
-        /// The drill.
         drill: DrillId,
         /// The reason for the stop.
         reason: String,
     },
     /// Records the end of the drill.
     EndDrill {
-        /// The drill.
         drill: DrillId,
-        /// The drill's outcome.
         outcome: DrillOutcome,
         /// The report as JSON; empty if there is none.
         summary: String,
     },
     /// Rotates the secret from which TLS session ticket keys derive. Has no effect before the rotation is due.
-    RotateTicketKey {
-        /// The secret.
-        secret: TicketSecret,
-    },
+    RotateTicketKey { secret: TicketSecret },
     /// Withdraws a certificate before it expires.
     WithdrawCertificate {
         /// The certificate's serial number.
@@ -354,7 +290,6 @@ pub enum Command {
     SetUpstreamAddresses {
         /// The dynamic upstream.
         upstream: UpstreamName,
-        /// The addresses.
         addresses: BTreeSet<IpAddr>,
     },
     /// Sets the cluster's time, which was [`Proposal::at`] at that moment. Running timers keep their length.
@@ -369,7 +304,6 @@ pub enum Command {
 /// A verdict to record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewVerdict {
-    /// The upstream.
     pub upstream: UpstreamName,
     /// Its health; never `Draining`.
     pub health: Verdict,

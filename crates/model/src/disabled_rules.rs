@@ -223,7 +223,6 @@ impl DisabledRules {
         HERE.set(fault);
     }
 
-    /// Returns the disabled rule of this thread.
     pub fn for_thread() -> Self {
         Self(HERE.get())
     }

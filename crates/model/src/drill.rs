@@ -43,7 +43,6 @@ pub struct RunningDrill {
 pub struct DrillStop {
     /// The requester.
     pub by: String,
-    /// The reason for the stop.
     pub reason: String,
 }
 
@@ -61,7 +60,6 @@ pub enum DrillOutcome {
 }
 
 impl DrillOutcome {
-    /// All outcomes.
     pub const ALL: [Self; 4] = [Self::Passed, Self::Failed, Self::Aborted, Self::Abandoned];
 
     /// Returns the name used in output and logs.
@@ -88,9 +86,7 @@ pub struct DrillRecord {
     pub runner: NodeId,
     /// Start time.
     pub since: WallTime,
-    /// End time.
     pub ended: WallTime,
-    /// The drill's outcome.
     pub outcome: DrillOutcome,
     /// The report as JSON, at most [`SUMMARY_BYTES_MAX`]; empty if there is none.
     pub summary: String,

@@ -117,7 +117,6 @@ pub fn encode_state(state: &State) -> Vec<u8> {
     with_header(Kind::State, state.format, &state::write(state))
 }
 
-/// Decodes a state.
 pub fn decode_state(bytes: &[u8]) -> Result<State, DecodeError> {
     decode_state_as(bytes, Format::NEWEST)
 }

@@ -29,7 +29,6 @@ pub enum Event {
         serial: CertificateSerial,
         /// The operator who withdrew the certificate.
         by: String,
-        /// Reason.
         reason: String,
     },
     /// The cluster has a new server certificate.
@@ -59,7 +58,6 @@ pub enum Event {
     UpstreamResolved {
         /// The dynamic upstream.
         upstream: UpstreamName,
-        /// The addresses.
         addresses: Vec<IpAddr>,
     },
     /// A node was added or changed.
@@ -77,14 +75,11 @@ pub enum Event {
     },
     /// A node started with a new incarnation.
     NodeStarted {
-        /// The node.
         node: NodeId,
-        /// The incarnation.
         incarnation: Incarnation,
     },
     /// The verdict on an upstream changed.
     VerdictChanged {
-        /// The upstream.
         upstream: UpstreamName,
         /// The previous verdict.
         from: Verdict,
@@ -95,9 +90,7 @@ pub enum Event {
     },
     /// A move began.
     OperationBegan {
-        /// The address.
         ip: FloatingIpName,
-        /// The operation.
         operation: OperationId,
         /// The kind of move.
         kind: OperationKind,
@@ -110,40 +103,28 @@ pub enum Event {
     },
     /// The target of a move changed.
     Retargeted {
-        /// The address.
         ip: FloatingIpName,
-        /// The operation.
         operation: OperationId,
-        /// The new target.
         target: NodeId,
     },
     /// A step began.
     StepStarted {
-        /// The address.
         ip: FloatingIpName,
-        /// The operation.
         operation: OperationId,
-        /// The step.
         step: Step,
     },
     /// A step ended.
     StepFinished {
-        /// The address.
         ip: FloatingIpName,
-        /// The operation.
         operation: OperationId,
-        /// The step.
         step: Step,
-        /// The step's result.
         result: StepResult,
         /// One line of detail.
         detail: String,
     },
     /// The old owner can no longer act.
     Fenced {
-        /// The address.
         ip: FloatingIpName,
-        /// The operation.
         operation: OperationId,
         /// The fenced token.
         token: Option<Token>,
@@ -152,16 +133,12 @@ pub enum Event {
     },
     /// An address has a new owner.
     OwnerChanged {
-        /// The address.
         ip: FloatingIpName,
-        /// The new owner.
         owner: Owner,
     },
     /// A move ended.
     OperationEnded {
-        /// The address.
         ip: FloatingIpName,
-        /// The operation.
         operation: OperationId,
         /// The operation's outcome.
         outcome: Outcome,
@@ -189,25 +166,20 @@ pub enum Event {
     },
     /// A forced recovery took place.
     GenerationRaised {
-        /// The new generation.
         generation: Generation,
         /// The operator's statement: the lost machines, and any attestation.
         statement: String,
     },
     /// An upstream announces another address.
     AnnouncedChanged {
-        /// The upstream.
         upstream: UpstreamName,
-        /// The address.
         address: IpAddr,
         /// The token under which it was derived.
         token: Token,
     },
     /// A room was placed.
     RoomPinned {
-        /// The room.
         room: RoomKey,
-        /// The upstream.
         upstream: UpstreamName,
         /// The session token of the write.
         token: Token,
@@ -219,30 +191,21 @@ pub enum Event {
     },
     /// A node was ordered to call a provider.
     ProviderCallSent {
-        /// The address.
         ip: FloatingIpName,
-        /// The provider call.
         call: ProviderCall,
     },
     /// A provider call was recalled, and may no longer start.
     ProviderCallRecalled {
-        /// The address.
         ip: FloatingIpName,
-        /// The provider call.
         call: ProviderCallId,
     },
-    /// A provider call ended.
     ProviderCallEnded {
-        /// The address.
         ip: FloatingIpName,
-        /// The provider call.
         call: ProviderCallId,
-        /// The call's outcome.
         end: ProviderCallOutcome,
     },
     /// A drill begins on this cluster.
     DrillBegan {
-        /// The drill.
         drill: DrillId,
         /// The scenario's name.
         name: String,
@@ -255,7 +218,6 @@ pub enum Event {
     },
     /// An operator requested that the drill stop.
     DrillStopped {
-        /// The drill.
         drill: DrillId,
         /// The requester.
         by: String,
@@ -264,11 +226,9 @@ pub enum Event {
     },
     /// A drill is over.
     DrillEnded {
-        /// The drill.
         drill: DrillId,
         /// The scenario's name.
         name: String,
-        /// The drill's outcome.
         outcome: DrillOutcome,
     },
     /// A switch of the primary Redis began. Endpoints may no longer use the primary.
@@ -296,7 +256,6 @@ pub enum Event {
     },
     /// The write mode of the primary Redis changed.
     RedisModeSet {
-        /// The new mode.
         mode: RedisMode,
     },
 }

@@ -58,7 +58,6 @@ impl MoveTrigger {
 pub struct DurationPercentiles {
     /// Number of samples; at least 1.
     pub count: usize,
-    /// The median.
     pub median: Duration,
     /// The 90th percentile.
     pub p90: Duration,

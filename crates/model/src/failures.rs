@@ -61,7 +61,6 @@ fn doubled((first, max): (Duration, Duration), rounds: u32) -> Duration {
 /// A node incarnation whose loss the breaker has counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LostIncarnation {
-    /// The incarnation.
     pub incarnation: Incarnation,
     /// Time at which an address last left the node.
     pub at: WallTime,

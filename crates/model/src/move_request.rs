@@ -6,9 +6,7 @@ use crate::operation::SafetyRule;
 /// An operator's request to move an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MoveRequest {
-    /// The address.
     pub ip: FloatingIpName,
-    /// The kind of move.
     pub kind: MoveKind,
     /// The destination.
     pub to: MoveTarget,
@@ -35,7 +33,6 @@ pub enum MoveKind {
 pub enum MoveTarget {
     /// To the best candidate that is not the owner.
     Best,
-    /// To this node.
     Node(NodeId),
     /// To the best candidate at this site.
     Site(SiteName),

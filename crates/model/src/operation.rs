@@ -202,14 +202,12 @@ pub enum SafetyRule {
     TargetReady,
     /// Automatic moves are not paused.
     NotPaused,
-    /// The breaker is closed.
     BreakerClosed,
     /// For a provider-routed address: some node has credentials that can route it to the target.
     ProviderReady,
 }
 
 impl SafetyRule {
-    /// All rules.
     pub const ALL: [Self; 6] = [
         Self::TargetHealthy,
         Self::TargetReachesStore,
@@ -231,7 +229,6 @@ impl SafetyRule {
         }
     }
 
-    /// The rule with this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|rule| rule.as_str() == name)
     }
@@ -262,7 +259,6 @@ impl Outcome {
 /// One entry of the journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StepRecord {
-    /// The step.
     pub step: Step,
     /// Start time, on the leader's wall clock.
     pub started: WallTime,
@@ -277,7 +273,6 @@ pub struct StepRecord {
 pub struct Operation {
     /// Its id: the revision at which it began.
     pub id: OperationId,
-    /// The address.
     pub ip: FloatingIpName,
     /// The kind of move.
     pub kind: OperationKind,
@@ -289,7 +284,6 @@ pub struct Operation {
     pub from: Option<Owner>,
     /// The node that will own the address.
     pub target: NodeId,
-    /// The target's incarnation.
     pub target_incarnation: Incarnation,
     /// The requester: `controller`, or a person's certificate name.
     pub by: String,
@@ -301,7 +295,6 @@ pub struct Operation {
     pub token: Option<Token>,
     /// The steps so far, in order.
     pub steps: Vec<StepRecord>,
-    /// End time and outcome.
     pub ended: Option<(WallTime, Outcome)>,
 }
 

@@ -6,11 +6,9 @@ use crate::time::WallTime;
 /// The holder of a floating IP's newest token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Owner {
-    /// The node.
     pub node: NodeId,
     /// The node's incarnation. A later incarnation never renews this token.
     pub incarnation: Incarnation,
-    /// The token.
     pub token: Token,
     /// Time of the assignment.
     pub since: WallTime,

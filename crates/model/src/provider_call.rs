@@ -33,7 +33,6 @@ pub struct ProviderCall {
     pub recalled: bool,
 }
 
-/// Outcome of a provider call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ProviderCallOutcome {
     /// The provider accepted the call. The route changes later, and is observed separately.

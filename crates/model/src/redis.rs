@@ -84,7 +84,6 @@ pub struct RedisPrimary {
 pub struct RedisSwitch {
     /// The node of the next primary. `None` selects the server with the most data, because the last primary is lost.
     pub to: Option<NodeId>,
-    /// The reason for the switch.
     pub why: String,
     /// The requester.
     pub by: String,
@@ -97,7 +96,6 @@ pub struct RedisSwitch {
 /// A change of the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedisMove {
-    /// The new token.
     pub token: Token,
     /// The previous primary.
     pub from: Option<NodeId>,
@@ -170,7 +168,6 @@ pub enum RedisCommand {
     SetMode {
         /// The primary's token.
         token: Token,
-        /// The mode.
         mode: RedisMode,
     },
 }

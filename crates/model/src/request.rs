@@ -54,7 +54,6 @@ impl CallDigest {
 /// A part of the state that has its own revision.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StateObject {
-    /// The specification.
     Spec,
     /// A floating IP: its settings, its owner and its moves.
     FloatingIp(FloatingIpName),
@@ -75,7 +74,6 @@ impl fmt::Display for StateObject {
 /// A condition of a change: an object is still at the revision that the caller read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Precondition {
-    /// The object.
     pub object: StateObject,
     /// Its expected revision.
     pub revision: Revision,

@@ -133,14 +133,12 @@ pub struct EarlierSpec {
     pub until: WallTime,
     /// The caller that applied the replacement.
     pub replaced_by: String,
-    /// The specification.
     pub spec: Arc<ClusterSpec>,
 }
 
 /// One node's current incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeIncarnation {
-    /// The incarnation.
     pub incarnation: Incarnation,
     /// The newest format that the node reads.
     pub format_max: Format,
@@ -207,7 +205,6 @@ pub struct Pause {
     pub since: WallTime,
     /// The requester.
     pub by: String,
-    /// The reason for the pause.
     pub reason: String,
 }
 
@@ -239,7 +236,6 @@ impl FloatingIpState {
 /// The address that an upstream was last observed to announce to its clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnnouncedRecord {
-    /// The address.
     pub address: IpAddr,
     /// The token under which it was derived: the [`State::session_token`] of that time.
     pub token: Token,
@@ -252,7 +248,6 @@ pub struct AnnouncedRecord {
 /// The placement of a room on an upstream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pin {
-    /// The upstream.
     pub upstream: UpstreamName,
     /// The session token under which it was written.
     pub token: Token,
@@ -267,7 +262,6 @@ pub struct Pin {
 pub struct EmbeddedSessions {
     /// The highest token seen in an accepted write.
     pub token: Token,
-    /// The rooms.
     pub pins: SharedMap<RoomKey, Pin>,
 }
 

@@ -38,7 +38,6 @@ impl fmt::Debug for TicketSecret {
 /// A secret in use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TicketKey {
-    /// The secret.
     pub secret: TicketSecret,
     /// Time of the rotation.
     pub since: WallTime,

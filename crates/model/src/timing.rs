@@ -240,7 +240,6 @@ pub struct Inequality {
     pub low: Duration,
     /// The side that must be larger, computed.
     pub high: Duration,
-    /// Whether it holds.
     pub holds: bool,
     /// The reason for the rule.
     pub why: &'static str,

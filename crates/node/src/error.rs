@@ -67,7 +67,6 @@ pub enum NodeError {
     Bind {
         /// The key in the configuration.
         key: &'static str,
-        /// The address.
         address: SocketAddr,
         /// The operating system's error.
         source: io::Error,
@@ -77,7 +76,6 @@ pub enum NodeError {
     Socket {
         /// The key in the configuration.
         key: &'static str,
-        /// The path.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,

@@ -6,7 +6,6 @@ pub enum DeliveryError {
     /// A secret cannot be read.
     #[error("{file}: {problem}")]
     Secret {
-        /// The file.
         file: String,
         /// The cause.
         problem: String,

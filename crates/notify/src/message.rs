@@ -20,7 +20,6 @@ pub enum NotificationUrgency {
 pub struct Message {
     /// The version of this format.
     pub version: u32,
-    /// The cluster.
     pub cluster: ClusterName,
     /// The leader that wrote the message. Another voter may deliver it.
     pub node: NodeName,

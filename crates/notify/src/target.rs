@@ -16,7 +16,6 @@ const SECRET_BYTES_MAX: u64 = 4_096;
 /// A destination for notifications.
 #[derive(Debug, Clone)]
 pub enum NotificationTarget {
-    /// A webhook.
     Webhook(WebhookConfig),
     /// An ntfy topic.
     Ntfy(NtfyConfig),

@@ -23,12 +23,7 @@ pub enum SimulatorCertificateError {
     Make(#[from] rcgen::Error),
     /// A file cannot be read.
     #[error("certificate: {}: {source}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// The files are not a certificate and its matching key.
     #[error("certificate: {0}; `chain` and `key` must be matching PEM files")]
     Unusable(String),

@@ -44,7 +44,6 @@ pub struct Config {
     /// The servers that addresses can be routed to.
     #[serde(rename = "server")]
     pub servers: Vec<SimulatedServer>,
-    /// The addresses.
     #[serde(rename = "address")]
     pub addresses: Vec<Address>,
     /// Behaviour of moves when no fault is active.
@@ -53,7 +52,6 @@ pub struct Config {
     pub ovh: OvhAccessConfig,
     /// Credentials for Hetzner's Robot.
     pub robot: RobotConfig,
-    /// Scheduled faults.
     #[serde(rename = "fault", alias = "trouble")]
     pub faults: Vec<ScheduledApiFault>,
 }
@@ -202,9 +200,7 @@ impl Default for OvhAccessConfig {
 pub struct ConsumerKey {
     /// The application key. It is not secret.
     pub application_key: String,
-    /// The application secret.
     pub application_secret: SimulatorSecret,
-    /// The consumer key.
     pub consumer_key: SimulatorSecret,
     /// Allowed calls: a method and a path in which `*` is a wildcard, as in `GET /ip/*`.
     #[serde(default = "least_rules")]
@@ -222,13 +218,11 @@ pub(crate) fn least_rules() -> Vec<String> {
     ["GET /ip/*", "POST /ip/*/move", "GET /dedicated/server/*"].map(str::to_owned).to_vec()
 }
 
-/// A service account.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ServiceAccount {
     /// The client ID. It is not secret.
     pub client_id: String,
-    /// Its secret.
     pub client_secret: SimulatorSecret,
     /// Allowed IAM actions; `*` is a wildcard.
     #[serde(default = "least_actions")]
@@ -245,7 +239,6 @@ pub(crate) fn least_actions() -> Vec<String> {
 pub struct RobotConfig {
     /// The user of the web service.
     pub user: String,
-    /// Its password.
     pub password: Option<SimulatorSecret>,
     /// When a move is answered.
     pub answers: RobotResponseMode,

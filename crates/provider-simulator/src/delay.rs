@@ -24,7 +24,6 @@ pub enum Delay {
     Between(Duration, Duration),
     /// Log-normal: mostly near the median, with a long tail.
     Skewed {
-        /// The median.
         median: Duration,
         /// The 99th percentile.
         p99: Duration,

@@ -157,7 +157,6 @@ pub enum TaskFailureMode {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CallFilter {
-    /// All calls.
     #[default]
     All,
     /// Read-only calls.
@@ -283,7 +282,6 @@ pub struct ScheduledApiFault {
     /// Duration of the fault. `None` means until cleared.
     #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
     pub lasts: Option<HumanDuration>,
-    /// The fault.
     #[serde(flatten)]
     pub kind: ApiFault,
 }

@@ -51,7 +51,6 @@ pub use twinsite_model::spec::ServerName;
 pub enum SimulatedProvider {
     /// The OVH API, version 1.
     Ovh,
-    /// Hetzner's Robot.
     HetznerRobot,
 }
 

@@ -31,12 +31,7 @@ pub enum SimulatorStartError {
     Config(#[from] SimulatorConfigError),
     /// Binding the listening address failed.
     #[error("listen: {address}: {source}; choose a free address of this machine, or port 0")]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// The I/O error.
-        source: io::Error,
-    },
+    Listen { address: SocketAddr, source: io::Error },
     /// The certificate cannot be generated or loaded.
     #[error(transparent)]
     Certificate(#[from] SimulatorCertificateError),
@@ -45,14 +40,7 @@ pub enum SimulatorStartError {
     Folder(#[from] FolderError),
     /// An address cannot be routed to its initial server.
     #[error("address {block}: cannot be routed to {server}: {why}")]
-    Route {
-        /// The address.
-        block: crate::AddressBlock,
-        /// The server.
-        server: crate::ServerName,
-        /// The reason.
-        why: String,
-    },
+    Route { block: crate::AddressBlock, server: crate::ServerName, why: String },
     /// The system's random source failed.
     #[error("cannot generate credentials: {0}")]
     Randomness(#[from] getrandom::Error),

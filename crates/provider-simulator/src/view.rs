@@ -17,11 +17,9 @@ const TASKS_MAX: usize = 100;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct View {
-    /// The simulated provider.
     pub provider: SimulatedProvider,
     /// Speed of its clock relative to real time.
     pub time_scale: TimeScale,
-    /// The addresses.
     pub addresses: Vec<AddressView>,
     /// The latest 100 tasks, oldest first.
     pub tasks: Vec<TaskView>,
@@ -37,7 +35,6 @@ pub struct View {
     pub over_limit: u64,
 }
 
-/// An address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddressView {
@@ -49,7 +46,6 @@ pub struct AddressView {
     pub is_busy: bool,
 }
 
-/// A task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TaskView {
@@ -59,7 +55,6 @@ pub struct TaskView {
     pub block: AddressBlock,
     /// The destination server; `None` if the task unroutes the address.
     pub to: Option<ServerName>,
-    /// The task's status.
     pub status: Status,
     /// Time since the task was created, on the simulator's clock.
     pub age: HumanDuration,

@@ -45,12 +45,10 @@ pub enum Status {
     CustomerError,
     /// Failed; the provider must act.
     OvhError,
-    /// Cancelled.
     Cancelled,
 }
 
 impl Status {
-    /// Whether this status is final.
     pub const fn is_final(self) -> bool {
         !matches!(self, Self::Todo | Self::Doing)
     }
@@ -77,7 +75,6 @@ enum TaskOutcome {
     RoutedAfter(Duration),
 }
 
-/// A task.
 #[derive(Debug, Clone)]
 pub(crate) struct Task {
     pub(crate) id: TaskId,

@@ -8,7 +8,6 @@ use twinsite_model::spec::{Cidr, Scheme};
 /// Where a request comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Origin {
-    /// The client.
     pub(crate) client: IpAddr,
     /// The local port of the connection.
     pub(crate) port: u16,

@@ -134,7 +134,6 @@ impl ClientTimeouts {
         self.stalled_since.load(Ordering::Relaxed) != FLOWING
     }
 
-    /// Whether a timeout has expired.
     pub(crate) fn has_expired(&self) -> bool {
         self.deadline().is_some_and(|over| self.born.elapsed() >= over)
     }

@@ -17,9 +17,7 @@ pub type ConnectionEndpoints = (SocketAddr, u16);
 /// Connection changes since the last poll, for one floating IP and token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectionChanges {
-    /// The address.
     pub ip: FloatingIpName,
-    /// The token.
     pub token: Token,
     /// Each connection, and whether it is open now.
     pub connections: BTreeMap<ConnectionEndpoints, bool>,

@@ -10,7 +10,6 @@ pub enum ProxyError {
     /// Listening on one of the node's own addresses failed.
     #[error("cannot listen on {address}: {source}; {}", remedy(*.address, .source))]
     Bind {
-        /// The address.
         address: SocketAddr,
         /// The operating system's error.
         source: io::Error,
@@ -18,7 +17,6 @@ pub enum ProxyError {
     /// The access log cannot be written.
     #[error("access_log {}: {source}; name a file in a folder that this user may write to", path.display())]
     AccessLog {
-        /// The file.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,

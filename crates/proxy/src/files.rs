@@ -32,7 +32,6 @@ pub(crate) struct FileServer {
     log: LogThrottle,
 }
 
-/// A request for a file.
 pub(crate) struct FileRequest {
     server: Arc<FileServer>,
     options: Arc<ProxyOptions>,

@@ -4,9 +4,7 @@ use twinsite_model::{FloatingIpName, Token};
 
 /// Checks the lease before every read from and write to a client of a floating IP. A lost lease is never regained.
 pub trait LeaseCheck: Send + Sync + 'static {
-    /// The address.
     fn ip(&self) -> &FloatingIpName;
-    /// The token of the lease.
     fn token(&self) -> Token;
     /// Whether the lease is still held, by a clock that keeps running during suspend.
     fn holds(&self) -> bool;

@@ -8,11 +8,8 @@ use twinsite_model::{ClusterName, Incarnation, NodeId, NodeName};
 /// The proxy's start-up settings.
 #[derive(Debug, Clone)]
 pub struct ProxyOptions {
-    /// The node's ID.
     pub node: NodeId,
-    /// The node's name.
     pub name: NodeName,
-    /// The cluster's name.
     pub cluster: ClusterName,
     /// The node's incarnation.
     pub incarnation: Incarnation,

@@ -95,7 +95,6 @@ pub(crate) struct UpstreamLoad {
     pub(crate) loss: LossDetector,
     /// Ejection state on this node.
     pub(crate) outlier_detector: OutlierDetector,
-    /// Slow start state.
     pub(crate) slow_start_state: SlowStart,
     /// Whether the upstream was unhealthy in the previous table.
     pub(crate) was_unhealthy: AtomicBool,
@@ -163,7 +162,6 @@ impl Drop for UpstreamGuard {
     }
 }
 
-/// A route.
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) name: RouteName,

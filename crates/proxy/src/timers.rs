@@ -37,7 +37,6 @@ impl LazyTimer {
     }
 }
 
-/// An idle timeout.
 #[derive(Debug)]
 pub(crate) struct IdleTimeout {
     limit: Duration,

@@ -22,7 +22,6 @@ pub(crate) enum CommandClass {
     Unsubscribe(ChannelKind),
     /// Rejected, because it would affect the shared connection or the server.
     Refused(&'static str),
-    /// An unknown command.
     Unknown,
     /// An empty command, which gets no reply.
     Nothing,

@@ -26,7 +26,6 @@ pub struct ClusterView {
 /// Options of the service. [`SessionsOptions::new`] has the defaults.
 #[derive(Debug, Clone)]
 pub struct SessionsOptions {
-    /// This node.
     pub node: NodeId,
     /// TTL of an unused room's pin.
     pub room_ttl: Duration,

@@ -22,7 +22,6 @@ pub(crate) const VERSION_PROVISIONAL: u64 = 1;
 /// Nodes that exchange pins therefore converge in any delivery order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoomPin {
-    /// The upstream.
     pub upstream: UpstreamName,
     /// Increases whenever the room moves. Redis uses its clock in milliseconds, and at least the previous
     /// version plus one. The embedded store uses the state's revision. 1 means decided without a store.
@@ -67,9 +66,7 @@ pub(crate) fn sortable(token: Token) -> String {
 /// A room with its pin, as sent between nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PinUpdate {
-    /// The room.
     pub room: RoomKey,
-    /// The room's pin.
     pub pin: RoomPin,
 }
 
@@ -99,16 +96,12 @@ pub enum PinEvent {
     /// The room is now on this upstream. Its tunnels to other upstreams must be closed, so that their clients
     /// reconnect to this one.
     Changed {
-        /// The room.
         room: RoomKey,
         /// The room's upstream.
         upstream: UpstreamName,
     },
     /// This node dropped the room, because its TTL expired or it was evicted.
-    Removed {
-        /// The room.
-        room: RoomKey,
-    },
+    Removed { room: RoomKey },
     /// The subscriber lagged and lost events. It must restart from [`crate::Sessions::snapshot`].
     Resync,
 }

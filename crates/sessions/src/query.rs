@@ -3,10 +3,8 @@
 use crate::pin::RoomPin;
 use twinsite_model::{RoomKey, UpstreamName};
 
-/// The result of a placement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacementResult {
-    /// The upstream.
     pub upstream: UpstreamName,
     /// The source of the placement.
     pub by: PlacementSource,

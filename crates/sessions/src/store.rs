@@ -10,7 +10,6 @@ use twinsite_model::{RoomKey, Token, UpstreamName, WallTime};
 /// A request to place a room.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlaceRequest {
-    /// The room.
     pub room: RoomKey,
     /// The upstream to use if the room is not placed yet.
     pub proposal: UpstreamName,
@@ -30,7 +29,6 @@ pub struct PlaceRequest {
 pub enum Placement {
     /// The room's current placement, new or existing.
     At {
-        /// The room's pin.
         pin: RoomPin,
         /// Whether this request created the pin.
         new: bool,
@@ -153,10 +151,7 @@ pub enum StoreStatus {
         role: StoreRole,
     },
     /// The store is unavailable.
-    Down {
-        /// The reason.
-        why: StoreDownReason,
-    },
+    Down { why: StoreDownReason },
 }
 
 impl StoreStatus {

@@ -26,7 +26,6 @@ use twinsite_provider_simulator::SimulatedProvider as Api;
 pub const PEER_PORT: u16 = 7100;
 /// The port of the public API.
 pub const API_PORT: u16 = 7101;
-/// The port of the metrics.
 pub const METRICS_PORT: u16 = 7102;
 /// The port on which nodes and the floating address serve HTTP.
 pub const HTTP_PORT: u16 = 8080;
@@ -122,11 +121,8 @@ pub enum StoreChoice {
 /// A node with its site and address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLayout {
-    /// The node's ID.
     pub id: NodeId,
-    /// The node's name.
     pub name: NodeName,
-    /// The node's site.
     pub site: SiteName,
     /// The node's role.
     pub kind: NodeKind,
@@ -137,9 +133,7 @@ pub struct NodeLayout {
 /// A meeting instance with its site and address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InstanceLayout {
-    /// The instance's name.
     pub name: UpstreamName,
-    /// The instance's site.
     pub site: SiteName,
     /// The instance's listen address.
     pub address: SocketAddr,
@@ -156,17 +150,14 @@ pub struct Layout {
     pub family: Family,
     /// The second octet of the cluster's addresses.
     pub block: u8,
-    /// The cluster's name.
     pub cluster: ClusterName,
     /// The timings.
     pub profile: Profile,
     /// The sites, in the order of preference, the witness last.
     pub sites: Vec<SiteName>,
-    /// The nodes.
     pub nodes: Vec<NodeLayout>,
     /// The meeting instances.
     pub instances: Vec<InstanceLayout>,
-    /// The name of the floating IP.
     pub floating_ip: FloatingIpName,
     /// The floating address, with the HTTP port.
     pub floating: SocketAddr,
@@ -290,7 +281,6 @@ impl Layout {
         self.instances.iter().filter(move |instance| instance.site == *site)
     }
 
-    /// The sites that serve.
     pub fn serving_sites(&self) -> impl Iterator<Item = &SiteName> {
         self.sites.iter().filter(|site| self.instances_at(site).next().is_some())
     }

@@ -35,7 +35,6 @@ pub(crate) struct Access {
     pub(crate) section: &'static str,
     /// The section's keys. Files are in the folder [`Access::FOLDER`], next to the node's own folder.
     pub(crate) keys: BTreeMap<&'static str, String>,
-    /// The files.
     pub(crate) files: Vec<(&'static str, String)>,
 }
 

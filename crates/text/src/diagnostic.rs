@@ -13,7 +13,6 @@ const MESSAGE_BYTES_MAX: usize = 1_000;
 /// A position in a text. Lines and columns count from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TextPosition {
-    /// The line.
     pub line: usize,
     /// The character within the line.
     pub column: usize,

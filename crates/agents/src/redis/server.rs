@@ -23,11 +23,8 @@ const INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// Task that keeps the local Redis server in its assigned role, and probes all servers.
 pub struct RedisRoleReconciler<M: NodeRuntime, C: RedisControl> {
-    /// This node.
     pub me: NodeId,
-    /// This node's incarnation.
     pub incarnation: Incarnation,
-    /// Raft handle.
     pub raft: Consensus<M>,
     /// Client for the server.
     pub control: C,

@@ -32,7 +32,6 @@ pub(super) struct VoteSelection {
 #[derive(Debug, Default)]
 pub(super) struct VoteTracker {
     recipient: Option<Recipient>,
-    /// The upstreams that have a vote.
     voted: BTreeSet<UpstreamName>,
     /// Unacknowledged changes by their number, and the reverse.
     pending: BTreeMap<u64, UpstreamName>,
@@ -75,7 +74,6 @@ impl VoteTracker {
         !self.pending.is_empty()
     }
 
-    /// Number of votes.
     pub(super) fn count(&self) -> usize {
         self.voted.len()
     }

@@ -16,14 +16,12 @@ const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Capacity of the reader's message queue.
 const QUEUE: usize = 256;
 
-/// A message of a watch.
 #[derive(Debug, Clone, PartialEq)]
 pub enum WatchMessage {
     /// The full state. Sent at the start, and when the missed changes are no longer available.
     Snapshot(Box<v1::State>),
     /// One revision.
     Change {
-        /// The revision.
         revision: Revision,
         /// The leader's wall clock.
         at: WallTime,

@@ -6,7 +6,6 @@ use crate::location::SourceLocation;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {what}; {remedy}")]
 pub struct AdaptError {
-    /// Source location.
     pub place: SourceLocation,
     /// Description of the problem.
     pub what: String,
@@ -17,7 +16,6 @@ pub struct AdaptError {
 /// A warning about a supported setting with surprising behaviour.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdaptWarning {
-    /// Source location.
     pub place: SourceLocation,
     /// Description of the surprising behaviour.
     pub what: String,

@@ -34,7 +34,6 @@ impl Item<'_> {
     }
 }
 
-/// The action of a directive.
 #[derive(Debug)]
 pub(super) enum DirectiveAction<'d> {
     /// Modifies the request or response, then continues with the next directive.

@@ -13,7 +13,6 @@ const PORTS: [(&str, u16); 3] = [("peer", 7_100), ("api", 7_101), ("http", 8_080
 /// A site with a list of values: `gra=10.1.0.1,10.1.0.2`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SiteValues<T> {
-    /// The site.
     pub site: SiteName,
     /// The values, in the given order.
     pub members: Vec<T>,
@@ -37,23 +36,19 @@ impl<T: FromStr<Err: Display>> FromStr for SiteValues<T> {
 /// Settings of a new cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct SpecDraft {
-    /// Name of the cluster.
     pub cluster: ClusterName,
     /// Timing profile.
     pub profile: Profile,
     /// Hosts of the serving sites, the preferred site first.
     pub sites: Vec<SiteValues<IpAddr>>,
-    /// The witness.
     pub witness: Option<SiteValues<IpAddr>>,
     /// Meeting instances.
     pub instances: Vec<SiteValues<SocketAddr>>,
     /// Media address that each site's instances announce.
     pub announced: Vec<SiteValues<IpAddr>>,
-    /// The floating IP.
     pub floating: Option<FloatingIpDraft>,
     /// URL of the Redis for room placement. Without one, placement is kept in the replicated state.
     pub redis: Option<String>,
-    /// The meeting service.
     pub service: MeetingService,
     /// Host names that get automatic certificates.
     pub https: Vec<String>,
@@ -62,7 +57,6 @@ pub(crate) struct SpecDraft {
 /// Settings of the floating IP.
 #[derive(Debug, Clone)]
 pub(crate) struct FloatingIpDraft {
-    /// The address.
     pub address: IpAddr,
     /// Provider that moves the address.
     pub provider: ProviderKind,
@@ -78,7 +72,6 @@ pub(crate) enum DraftError {
     /// An option names an unknown site.
     #[error("--{option} {site}=...: there is no --site {site}")]
     UnknownSite {
-        /// The option.
         option: &'static str,
         /// The unknown site.
         site: SiteName,
@@ -98,9 +91,7 @@ pub(crate) enum DraftError {
         "--provider {provider}: add --server {site}=NAME,... with the provider's name for each of the site's {hosts} hosts"
     )]
     UnnamedServers {
-        /// The provider.
         provider: &'static str,
-        /// The site.
         site: SiteName,
         /// Number of hosts at the site.
         hosts: usize,

@@ -18,7 +18,6 @@ pub enum ClusterFolderError {
     File {
         /// The file or folder.
         path: PathBuf,
-        /// The cause.
         source: io::Error,
     },
     /// A specification already exists, and the operator may have edited it.
@@ -29,12 +28,7 @@ pub enum ClusterFolderError {
     Exists(PathBuf),
     /// The certificate authority is damaged or belongs to another cluster.
     #[error("{}: {source}; if the certificate authority is lost, create the cluster in another folder", path.display())]
-    Authority {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: IssuanceError,
-    },
+    Authority { path: PathBuf, source: IssuanceError },
     /// A certificate cannot be issued.
     #[error(transparent)]
     Certificate(#[from] IssuanceError),
@@ -47,7 +41,6 @@ pub enum ClusterFolderError {
     /// The certificate authority expires soon and was created by another tool.
     #[error("{}: expires on {ends}, and twinsite did not create it; renew it with the tool that did", path.display())]
     OtherAuthority {
-        /// The file.
         path: PathBuf,
         /// The expiry date.
         ends: String,
@@ -57,7 +50,6 @@ pub enum ClusterFolderError {
     UnknownHolder {
         /// The folder.
         root: PathBuf,
-        /// The name.
         name: String,
         /// The known names.
         known: String,
@@ -70,7 +62,6 @@ pub enum ClusterFolderError {
     UnknownHost {
         /// The folder.
         root: PathBuf,
-        /// The name.
         name: NodeName,
         /// The known hosts.
         known: String,
@@ -88,7 +79,6 @@ pub enum InvitationError {
     Listen {
         /// The address.
         at: SocketAddr,
-        /// The cause.
         source: io::Error,
     },
     /// No host joined in time.

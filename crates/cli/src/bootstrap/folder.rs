@@ -41,7 +41,6 @@ pub(super) const HOST_CERTIFICATE: &str = "credentials/node.pem";
 /// The private key of a host's node.
 pub(super) const HOST_KEY: &str = "credentials/node.key";
 
-/// A cluster folder.
 pub struct ClusterFolder {
     pub(super) root: PathBuf,
     /// Whether a new `node.toml` has an `[[instance]]` for each upstream on its host.
@@ -67,7 +66,6 @@ impl ClusterFolder {
         self.root.join("cluster.toml")
     }
 
-    /// Writes the initial specification.
     pub fn write_initial_spec(&self, text: &str) -> Result<(), ClusterFolderError> {
         folder(&self.root)?;
         let path = self.spec_file();

@@ -29,7 +29,6 @@ pub(super) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
 
 /// A specification that an operator wants to apply.
 pub(super) struct SpecProposal<'a> {
-    /// The specification.
     pub wanted: &'a ClusterSpec,
     /// Whether it may undo earlier changes.
     pub undoes: RevertPolicy,

@@ -35,7 +35,6 @@ const MEMORY_MIN: u64 = 1 << 30;
 
 /// Parameters of a drill run.
 pub(super) struct DrillRunPlan {
-    /// The scenario.
     pub chosen: LoadedScenario,
     /// Number of runs.
     pub runs: u32,

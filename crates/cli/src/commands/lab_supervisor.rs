@@ -50,7 +50,6 @@ pub(super) enum StartupMessage {
 /// Details of a running lab.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct LabDetails {
-    /// Name of the lab.
     pub name: LabName,
     /// Process id of the supervisor.
     pub pid: u32,

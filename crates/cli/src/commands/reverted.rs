@@ -8,7 +8,6 @@ use twinsite_model::{ClusterSpec, WallTime};
 /// A specification that was in force before.
 #[derive(Debug, Clone)]
 pub(super) struct SpecHistoryEntry {
-    /// The specification.
     pub spec: ClusterSpec,
     /// Name of the person who replaced it.
     pub replaced_by: String,

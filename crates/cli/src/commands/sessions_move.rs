@@ -19,7 +19,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Time allowed for participants to rejoin a moved room. Socket.IO retries every few seconds.
 const BACK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The key of a room.
 type RoomKeyBytes = Vec<u8>;
 
 /// Counts of rooms by outcome, and of moved participants.

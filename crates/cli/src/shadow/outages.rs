@@ -16,9 +16,7 @@ pub(super) struct OutageTracker {
 pub(super) struct OutageTotals {
     /// Number of outages that have ended.
     pub count: u32,
-    /// Duration of the longest outage.
     pub longest: Duration,
-    /// Total duration.
     pub together: Duration,
 }
 

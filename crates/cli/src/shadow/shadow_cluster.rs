@@ -35,11 +35,9 @@ pub(super) enum ShadowEvent {
     Notice(Notice),
     /// A move would have ended.
     Ended {
-        /// The address.
         ip: FloatingIpName,
         /// The move.
         operation: OperationId,
-        /// The outcome.
         outcome: Outcome,
     },
 }

@@ -20,9 +20,7 @@ pub(crate) const FORMAT: u64 = 1;
 /// Identifies the owner of a data directory. Checked on every open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskIdentity {
-    /// The cluster.
     pub cluster: ClusterName,
-    /// The node.
     pub node: NodeId,
     /// Random disk ID chosen by the caller. It is recorded for a new directory and ignored otherwise. Peers
     /// use it to distinguish this disk from another one with the same node ID.
@@ -71,7 +69,6 @@ pub enum DiskError {
         path: String,
         /// The node recorded in the directory.
         found: NodeId,
-        /// The expected node.
         expected: NodeId,
     },
     /// A newer version of the program wrote the directory.
@@ -92,7 +89,6 @@ pub enum DiskError {
         /// The directory.
         path: String,
     },
-    /// The disk is full.
     #[error("the disk of {path} is full: make room, then start again; no acknowledged write is lost")]
     Full {
         /// The directory.
@@ -153,7 +149,6 @@ pub struct DiskContents {
 pub enum DiskWrite {
     /// Adds or replaces an entry.
     Entry {
-        /// Its index.
         index: u64,
         /// Its encoding.
         bytes: Vec<u8>,
@@ -178,7 +173,6 @@ pub enum DiskWrite {
     Snapshot {
         /// The encoded header.
         header: Vec<u8>,
-        /// The content.
         content: Bytes,
     },
 }

@@ -14,7 +14,6 @@ use std::path::Path;
 const PLACES: [u64; 2] = [0, 64];
 const SIZE: usize = 12;
 
-/// The watermark file.
 pub(super) struct Watermark(File);
 
 impl Watermark {

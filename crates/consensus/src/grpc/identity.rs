@@ -11,9 +11,7 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 /// A node of a cluster, as named in a certificate's subject alternative names: `twinsite://CLUSTER/node/ID`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// The cluster.
     pub cluster: ClusterName,
-    /// The node.
     pub node: NodeId,
 }
 

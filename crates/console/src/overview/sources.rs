@@ -77,7 +77,6 @@ impl From<v1::Severity> for Severity {
 pub(super) struct Sources<'a> {
     /// The newest state.
     pub(super) state: &'a v1::State,
-    /// The response that has the newest state.
     pub(super) newest: &'a v1::GetStateResponse,
     /// The view of a leader that has a quorum.
     pub(super) leader: Option<&'a NodeView>,

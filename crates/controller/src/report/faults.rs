@@ -33,7 +33,6 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// All kinds.
     pub const ALL: [Self; 11] = [
         Self::Disk,
         Self::Clock,

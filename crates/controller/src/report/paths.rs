@@ -37,7 +37,6 @@ pub enum PathFault {
 }
 
 impl PathFault {
-    /// All faults.
     pub const ALL: [Self; 5] =
         [Self::NoCarrier, Self::LostRoute, Self::NoRoute, Self::GatewaySilent, Self::TargetSilent];
 

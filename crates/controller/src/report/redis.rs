@@ -61,9 +61,7 @@ pub enum EndpointView {
 /// A server of the managed Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisServerView {
-    /// The server's incarnation.
     pub incarnation: RedisIncarnation,
-    /// The server's role.
     pub part: RedisRole,
     /// Replication offset, in bytes.
     pub offset: u64,
@@ -113,12 +111,10 @@ pub struct RedisProgress {
 /// The role that a Redis server reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedisRole {
-    /// Primary.
     Primary {
         /// Number of replicas that follow closely.
         replicas: u32,
     },
-    /// Replica.
     Replica {
         /// Whether the replica is connected to a primary.
         linked: bool,

@@ -53,7 +53,6 @@ pub enum ArchiveError {
     Io {
         /// The affected path.
         path: PathBuf,
-        /// The underlying error.
         source: io::Error,
     },
     /// There is no such report.
@@ -73,7 +72,6 @@ pub enum ArchiveError {
     /// A report cannot be read or parsed.
     #[error("{}: {problem}", path.display())]
     Unreadable {
-        /// The file.
         path: PathBuf,
         /// Description of the problem.
         problem: String,
@@ -84,10 +82,7 @@ pub enum ArchiveError {
         running.scenario,
         running.identity.pid
     )]
-    Taken {
-        /// The running drill.
-        running: ActiveLocalDrill,
-    },
+    Taken { running: ActiveLocalDrill },
 }
 
 /// A report in the archive.
@@ -95,7 +90,6 @@ pub enum ArchiveError {
 pub struct ArchiveEntry {
     /// The entry's name: the start time in UTC and the scenario's name.
     pub id: String,
-    /// The entry's folder.
     pub folder: PathBuf,
     /// The report, or the error from reading it.
     pub report: Result<DrillReport, ArchiveError>,

@@ -15,7 +15,6 @@ pub struct ClusterStatus {
     pub revision: Revision,
     /// How many forced recoveries there have been, plus one.
     pub generation: Generation,
-    /// The leader.
     pub leader: Option<NodeName>,
     /// The owner of the floating address, and its token.
     pub owner: Option<(NodeName, Token)>,
@@ -57,7 +56,6 @@ pub struct DrillEvent {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ClusterApiError {
-    /// The cluster's error message.
     pub message: String,
     /// Whether a retry may succeed.
     pub retryable: bool,

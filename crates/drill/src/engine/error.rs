@@ -13,7 +13,6 @@ pub enum EngineError {
     /// The cluster did not become healthy before or after a run.
     #[error("the cluster did not become healthy within {}: {why}", humantime::format_duration(*timeout))]
     NotHealthy {
-        /// The timeout.
         timeout: Duration,
         /// The reason why the cluster was not healthy.
         why: String,

@@ -133,7 +133,6 @@ pub struct CountReport {
     pub name: Cow<'static, str>,
     /// The highest of all runs.
     pub highest: u64,
-    /// The limit.
     pub limit: u64,
 }
 
@@ -329,7 +328,6 @@ pub struct HostProbeReport {
 /// Probe results of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostReport {
-    /// The node on this host.
     pub node: String,
     /// Number of probes sent to the host.
     pub probes: u64,

@@ -48,7 +48,6 @@ pub struct GapSpan {
 /// The periods in which a node responded to clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSpans {
-    /// The node.
     pub node: String,
     /// First and last time of each series of responses.
     pub answered: Vec<(i64, i64)>,

@@ -9,7 +9,6 @@ use twinsite_testbed::measure::{Recording, ResponderIdentity};
 /// The cluster's status, plus the state that concerns drills.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LiveStatus {
-    /// The cluster.
     pub cluster: ClusterStatus,
     /// The operator who paused automatic moves.
     pub paused_by: Option<String>,
@@ -39,7 +38,6 @@ pub struct PlannedMove {
 /// The result of evaluating a safety rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuleEvaluation {
-    /// The rule's name.
     pub name: String,
     /// Whether the rule is satisfied.
     pub holds: bool,

@@ -46,7 +46,6 @@ pub struct Preview {
     pub name: String,
     /// The current owner of the address.
     pub owner: NodeName,
-    /// The owner's site.
     pub owner_site: SiteName,
     /// The steps in order, including the return phase.
     pub steps: Vec<PreviewStep>,
@@ -76,7 +75,6 @@ pub struct PreviewStep {
 /// A precondition of a drill, and its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Guard {
-    /// The guard's name.
     pub name: String,
     /// Whether this guard allows the drill.
     pub holds: bool,

@@ -15,7 +15,6 @@ use twinsite_model::{ClusterSpec, Event, FloatingIpName, WallTime};
 use twinsite_testbed::measure::hosts::Period;
 use twinsite_testbed::measure::{Kind, Recording, gap};
 
-/// The inputs of a report.
 pub(super) struct ReportInput<'a> {
     pub(super) scenario: &'a Scenario,
     pub(super) spec: &'a ClusterSpec,

@@ -30,13 +30,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// The context in which a drill was started.
 #[derive(Debug, Clone)]
 pub struct DrillContext {
-    /// The drill's ID.
     pub drill: DrillId,
     /// The runner's identity towards the cluster. A pause under this name is the drill's own.
     pub me: String,
     /// The agreed specification.
     pub spec: ClusterSpec,
-    /// The address.
     pub ip: FloatingIpSpec,
 }
 
@@ -69,7 +67,6 @@ pub struct LiveDrillProgress {
 /// The result of a finished drill.
 #[derive(Debug, Clone)]
 pub struct LiveDrillResult {
-    /// The outcome.
     pub outcome: DrillOutcome,
     /// The measurements.
     pub report: DrillReport,

@@ -64,14 +64,12 @@ pub enum LabRequest {
     Fault {
         /// The host's name, as the status shows it.
         name: String,
-        /// The fault.
         kind: NetworkFault,
     },
     /// Signal or start a process.
     Process {
         /// The process's name, as the status shows it.
         name: String,
-        /// The action.
         act: ProcessAction,
     },
     /// Shut the lab down.
@@ -142,7 +140,6 @@ impl LinkChange {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LabResponse {
-    /// The lab's status.
     Status(Box<LabStatus>),
     /// The request succeeded. Holds a line that describes the new state.
     Done(String),
@@ -178,7 +175,6 @@ pub enum ControlError {
     Silent {
         /// The socket.
         path: PathBuf,
-        /// The underlying error.
         source: io::Error,
     },
     /// The response cannot be parsed, or has another version.

@@ -37,7 +37,6 @@ pub enum LabRegistryError {
          {name}`, or choose another --name"
     )]
     Taken {
-        /// The name.
         name: LabName,
         /// The PID of the lab's supervisor.
         pid: u32,
@@ -45,7 +44,6 @@ pub enum LabRegistryError {
     /// There is no such lab.
     #[error("there is no lab called `{name}`{}", others(known))]
     Unknown {
-        /// The name.
         name: LabName,
         /// The names of the existing labs.
         known: Vec<LabName>,
@@ -67,7 +65,6 @@ pub enum LabRegistryError {
     Io {
         /// The affected path.
         path: PathBuf,
-        /// The underlying error.
         source: io::Error,
     },
 }
@@ -105,10 +102,8 @@ impl Record {
     }
 }
 
-/// A registered lab.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisteredLab {
-    /// The lab's name.
     pub name: LabName,
     /// The lab's record; `None` if the supervisor was killed before it wrote one.
     pub record: Option<Record>,
@@ -279,7 +274,6 @@ impl RegisteredLab {
         self.record.as_ref().is_some_and(|record| record.supervisor.is_alive())
     }
 
-    /// Returns the lab's folder.
     pub fn folder(&self) -> PathBuf {
         self.register.folder(&self.name)
     }
@@ -347,7 +341,6 @@ impl LabClaim {
         &self.found
     }
 
-    /// Returns the lab's record.
     pub fn record(&self) -> &Record {
         &self.record
     }

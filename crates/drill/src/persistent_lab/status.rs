@@ -12,10 +12,8 @@ use twinsite_testbed::lab::process_identity::ProcessState;
 use twinsite_testbed::lab::{LabHost, NetworkFault};
 use twinsite_testbed::wan::{LinkShape, LossPercent};
 
-/// The status of a lab.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabStatus {
-    /// The lab's name.
     pub name: LabName,
     /// The PID of the lab's supervisor.
     pub pid: u32,
@@ -37,7 +35,6 @@ pub struct LabStatus {
     pub links_ended: Option<String>,
 }
 
-/// The status of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostStatus {
     /// The host's position in the network.
@@ -55,16 +52,13 @@ pub struct HostStatus {
     pub floating: Option<HostAddressState>,
 }
 
-/// The status of a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessStatus {
     /// The name used to kill, freeze, thaw and start the process.
     pub name: String,
     /// The PID; `None` if the process is not running.
     pub pid: Option<u32>,
-    /// The process's state.
     pub state: ProcessState,
-    /// The process's log file.
     pub log: PathBuf,
 }
 

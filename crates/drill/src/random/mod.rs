@@ -28,14 +28,12 @@ const PAUSE_MS: RangeInclusive<u64> = 100..=2_000;
 /// One in this many faults is paired with a second fault.
 const PAIRED_ONE_IN: u32 = 4;
 
-/// Options for a random drill.
 #[derive(Debug, Clone)]
 pub struct RandomDrillOptions {
     /// The seed of all random choices.
     pub seed: u64,
     /// Approximate length, within [`MINUTES`].
     pub minutes: u32,
-    /// The cluster.
     pub shape: ClusterShape,
     /// The network mode. A lab allows additional faults.
     pub ground: NetworkMode,

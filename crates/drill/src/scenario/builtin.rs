@@ -5,7 +5,6 @@ use super::Scenario;
 /// A built-in scenario.
 #[derive(Debug, Clone, Copy)]
 pub struct BuiltinScenario {
-    /// The scenario's name.
     pub name: &'static str,
     /// The text of the scenario's file.
     pub text: &'static str,

@@ -26,7 +26,6 @@ const DISK_MIB: std::ops::RangeInclusive<u32> = 8..=256;
 /// One error in a scenario.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct ScenarioError {
-    /// The file.
     pub file: String,
     /// The mistake.
     pub diagnostic: Diagnostic,

@@ -44,7 +44,6 @@ pub const FILE_BYTES_MAX: usize = 256 * 1024;
 pub struct Scenario {
     /// The version of the format; 1.
     pub version: Spanned<u32>,
-    /// The scenario's name.
     pub name: Spanned<String>,
     /// One sentence for lists.
     pub description: String,
@@ -242,7 +241,6 @@ pub enum LeaderRequirement {
     Any,
     /// Not at the owner's site.
     AwayFromOwnerSite,
-    /// At the owner's site.
     AtOwnerSite,
     /// The owner itself leads.
     Owner,
@@ -254,7 +252,6 @@ pub enum LeaderRequirement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StoreRequirement {
-    /// Any.
     #[default]
     Any,
     /// A Redis that the drill may break.
@@ -265,7 +262,6 @@ pub enum StoreRequirement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NetworkRequirement {
-    /// Any.
     #[default]
     Any,
     /// A lab, where hosts send each other packets.
@@ -406,12 +402,10 @@ impl Scenario {
         })
     }
 
-    /// The name.
     pub fn name(&self) -> &str {
         self.name.get_ref()
     }
 
-    /// The steps.
     pub fn steps(&self) -> impl Iterator<Item = &ScenarioStep> {
         self.steps.iter().map(Spanned::get_ref)
     }

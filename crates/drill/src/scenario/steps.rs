@@ -17,7 +17,6 @@ pub struct ScenarioStep {
     /// The pause before the step.
     #[serde(default = "at_once")]
     pub after: Limit,
-    /// The step's action.
     #[serde(rename = "do")]
     pub action: Action,
 }
@@ -146,7 +145,6 @@ pub enum RedisAction {
 pub struct Upstream {
     /// The affected instances.
     pub instances: InstanceTarget,
-    /// The new response mode.
     pub answer: ResponseMode,
 }
 
@@ -164,7 +162,6 @@ pub struct Hosts {
 pub struct NetworkFaultStep {
     /// The nodes whose hosts are affected.
     pub nodes: NodeTarget,
-    /// The fault.
     pub kind: NetworkFault,
 }
 
@@ -200,7 +197,6 @@ pub struct ShapingStep {
     pub loss_percent: LossPercent,
 }
 
-/// The destination of a move.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MoveDestination {

@@ -42,11 +42,9 @@ macro_rules! target {
 }
 
 target! {
-    /// Nodes.
     NodeTarget(NodeName) {
         /// The owner of the floating address.
         Owner = "owner",
-        /// The leader.
         Leader = "leader",
         /// All nodes of the owner's site.
         OwnerSite = "owner-site",
@@ -54,7 +52,6 @@ target! {
         Standby = "standby",
         /// All nodes of the other serving site.
         OtherSite = "other-site",
-        /// The witness.
         Witness = "witness",
         /// The owner's site and the witness. Losing them loses the quorum.
         Majority = "majority",
@@ -68,13 +65,10 @@ target! {
 }
 
 target! {
-    /// Sites.
     SiteTarget(SiteName) {
-        /// The site of the owner.
         OwnerSite = "owner-site",
         /// The other serving site.
         OtherSite = "other-site",
-        /// The site of the witness.
         WitnessSite = "witness-site",
     }
 }

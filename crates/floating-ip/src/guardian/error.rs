@@ -12,7 +12,6 @@ pub enum GuardianError {
     Absent {
         /// The socket.
         path: PathBuf,
-        /// The I/O error.
         source: io::Error,
     },
     /// The connection to the guardian broke.
@@ -29,9 +28,7 @@ pub enum GuardianError {
     Setup {
         /// The operation.
         what: &'static str,
-        /// The path.
         path: PathBuf,
-        /// The I/O error.
         source: io::Error,
     },
     /// A task that watches a process panicked.

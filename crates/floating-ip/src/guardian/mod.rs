@@ -34,22 +34,18 @@ pub fn socket_path(data: &Path) -> PathBuf {
 /// A floating IP that a node holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldAddress {
-    /// The address's name.
     pub ip: FloatingIpName,
     /// The socket addresses that must be free after a release.
     pub addresses: Vec<SocketAddr>,
     /// The interface that carries the address, if any. The address must be removed from it when the holder exits.
     pub interface: Option<InterfaceName>,
-    /// The token.
     pub token: Token,
 }
 
 /// A token that ended because its holder's process exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndedToken {
-    /// The address's name.
     pub ip: FloatingIpName,
-    /// The token.
     pub token: Token,
     /// The incarnation that held it.
     pub incarnation: Incarnation,

@@ -48,7 +48,6 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the `Hello` frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Configuration of a guardian.
 #[derive(Debug, Clone)]
 pub struct GuardianConfig {
     /// The data directory of the node that it guards.

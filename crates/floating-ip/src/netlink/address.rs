@@ -130,7 +130,6 @@ impl AddressHandle {
         )
     }
 
-    /// The address.
     pub(super) fn ip(&self) -> IpAddr {
         self.ip
     }
@@ -230,7 +229,6 @@ pub(super) fn read_link(socket: &mut NetlinkSocket, query: Link) -> io::Result<L
     }
 }
 
-/// An address of this host.
 pub(super) struct HostAddress {
     pub(super) address: IpAddr,
     /// The addresses that it reaches without a router.

@@ -87,7 +87,6 @@ struct AddressConflict {
     known: Option<HardwareAddress>,
 }
 
-/// The source of an error.
 #[derive(Clone, Copy)]
 enum ErrorSource {
     Unblock,

@@ -22,7 +22,6 @@ const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::Inet;
 /// A floating IP and its media routes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForwardedAddress {
-    /// The address.
     pub address: IpAddr,
     /// The routes to the instances.
     pub routes: Vec<MediaRoute>,

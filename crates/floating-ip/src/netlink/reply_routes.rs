@@ -30,7 +30,6 @@ const FIRST_TABLE: u32 = 1 << 30;
 /// The way from a floating IP to its clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplyRoute {
-    /// The floating IP.
     pub address: IpAddr,
     /// The interface by which its packets leave.
     pub interface: InterfaceName,

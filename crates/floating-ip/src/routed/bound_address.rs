@@ -162,7 +162,6 @@ impl RoutedAddress {
     }
 }
 
-/// The listeners.
 struct AddressListeners {
     state: Arc<State>,
     acceptor: Arc<dyn ConnectionAcceptor>,

@@ -25,7 +25,6 @@ const ROUTED_TIMEOUT: Duration = Duration::from_secs(90);
 /// Configuration of the program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecConfig {
-    /// Path of the program.
     pub program: PathBuf,
     /// Its command-line arguments.
     pub arguments: Vec<String>,

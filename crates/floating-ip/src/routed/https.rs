@@ -101,7 +101,6 @@ impl HttpsClient {
         Self { endpoint, ..self.clone() }
     }
 
-    /// The endpoint.
     pub(super) const fn endpoint(&self) -> &ProviderEndpoint {
         &self.endpoint
     }

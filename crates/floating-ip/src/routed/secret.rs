@@ -18,7 +18,6 @@ impl SecretFile {
         Self(path.into())
     }
 
-    /// The file.
     pub fn path(&self) -> &Path {
         &self.0
     }

@@ -7,9 +7,7 @@ use twinsite_model::{FloatingIpName, NodeId, NodeName};
 /// An address, and the servers it may be routed to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteTargets {
-    /// Its name.
     pub ip: FloatingIpName,
-    /// The address.
     pub address: IpAddr,
     /// The block that the provider moves as a whole, if larger than the address.
     pub block: Option<Cidr>,
@@ -17,12 +15,9 @@ pub struct RouteTargets {
     pub servers: Vec<NodeServer>,
 }
 
-/// A node with its server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeServer {
-    /// The node.
     pub node: NodeId,
-    /// Its name.
     pub name: NodeName,
     /// The provider's name for the server.
     pub server: ServerName,

@@ -20,7 +20,6 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// A recorded request.
 #[derive(Debug, Clone)]
 pub(super) struct RecordedRequest {
     pub(super) method: String,

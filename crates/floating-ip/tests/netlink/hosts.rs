@@ -81,7 +81,6 @@ impl Hosts {
         Ok(())
     }
 
-    /// The namespace of a host.
     pub(crate) fn namespace(&self, host: &str) -> String {
         format!("{}-{host}", self.prefix)
     }

@@ -23,7 +23,6 @@ const FAILURES_FOR_ALARM: u32 = 3;
 pub struct OrderPlan {
     /// Earliest time of the attempt.
     pub at: WallTime,
-    /// The authority.
     pub authority: AuthoritySpec,
     /// The challenge types, the preferred one first.
     pub challenges: Vec<ChallengeKind>,

@@ -19,7 +19,6 @@ pub enum Refusal {
     /// The caller expected another revision.
     #[error("the state is at revision {actual}, not at {expected}: read it again, then retry")]
     RevisionMismatch {
-        /// The expected revision.
         expected: Revision,
         /// The current revision.
         actual: Revision,
@@ -27,9 +26,7 @@ pub enum Refusal {
     /// The caller expected another revision of an object.
     #[error("{object} is at revision {actual}, not at {expected}: read it again, then retry")]
     ObjectChanged {
-        /// The object.
         object: StateObject,
-        /// The expected revision.
         expected: Revision,
         /// The current revision.
         actual: Revision,
@@ -52,7 +49,6 @@ pub enum Refusal {
     /// The id belongs to another member.
     #[error("id {id} is {name}: give the new node an id that was never used")]
     NodeIdInUse {
-        /// The id.
         id: NodeId,
         /// Name of the member that has it.
         name: NodeName,
@@ -71,12 +67,7 @@ pub enum Refusal {
     NoSuchOperation(OperationId),
     /// The journal is not at that step.
     #[error("operation {operation} is not at step {step}")]
-    WrongStep {
-        /// The operation.
-        operation: OperationId,
-        /// The step.
-        step: Step,
-    },
+    WrongStep { operation: OperationId, step: Step },
     /// The fence is not complete.
     #[error("operation {0} has not fenced the old owner")]
     NotFenced(OperationId),
@@ -131,7 +122,6 @@ pub enum Refusal {
     /// The node cannot read the cluster's format.
     #[error("node {node} reads format {} at most, and the cluster uses {}: upgrade it", reads.0, used.0)]
     FormatTooOld {
-        /// The node.
         node: NodeId,
         /// The newest format that it reads.
         reads: Format,
@@ -172,12 +162,7 @@ pub enum Refusal {
     #[error(
         "operation {operation} is moving floating IP `{ip}`: wait for its end, or abort it, then apply again"
     )]
-    FloatingIpMoving {
-        /// The address.
-        ip: FloatingIpName,
-        /// The operation.
-        operation: OperationId,
-    },
+    FloatingIpMoving { ip: FloatingIpName, operation: OperationId },
     /// The specification leaves out a node that is a member.
     #[error(
         "the specification leaves out node {0}, which is a member: add it to the file, or take the node out for good \

@@ -25,14 +25,10 @@ pub enum DecodeError {
     },
     /// A required field is missing.
     #[error("damaged: `{field}` is missing")]
-    Missing {
-        /// The field.
-        field: &'static str,
-    },
+    Missing { field: &'static str },
     /// A field has an invalid value.
     #[error("damaged: `{field}`: {problem}")]
     Invalid {
-        /// The field.
         field: &'static str,
         /// The problem with the value.
         problem: String,

@@ -7,7 +7,6 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A day, in minutes.
 const DAY_MINUTES: u64 = 24 * 60;
 
 /// Drills on this cluster.

@@ -7,7 +7,6 @@ use std::time::Duration;
 pub struct HumanDuration(pub Duration);
 
 impl HumanDuration {
-    /// Whether the duration is zero.
     pub const fn is_zero(&self) -> bool {
         self.0.is_zero()
     }

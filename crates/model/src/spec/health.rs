@@ -99,7 +99,6 @@ impl ProbeOverrides {
 /// The effective probe of one upstream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeSettings {
-    /// Kind of the probe.
     pub kind: ProbeKind,
     /// `Host` header, if it is not the upstream's address.
     pub host: Option<String>,

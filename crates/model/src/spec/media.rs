@@ -88,7 +88,6 @@ impl MediaPorts {
 /// A forwarding rule: traffic on these ports goes to the instance at this address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MediaRoute {
-    /// The ports.
     pub ports: PortRange,
     /// The instance's host.
     pub to: IpAddr,

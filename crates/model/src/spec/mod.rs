@@ -251,7 +251,6 @@ impl ClusterSpec {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// The node with this name.
     pub fn node_named(&self, name: &NodeName) -> Option<&NodeSpec> {
         self.nodes.iter().find(|node| node.name == *name)
     }

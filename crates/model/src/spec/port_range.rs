@@ -23,22 +23,18 @@ impl PortRange {
         if first == 0 || first > last { None } else { Some(Self { first, last }) }
     }
 
-    /// The first port.
     pub const fn first(self) -> u16 {
         self.first
     }
 
-    /// The last port.
     pub const fn last(self) -> u16 {
         self.last
     }
 
-    /// Number of ports.
     pub const fn count(self) -> u32 {
         self.last as u32 - self.first as u32 + 1
     }
 
-    /// Whether the range contains a port.
     pub const fn contains(self, port: u16) -> bool {
         self.first <= port && port <= self.last
     }

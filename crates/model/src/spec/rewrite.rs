@@ -77,7 +77,6 @@ impl RewriteSpec {
         (actions.next().is_none() && !has_stray_key).then_some(action)
     }
 
-    /// Returns its templates.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
         self.to.iter().chain(&self.try_files)
     }

@@ -32,7 +32,6 @@ pub enum Variable {
     HostPort,
     /// Path and query.
     Uri,
-    /// The path.
     Path,
     /// The query without `?`.
     Query,
@@ -46,7 +45,6 @@ pub enum Variable {
     ClientIp,
     /// The connection's peer address.
     RemoteIp,
-    /// The request's id.
     RequestId,
     /// A request header, as in `{header.User-Agent}`; empty if absent. The name is stored in lower case.
     Header(String),

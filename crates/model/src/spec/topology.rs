@@ -53,7 +53,6 @@ pub enum NodeKind {
 }
 
 impl NodeKind {
-    /// Whether a node of this kind has a vote.
     pub const fn votes(self) -> bool {
         matches!(self, Self::Proxy | Self::Witness)
     }

@@ -67,7 +67,6 @@ pub enum UpstreamProtocol {
 }
 
 impl UpstreamProtocol {
-    /// Whether this is the default protocol.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }

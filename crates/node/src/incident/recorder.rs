@@ -88,9 +88,7 @@ struct PendingReport {
 /// Identifies one incarnation of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LocalIncarnation {
-    /// The node.
     pub node: NodeId,
-    /// The incarnation.
     pub incarnation: Incarnation,
 }
 

@@ -12,7 +12,6 @@ use twinsite_model::NodeId;
 pub struct OpenAlarm {
     /// The key of the problem.
     pub subject: String,
-    /// The alarm's name.
     pub name: String,
     /// The alarm's title in the last message.
     pub title: String,

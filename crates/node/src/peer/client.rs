@@ -79,7 +79,6 @@ pub enum PeerError {
     /// The node refused the call, temporarily or permanently.
     #[error("node {node}: {why}")]
     Refused {
-        /// The node.
         node: NodeId,
         /// The node's reason.
         why: String,
@@ -89,7 +88,6 @@ pub enum PeerError {
     Malformed(#[from] MalformedMessage),
 }
 
-/// Result of a ping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PingResult {
     /// Round-trip time.

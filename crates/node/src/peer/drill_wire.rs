@@ -115,14 +115,11 @@ pub struct DrillStartRequest {
     pub request: RequestId,
 }
 
-/// A drill that has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndedDrill {
-    /// The drill's id.
     pub drill: DrillId,
     /// The node that ran it.
     pub runner: NodeId,
-    /// The drill's outcome.
     pub outcome: DrillOutcome,
     /// The drill's report as JSON.
     pub summary: String,

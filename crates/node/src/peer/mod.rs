@@ -28,6 +28,6 @@ const REMOVED: &str = "twinsite-removed";
 
 /// The wire types, generated from `proto/twinsite/internal/v1/node.proto`.
 mod pb {
-    #![allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
+    #![allow(unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
     include!("../../generated/twinsite.internal.v1.rs");
 }

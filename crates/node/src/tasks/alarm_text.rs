@@ -3,7 +3,6 @@
 use twinsite_controller::{Alarm, Drift, FaultKind, Obstacle};
 use twinsite_model::{FloatingIpName, NodeId};
 
-/// Returns the name of a node.
 pub(super) type NodeNameLookup<'a> = &'a dyn Fn(NodeId) -> String;
 
 /// Returns what an alarm means for users.

@@ -45,7 +45,6 @@ const ACCESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Settings with which a node calls its own cluster's public API.
 pub(super) struct ClusterAccess {
-    /// The cluster.
     pub cluster: ClusterName,
     /// The node's certificates.
     pub credentials: LiveCredentials,

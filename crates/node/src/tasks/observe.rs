@@ -31,7 +31,6 @@ use twinsite_sessions::{Sessions, StoreStatus};
 
 /// The sources of this node's observations.
 pub(super) struct ObservationSources {
-    /// This node.
     pub me: NodeId,
     /// This node's incarnation.
     pub incarnation: Incarnation,

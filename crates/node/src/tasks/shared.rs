@@ -25,15 +25,11 @@ use twinsite_sessions::Sessions;
 
 /// State shared by the tasks of a node.
 pub(super) struct NodeShared {
-    /// This node.
     pub me: NodeId,
-    /// This node's name.
     pub name: NodeName,
-    /// This node's incarnation.
     pub incarnation: Incarnation,
     /// The consensus.
     pub raft: Raft,
-    /// The controller.
     pub controller_task: ControllerHandle,
     /// The other nodes.
     pub peers: crate::peer::PeerClient,

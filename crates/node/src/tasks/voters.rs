@@ -10,7 +10,6 @@ use twinsite_model::NodeId;
 /// Voters, as one node sees them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Voters {
-    /// All voters.
     all: BTreeSet<NodeId>,
     /// Nodes that answer, this one included.
     pub heard: BTreeSet<NodeId>,

@@ -33,7 +33,6 @@ pub(crate) enum Refusal {
     QueryTimeOut,
     /// The body is not a JSON object, or has another content type.
     NotJson,
-    /// An unknown parameter.
     UnknownParameter(String),
     /// A required parameter is missing.
     MissingParameter(&'static str),

@@ -7,7 +7,6 @@ use twinsite_model::{State, WallTime};
 /// The sources of a node's certificates, in order of precedence.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct CertificateSources {
-    /// The files of the specification.
     pub(super) files: Vec<CertificateSpec>,
     /// The certificates of automatic HTTPS, and then the files that they replace.
     pub(super) automatic: Vec<AutomaticSource>,

@@ -26,7 +26,6 @@ pub type RedisStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 pub struct RedisCredentials {
     /// The user name. Without one, Redis uses its default user.
     pub username: SecretSource,
-    /// The password.
     pub password: SecretSource,
 }
 

@@ -22,7 +22,6 @@ pub enum LabError {
          (`twinsite demo`, `twinsite drill run --no-lab`)"
     )]
     Missing {
-        /// The program.
         program: &'static str,
         /// Debian's package.
         package: &'static str,
@@ -46,17 +45,11 @@ pub enum LabError {
     Enter {
         /// The namespace's file.
         path: PathBuf,
-        /// The underlying error.
         source: io::Error,
     },
     /// A host's kernel cannot be queried.
     #[error("the kernel of host {host} cannot be queried: {source}")]
-    Ask {
-        /// The host.
-        host: String,
-        /// The underlying error.
-        source: io::Error,
-    },
+    Ask { host: String, source: io::Error },
     /// The links between the sites cannot be created, or have stopped.
     #[error("the links between the sites of the lab do not work: {0}")]
     Link(String),
@@ -68,7 +61,6 @@ pub enum LabError {
     ResolverFiles {
         /// The host's folder.
         folder: PathBuf,
-        /// The underlying error.
         source: io::Error,
     },
     /// There is no such host.

@@ -31,7 +31,6 @@ pub enum NetworkFault {
 }
 
 impl NetworkFault {
-    /// All faults.
     pub const ALL: [Self; 10] = [
         Self::NoCarrier,
         Self::DeadUplink,

@@ -19,7 +19,6 @@ pub const INTERFACE: &str = "eth0";
 /// The private interface of every host.
 pub const PRIVATE_INTERFACE: &str = "eth1";
 
-/// A host of the lab.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LabHost {

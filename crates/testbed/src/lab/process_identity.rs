@@ -14,13 +14,11 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_millis(10);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProcessIdentity {
-    /// The process ID.
     pub pid: u32,
     /// Start time in kernel ticks since boot (`starttime` in proc(5)).
     pub started: u64,
 }
 
-/// The state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProcessState {

@@ -113,7 +113,6 @@ impl Layout {
         self.with_bits(self.address(FLOATING_NETWORK, 1), 17)
     }
 
-    /// Returns the public network.
     pub(crate) fn public_network(&self) -> InterfaceAddress {
         InterfaceAddress { ip: self.address(0, 0), ..self.gateway() }
     }

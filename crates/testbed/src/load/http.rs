@@ -28,7 +28,6 @@ pub struct ClientResponse {
     pub identity: Option<ResponderIdentity>,
     /// Whether the server will close this connection.
     pub closes: bool,
-    /// The body.
     pub body: Bytes,
 }
 
@@ -100,7 +99,6 @@ impl Cookies {
     }
 }
 
-/// A keep-alive connection.
 pub struct KeepAliveConnection {
     sender: http1::SendRequest<Empty<Bytes>>,
     driver: tokio::task::JoinHandle<()>,

@@ -62,7 +62,6 @@ pub struct Probe {
 pub enum Frame {
     /// An ARP request, including a gratuitous one.
     ArpRequest,
-    /// An ARP reply.
     ArpReply,
     /// A neighbour advertisement (IPv6), solicited or not.
     Advertisement,
@@ -92,9 +91,7 @@ struct Span {
 /// The reply times of a span of answered probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ReplyTimes {
-    /// Time of the first reply.
     first: Instant,
-    /// Time of the last reply.
     last: Instant,
     /// Send and reply time of the probe with the shortest round trip. It bounds most tightly when the host was unblocked.
     tightest: (Instant, Instant),
@@ -236,14 +233,12 @@ impl Period {
 pub struct DurationSummary {
     /// The longest continuous duration.
     pub longest: Duration,
-    /// The total duration.
     pub total: Duration,
 }
 
 /// The periods in which a host answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostAnswers {
-    /// The host.
     pub host: NodeName,
     /// Number of probes sent to the host.
     pub probes: u64,

@@ -34,7 +34,6 @@ use twinsite_model::{NodeName, Token, UpstreamName};
 /// The node and token behind a response.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ResponderIdentity {
-    /// The node.
     pub node: NodeName,
     /// The token under which it answers for the floating address.
     pub token: Option<Token>,
@@ -97,7 +96,6 @@ pub struct Tunnel {
 pub struct AnnouncedSample {
     /// Time of the sample.
     pub at: Instant,
-    /// The instance.
     pub instance: UpstreamName,
     /// The announced address, if any.
     pub address: Option<IpAddr>,

@@ -58,7 +58,6 @@ pub enum MeetingError {
     Listen {
         /// The address.
         listen: SocketAddr,
-        /// The underlying error.
         source: io::Error,
     },
     /// The Redis address is invalid.

@@ -24,9 +24,7 @@ const TAIL_BYTES: usize = 2_000;
 /// One process of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProcessName {
-    /// A node.
     Node(NodeName),
-    /// The guardian of a node.
     Guardian(NodeName),
     /// A meeting instance.
     Instance(UpstreamName),

@@ -64,7 +64,6 @@ pub struct ClusterOptions {
 /// A process that exited on its own and was restarted.
 #[derive(Debug, Clone)]
 pub struct RestartedProcess {
-    /// The process.
     pub process: ProcessName,
     /// The previous exit status.
     pub ended: ExitStatus,

@@ -26,7 +26,6 @@ pub enum FilesError {
     Write {
         /// The affected path.
         path: PathBuf,
-        /// The underlying error.
         source: io::Error,
     },
     /// The folder is not empty.
@@ -46,7 +45,6 @@ pub enum FilesError {
     Toml {
         /// The file's name.
         what: &'static str,
-        /// The underlying error.
         source: toml::ser::Error,
     },
 }

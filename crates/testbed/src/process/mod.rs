@@ -53,7 +53,6 @@ pub enum ProcessError {
     Disk {
         /// The disk's node.
         node: twinsite_model::NodeName,
-        /// The underlying error.
         source: io::Error,
     },
     /// The provider of the floating address cannot be simulated.
@@ -64,9 +63,7 @@ pub enum ProcessError {
     Spawn {
         /// The affected process.
         process: ProcessName,
-        /// The program.
         program: String,
-        /// The underlying error.
         source: io::Error,
     },
     /// The receiver of notifications cannot be started.
@@ -82,7 +79,6 @@ pub enum ProcessError {
         process: ProcessName,
         /// The exit status.
         status: String,
-        /// The process's log file.
         log: PathBuf,
         /// The last lines of the log.
         tail: String,
@@ -102,7 +98,6 @@ pub enum ProcessError {
     Signal {
         /// The affected process.
         process: ProcessName,
-        /// The underlying error.
         source: io::Error,
     },
     /// There is no such process in this cluster.

@@ -42,7 +42,6 @@ impl fmt::Display for LossPercent {
 }
 
 impl LossPercent {
-    /// Zero percent.
     pub const ZERO: Self = Self(0);
 
     /// Returns true with this probability.

@@ -68,7 +68,6 @@ pub enum WanError {
     Listen {
         /// The address.
         via: SocketAddr,
-        /// The underlying error.
         source: io::Error,
     },
     /// The relays' thread cannot be started.
@@ -81,7 +80,6 @@ pub enum WanError {
         from: SiteName,
         /// The site of the target.
         to: SiteName,
-        /// The underlying error.
         source: io::Error,
     },
     /// Packet loss was requested, but the relay handles streams.

@@ -51,7 +51,6 @@ impl fmt::Display for ProxyKind {
     }
 }
 
-/// The listening addresses.
 #[derive(Debug, Clone)]
 pub(crate) struct ListenAddresses {
     pub(crate) proxy: SocketAddr,

@@ -69,7 +69,6 @@ struct Token {
     epoch: u8,
 }
 
-/// The committed state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct CommittedState {
     owner: usize,

@@ -78,7 +78,6 @@ impl HostClock {
         self.still = Some(self.undisturbed(now) - self.missed);
     }
 
-    /// Whether the clock is paused.
     pub(crate) const fn is_paused(&self) -> bool {
         self.still.is_some()
     }

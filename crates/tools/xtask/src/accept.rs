@@ -82,7 +82,6 @@ const SIMULATION_TIME: Duration = Duration::from_hours(1);
 struct Report {
     /// The tested revision.
     revision: String,
-    /// The machine.
     machine: String,
     /// The result of each item.
     items: BTreeMap<String, Item>,
@@ -130,7 +129,6 @@ enum JobKind {
     Other,
 }
 
-/// Runs the parts.
 pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     let parts = [
         "strict",

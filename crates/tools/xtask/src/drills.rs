@@ -34,11 +34,8 @@ pub struct Drill {
     pub name: String,
     /// The session store.
     pub store: &'static str,
-    /// Whether it has timings of its own.
     own_timings: bool,
-    /// Whether it needs a lab.
     pub needs_lab: bool,
-    /// Whether it is a core drill.
     pub is_core: bool,
 }
 
@@ -93,13 +90,9 @@ fn read() -> Result<Vec<Scenario>, TaskError> {
 
 /// A scenario as `twinsite drill run` runs it: as root in a lab.
 pub struct OperatorDrill {
-    /// Its name.
     pub name: String,
-    /// Whether it has timings of its own.
     own_timings: bool,
-    /// Whether it needs a lab.
     pub needs_lab: bool,
-    /// Whether it needs a Redis.
     pub needs_redis: bool,
 }
 

@@ -10,18 +10,12 @@ use std::time::Duration;
 pub enum TaskError {
     /// A program could not be started.
     #[error("cannot start `{program}`: {source}")]
-    Start {
-        /// The program.
-        program: String,
-        /// The I/O error.
-        source: std::io::Error,
-    },
+    Start { program: String, source: std::io::Error },
     /// A program exited with an error.
     #[error("`{program}` ended with {status}")]
     Ended {
         /// The program and its arguments.
         program: String,
-        /// The exit status.
         status: ExitStatus,
     },
     /// A program did not exit in time.
@@ -37,12 +31,7 @@ pub enum TaskError {
     Failed(String),
     /// A file could not be read or written.
     #[error("{}: {source}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The I/O error.
-        source: std::io::Error,
-    },
+    File { path: PathBuf, source: std::io::Error },
 }
 
 /// Formats a command as a person would type it in the project's folder.

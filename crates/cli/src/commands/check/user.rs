@@ -25,7 +25,6 @@ pub(super) struct User {
 pub(super) enum EffectiveUser {
     /// The user that runs this command.
     Caller,
-    /// The user of the service.
     Service(User),
 }
 

@@ -33,7 +33,6 @@ impl ProviderEndpoint {
         &self.host
     }
 
-    /// The port.
     pub(super) const fn port(&self) -> u16 {
         self.port
     }

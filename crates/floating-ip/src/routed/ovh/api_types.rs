@@ -36,7 +36,6 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// The task ID.
     pub(super) const fn id(&self) -> u64 {
         self.id
     }
@@ -108,7 +107,6 @@ struct Details {
 }
 
 impl ErrorBody {
-    /// The error code.
     pub(super) fn code(&self) -> &str {
         self.error_code.as_deref().unwrap_or_default()
     }

@@ -32,9 +32,7 @@ pub const ROUTE_HOSTS_MAX: usize = 100;
 pub struct Finding {
     /// Path of the key, with indexes from 1: `node[2] (gra-2).site`.
     pub key: String,
-    /// The problem.
     pub problem: String,
-    /// The remedy.
     pub remedy: String,
 }
 

@@ -12,14 +12,12 @@ use twinsite_consensus::{
 /// Maximum time that a non-urgent batch stays unsynced.
 const EVENTUALLY: Duration = Duration::from_millis(100);
 
-/// The behaviour of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct DiskBehaviour {
     /// Minimum duration of a sync.
     pub(super) sync_min: Duration,
     /// Maximum duration of a sync.
     pub(super) sync_max: Duration,
-    /// The disk is full.
     pub(super) is_full: bool,
     /// Seeded bug: acknowledges writes before they are synced.
     pub(super) lies: bool,

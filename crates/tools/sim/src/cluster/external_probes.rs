@@ -61,7 +61,6 @@ pub(super) fn probe(
     answers
 }
 
-/// The results of the external probes.
 pub(super) struct SimExternalProbes(pub(super) watch::Receiver<ProbeResults>);
 
 impl ExternalProbes for SimExternalProbes {

@@ -41,7 +41,6 @@ pub(super) enum ClusterFault {
     Ring,
     /// A disk sync takes longer than the voters' lease.
     SlowDisk,
-    /// A disk is full.
     FullDisk,
     /// A disk is gone with everything on it, and the machine joins again under a new id.
     LostDisk,
@@ -67,11 +66,9 @@ pub(super) enum ClusterFault {
     RedisEmptied,
     /// The Redis is killed, and its replica takes its place without the last writes.
     RedisPromoted,
-    /// The Redis hangs.
     RedisHangs,
     /// The Redis rejects writes.
     RedisRefuses,
-    /// A fault of the managed Redis.
     Managed(ManagedRedisFault),
 }
 
@@ -102,11 +99,9 @@ impl ClusterFault {
 pub(super) enum ManagedRedisFault {
     /// A server is killed and restarted.
     ServerKilled,
-    /// A server hangs.
     ServerHangs,
     /// An endpoint is killed and restarted.
     EndpointKilled,
-    /// An endpoint hangs.
     EndpointHangs,
     /// An operator requests a switchover of the primary.
     Switched,
@@ -196,7 +191,6 @@ impl RedisImpairment {
     }
 }
 
-/// A partial failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PartialFailure {
     /// One host has an obstacle.

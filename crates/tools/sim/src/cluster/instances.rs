@@ -99,7 +99,6 @@ impl Files {
         Some(upstream.clone())
     }
 
-    /// Returns the number of files.
     pub(super) fn count(&self) -> usize {
         self.store().files.len()
     }

@@ -14,14 +14,12 @@ use std::time::Duration;
 use twinsite_consensus::{Disk, DiskError, RaftStartError, RaftStopReason};
 use twinsite_model::{Format, Incarnation, NodeId};
 
-/// The state of a node's process.
 #[derive(Clone)]
 pub(super) enum NodeProcessState {
     /// The node is reading its disk.
     Starting,
     /// The node participates in the cluster, or is about to.
     Running(NodeHandles),
-    /// The node refused to start.
     Refused(RaftStartError),
     /// A supervised task ended unexpectedly, usually by a panic.
     Broken(String),

@@ -32,7 +32,6 @@ impl Run {
         runtime.block_on(unconstrained(async { work() }))
     }
 
-    /// Executes the run.
     pub fn execute(&self) -> SeedReport {
         DisabledRules::set_for_thread(if let Some(SeededBug::Rule(fault)) = self.mistake {
             Some(fault)

@@ -56,7 +56,6 @@ pub enum System {
 }
 
 impl System {
-    /// All systems.
     pub const ALL: [Self; 4] =
         [Self::KeepalivedSecond, Self::KeepalivedTenth, Self::TwinsiteWan, Self::TwinsiteLan];
 
@@ -86,7 +85,6 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// All causes.
     pub const ALL: [Self; 4] = [Self::HostCut, Self::Killed, Self::Frozen, Self::Planned];
 
     /// Returns the cause's name.
@@ -100,7 +98,6 @@ impl Cause {
     }
 }
 
-/// Options of a comparison.
 #[derive(Debug, Clone)]
 pub struct ComparisonOptions {
     /// Number of trials per system and cause.

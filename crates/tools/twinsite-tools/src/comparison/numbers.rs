@@ -32,9 +32,7 @@ impl TrialStatistics {
 /// The results of one system for one cause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Cell {
-    /// The system.
     pub system: System,
-    /// The cause.
     pub cause: Cause,
     /// The longest time without an answer.
     pub gap_ms: TrialStatistics,
