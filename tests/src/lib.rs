@@ -31,9 +31,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 use twinsite_api::{Client, ClientOptions, ClientTls};
+use twinsite_lab::layout::{ClusterShape, Layout, NodeLayout, StoreChoice};
+use twinsite_lab::process::{Cluster, ClusterOptions, Launcher, ProcessName};
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::layout::{ClusterShape, Layout, NodeLayout, StoreChoice};
-use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher, ProcessName};
 
 /// Path of the program, built in the same profile as this test.
 ///

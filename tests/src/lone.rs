@@ -5,10 +5,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::Duration;
-use twinsite_certificates::CertificateAuthority;
+use twinsite_lab::layout::{ClusterShape, Layout, StoreChoice};
+use twinsite_lab::process::LoopbackBlock;
 use twinsite_model::{PersonName, Profile, Role};
-use twinsite_testbed::layout::{ClusterShape, Layout, StoreChoice};
-use twinsite_testbed::process::LoopbackBlock;
+use twinsite_pki::CertificateAuthority;
 
 /// The files of one stopped node, which a test can corrupt before running it.
 pub struct LoneNode {

@@ -5,10 +5,10 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
+use twinsite_lab::layout::{ClusterShape, StoreChoice};
+use twinsite_lab::process::ProcessName;
 use twinsite_model::spec::{HumanDuration, RedisSpec};
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::layout::{ClusterShape, StoreChoice};
-use twinsite_testbed::process::ProcessName;
 
 /// How long a command waits for its response while there is no primary.
 pub const REDIS_COMMAND_TIMEOUT: Duration = Duration::from_secs(5);

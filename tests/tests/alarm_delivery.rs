@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::time::Duration;
+use twinsite_lab::lab::{LabNetwork, NetworkFault};
+use twinsite_lab::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
+use twinsite_lab::process::{ClusterOptions, Launcher, ProcessName};
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::lab::{LabNetwork, NetworkFault};
-use twinsite_testbed::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
-use twinsite_testbed::process::{ClusterOptions, Launcher, ProcessName};
 use twinsite_tests::{TestCluster, lab_is_possible, owner, program, retry, wait_until};
 
 /// Time from a fault until its alarm has arrived.

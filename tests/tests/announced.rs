@@ -7,7 +7,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use twinsite_testbed::layout::METRICS_PORT;
+use twinsite_lab::layout::METRICS_PORT;
 use twinsite_tests::{CommandOutput, LoneNode, profile, require, retry, run};
 
 const SOON: Duration = Duration::from_secs(30);

@@ -5,10 +5,10 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
-use twinsite_certificates::CertificateAuthority;
+use twinsite_lab::layout::{ClusterShape, METRICS_PORT, StoreChoice};
+use twinsite_lab::process::ProcessName;
 use twinsite_model::{ClusterName, Profile};
-use twinsite_testbed::layout::{ClusterShape, METRICS_PORT, StoreChoice};
-use twinsite_testbed::process::ProcessName;
+use twinsite_pki::CertificateAuthority;
 use twinsite_tests::{LoneNode, TestCluster, http_get, is_reporting, skip, wait_until};
 
 /// Timeout for any expected effect.

@@ -5,8 +5,8 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
-use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{PersonName, Role};
+use twinsite_pki::CertificateAuthority;
 use twinsite_tests::{LoneNode, program, run_command};
 
 #[test]

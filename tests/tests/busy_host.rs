@@ -3,8 +3,8 @@
 use serde_json::Value;
 use std::process::Command;
 use std::time::Duration;
+use twinsite_lab::layout::StoreChoice;
 use twinsite_model::Profile;
-use twinsite_testbed::layout::StoreChoice;
 use twinsite_tests::{TestCluster, count, http_ok, skip};
 
 /// Number of busy processes for each processor.

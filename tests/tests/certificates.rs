@@ -6,9 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
+use twinsite_lab::layout::{ClusterShape, Layout, METRICS_PORT, StoreChoice};
+use twinsite_lab::process::LoopbackBlock;
 use twinsite_model::{Profile, Timing};
-use twinsite_testbed::layout::{ClusterShape, Layout, METRICS_PORT, StoreChoice};
-use twinsite_testbed::process::LoopbackBlock;
 use twinsite_tests::{
     CommandOutput, count, http_get, http_ok, owner, program, require_file, retry, run_command, wait_until,
 };

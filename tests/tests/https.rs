@@ -9,8 +9,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_testbed::layout::{ClusterShape, HTTPS_PORT, METRICS_PORT, StoreChoice};
-use twinsite_testbed::process::ProcessName;
+use twinsite_lab::layout::{ClusterShape, HTTPS_PORT, METRICS_PORT, StoreChoice};
+use twinsite_lab::process::ProcessName;
 use twinsite_tests::{TestCluster, metric, owner, profile, retry, wait_until};
 
 const SOON: Duration = Duration::from_secs(30);

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use twinsite_api::{Client, v1};
+use twinsite_lab::layout::StoreChoice;
+use twinsite_lab::process::ProcessName;
 use twinsite_model::UpstreamName;
-use twinsite_testbed::layout::StoreChoice;
-use twinsite_testbed::process::ProcessName;
 use twinsite_tests::{TestCluster, count, owner, require, wait_until};
 
 /// Timeout for the cluster to recover.

@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use twinsite_testbed::process::ProcessName;
-use twinsite_testbed::wan;
+use twinsite_lab::process::ProcessName;
+use twinsite_lab::wan;
 use twinsite_tests::{REDIS_COMMAND_TIMEOUT, SocketIo, TestCluster, admitted, count, is_strict, time_limit};
 
 /// Number of concurrent users. Each request is two or three Redis commands.

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use twinsite_lab::layout::NodeLayout;
+use twinsite_lab::process::ProcessName;
+use twinsite_lab::wan;
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::{NodeName, Profile, SiteName, Timing};
-use twinsite_testbed::layout::NodeLayout;
-use twinsite_testbed::process::ProcessName;
-use twinsite_testbed::wan;
 use twinsite_tests::{
     REDIS_COMMAND_TIMEOUT, RedisClient, TestCluster, admitted, count, is_strict, profile, retry, run,
     time_limit, wait_until,

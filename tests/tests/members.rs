@@ -4,9 +4,9 @@ use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
+use twinsite_lab::layout::{METRICS_PORT, StoreChoice};
+use twinsite_lab::wan::LinkShape;
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::layout::{METRICS_PORT, StoreChoice};
-use twinsite_testbed::wan::LinkShape;
 use twinsite_tests::{CommandOutput, TestCluster, http_ok, owner, run, wait_until};
 
 const SOON: Duration = Duration::from_secs(60);

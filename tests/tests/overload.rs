@@ -17,8 +17,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use twinsite_lab::layout::{API_PORT, HTTP_PORT, METRICS_PORT, PEER_PORT};
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{API_PORT, HTTP_PORT, METRICS_PORT, PEER_PORT};
 use twinsite_tests::{CommandOutput, LoneNode, count, metric, program, run};
 
 const SOON: Duration = Duration::from_secs(60);

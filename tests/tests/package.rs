@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{ClusterName, NodeId};
+use twinsite_pki::CertificateAuthority;
 use twinsite_tests::{DebianContainer, program, run_command, run_command_within, skip};
 
 /// A cluster of one node, with the names of the example's `node.toml`.

@@ -10,8 +10,8 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{ClusterName, NodeId};
+use twinsite_pki::CertificateAuthority;
 use twinsite_tests::{CommandOutput, DebianContainer, in_namespace, require, run_command, skip};
 
 const PLAYBOOKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/ansible");

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
+use twinsite_lab::layout::{ClusterShape, StoreChoice};
+use twinsite_lab::process::ProcessName;
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{ClusterShape, StoreChoice};
-use twinsite_testbed::process::ProcessName;
 use twinsite_tests::{TestCluster, installed_scripts, require, retry, skip};
 
 const SOON: Duration = Duration::from_secs(60);

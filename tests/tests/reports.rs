@@ -4,8 +4,8 @@ use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use twinsite_lab::layout::StoreChoice;
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::layout::StoreChoice;
 use twinsite_tests::{TestCluster, owner, retry};
 
 /// Timeout for any expected effect.

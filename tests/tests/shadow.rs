@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use twinsite_testbed::process::LoopbackBlock;
+use twinsite_lab::process::LoopbackBlock;
 use twinsite_tests::time_limit;
 
 /// A generous timeout.

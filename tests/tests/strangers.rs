@@ -12,9 +12,9 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
-use twinsite_certificates::CertificateAuthority;
+use twinsite_lab::layout::{PEER_PORT, StoreChoice};
 use twinsite_model::{NodeId, PersonName, Role};
-use twinsite_testbed::layout::{PEER_PORT, StoreChoice};
+use twinsite_pki::CertificateAuthority;
 use twinsite_tests::{TestCluster, all_are_reporting, owner, time_limit};
 
 const SOON: Duration = Duration::from_secs(20);
@@ -62,8 +62,7 @@ async fn foreign_certificates_get_no_answer(lab: &TestCluster) {
     let (api, peer) = (lab.cluster.layout().api(&node), SocketAddr::new(node.ip, PEER_PORT));
     // The names are correct, but the CA is unknown.
     let outsider = CertificateAuthority::new(&lab.cluster.layout().cluster).unwrap();
-    let identity =
-        |made: twinsite_certificates::IssuedCertificate| Identity::from_pem(made.certificate, made.key);
+    let identity = |made: twinsite_pki::IssuedCertificate| Identity::from_pem(made.certificate, made.key);
     let node_elsewhere = || identity(outsider.node(NodeId(1), &[node.ip]).unwrap());
     let admin_elsewhere =
         || identity(outsider.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap());

@@ -7,9 +7,9 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use twinsite_certificates::CertificateAuthority;
-use twinsite_testbed::layout::{NodeLayout, StoreChoice};
-use twinsite_testbed::process::ProcessName;
+use twinsite_lab::layout::{NodeLayout, StoreChoice};
+use twinsite_lab::process::ProcessName;
+use twinsite_pki::CertificateAuthority;
 use twinsite_tests::{TestCluster, all_are_reporting, is_reporting, owner, retry, skip};
 
 /// Timeout for any expected effect.

@@ -15,9 +15,9 @@ use std::net::{IpAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
+use twinsite_lab::layout::{ClusterShape, HTTP_PORT, StoreChoice};
 use twinsite_model::Profile;
 use twinsite_model::spec::{AnnounceMode, ClusterSpec, from_toml, to_toml};
-use twinsite_testbed::layout::{ClusterShape, HTTP_PORT, StoreChoice};
 use twinsite_tests::{CommandOutput, TestCluster, program, retry, run_command, skip, wait_until};
 
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
+use twinsite_lab::layout::{ClusterShape, HTTP_PORT, HTTPS_PORT, InstanceLayout, StoreChoice};
+use twinsite_lab::load::http::connect;
+use twinsite_lab::meeting::ResponseMode;
+use twinsite_lab::process::{ClusterOptions, Launcher, MeetingProgram};
 use twinsite_model::Profile;
 use twinsite_model::spec::CertificateSpec;
-use twinsite_testbed::layout::{ClusterShape, HTTP_PORT, HTTPS_PORT, InstanceLayout, StoreChoice};
-use twinsite_testbed::load::http::connect;
-use twinsite_testbed::meeting::ResponseMode;
-use twinsite_testbed::process::{ClusterOptions, Launcher, MeetingProgram};
 use twinsite_tests::{CommandOutput, SocketIo, TestCluster, program, run_command, skip};
 
 /// Timeout for any response.
@@ -263,7 +263,7 @@ fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<Vec<u8>>
 
 /// Path of the service's Caddyfile in the repository.
 pub(crate) fn example(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/caddyfile/examples").join(file)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/core/caddyfile/examples").join(file)
 }
 
 /// Returns a wrapper that runs the program with a private `/etc/hosts`.

@@ -4,7 +4,7 @@ use serde::Deserialize;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_testbed::layout::HTTPS_PORT;
+use twinsite_lab::layout::HTTPS_PORT;
 use twinsite_tests::{SocketIo, TestCluster, time_limit};
 
 /// Timeout of conditions that have no limit of their own.

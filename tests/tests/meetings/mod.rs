@@ -14,10 +14,10 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
+use twinsite_lab::layout::{ClusterShape, StoreChoice};
+use twinsite_lab::process::{ClusterOptions, Launcher, MeetingProgram, ProcessName};
 use twinsite_model::Profile;
 use twinsite_model::spec::ProbeKind;
-use twinsite_testbed::layout::{ClusterShape, StoreChoice};
-use twinsite_testbed::process::{ClusterOptions, Launcher, MeetingProgram, ProcessName};
 use twinsite_tests::{
     RedisClient, SocketIo, TestCluster, count, is_strict, owner, program, require, time_limit, wait_until,
 };

@@ -4,10 +4,10 @@ use super::SOON;
 use serde_json::Value;
 use std::fs;
 use std::process::{Child, Command, Stdio};
+use twinsite_lab::layout::{ClusterShape, Layout, StoreChoice};
+use twinsite_lab::process::LoopbackBlock;
 use twinsite_model::Profile;
 use twinsite_model::spec::{self, NodeKind};
-use twinsite_testbed::layout::{ClusterShape, Layout, StoreChoice};
-use twinsite_testbed::process::LoopbackBlock;
 use twinsite_tests::{program, retry, run, run_command};
 
 struct Daemon(Child);

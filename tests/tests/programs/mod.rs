@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
+use twinsite_lab::layout::{NodeLayout, StoreChoice};
 use twinsite_model::{Format, Profile};
-use twinsite_testbed::layout::{NodeLayout, StoreChoice};
 use twinsite_tests::{LoneNode, TestCluster, retry};
 
 const SOON: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use twinsite_api::v1::{self, cluster_service_client::ClusterServiceClient, watch_response::Message};
 use twinsite_api::{ApiError, ErrorReason};
-use twinsite_testbed::layout::NodeLayout;
+use twinsite_lab::layout::NodeLayout;
 use twinsite_tests::{TestCluster, count, retry};
 
 const WATCH: &str = "ClusterService/Watch";

@@ -31,10 +31,10 @@ pub(crate) enum BenchError {
     Unexpected(String),
     /// A process of the cluster cannot be started or changed.
     #[error(transparent)]
-    Process(#[from] twinsite_testbed::process::ProcessError),
+    Process(#[from] twinsite_lab::process::ProcessError),
     /// The lab cannot be created.
     #[error(transparent)]
-    Lab(#[from] twinsite_testbed::lab::LabError),
+    Lab(#[from] twinsite_lab::lab::LabError),
     /// A call to the cluster failed.
     #[error(transparent)]
     Api(#[from] twinsite_api::ApiError),
@@ -43,7 +43,7 @@ pub(crate) enum BenchError {
     Redis(#[from] redis::RedisError),
     /// Generating certificates failed.
     #[error(transparent)]
-    Certificate(#[from] twinsite_certificates::IssuanceError),
+    Certificate(#[from] twinsite_pki::IssuanceError),
 }
 
 impl BenchError {

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{ClusterName, NodeId};
+use twinsite_pki::CertificateAuthority;
 
 /// The processor of the measured proxy. All other processes use the other one.
 pub(crate) const PROXY_PROCESSOR: &str = "0";

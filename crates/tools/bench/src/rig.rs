@@ -12,13 +12,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 use twinsite_api::{Client, ClientOptions, ClientTls, v1};
-use twinsite_host::identity::server_name;
+use twinsite_lab::lab::LabNetwork;
+use twinsite_lab::layout::{ClusterShape, Layout, METRICS_PORT, NetworkMode, NodeLayout, StoreChoice};
+use twinsite_lab::load::http;
+use twinsite_lab::process::{Cluster, ClusterOptions, Launcher, ProcessName};
 use twinsite_model::spec::to_json;
 use twinsite_model::{ClusterSpec, MoveKind, NodeName, Profile};
-use twinsite_testbed::lab::LabNetwork;
-use twinsite_testbed::layout::{ClusterShape, Layout, METRICS_PORT, NetworkMode, NodeLayout, StoreChoice};
-use twinsite_testbed::load::http;
-use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher, ProcessName};
+use twinsite_node_config::identity::server_name;
 
 /// Timeout for any expected effect.
 pub(crate) const EFFECT_TIMEOUT: Duration = Duration::from_secs(90);

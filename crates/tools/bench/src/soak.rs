@@ -13,10 +13,10 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
+use twinsite_lab::layout::{ClusterShape, Layout, NetworkMode};
+use twinsite_lab::load::http;
+use twinsite_lab::process::ProcessName;
 use twinsite_model::MoveKind;
-use twinsite_testbed::layout::{ClusterShape, Layout, NetworkMode};
-use twinsite_testbed::load::http;
-use twinsite_testbed::process::ProcessName;
 
 /// Time for which a fault lasts.
 const FAULT_LASTS: Duration = Duration::from_secs(10);

@@ -24,7 +24,12 @@ fn root() -> PathBuf {
 }
 
 fn checked_in(name: &str) -> PathBuf {
-    root().join("crates").join(name).join("generated")
+    let group = match name {
+        "model" => "core",
+        "node" => "program",
+        _ => "cluster",
+    };
+    root().join("crates").join(group).join(name).join("generated")
 }
 
 fn generate(name: &str, folder: &Path) -> Result<(), Box<dyn Error>> {
@@ -58,7 +63,7 @@ mod tests {
             let is_current = contents(fresh.path()) == contents(&checked_in(name));
             assert!(
                 is_current,
-                "crates/{name}/generated is outdated; run `cargo run --package twinsite-protogen`"
+                "the generated code of {name} is outdated; run `cargo run --package twinsite-protogen`"
             );
         }
     }

@@ -9,8 +9,8 @@ use twinsite_cli::output;
 use twinsite_cli::signals::interrupted;
 use twinsite_drill::client::DrillApi;
 use twinsite_drill::engine::{ClusterApi, ClusterApiError};
-use twinsite_testbed::lab::LabNetwork;
-use twinsite_testbed::process::{Cluster, Launcher};
+use twinsite_lab::lab::LabNetwork;
+use twinsite_lab::process::{Cluster, Launcher};
 
 /// Creates the lab and enters the clients' namespace. Must run before the runtime starts its threads.
 pub fn enter_lab() -> Result<Arc<LabNetwork>, CliError> {

@@ -18,7 +18,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
-use twinsite_machine::CpuIdleInhibitor;
+use twinsite_scheduling::CpuIdleInhibitor;
 
 /// Arguments of `cargo xtask accept`.
 #[derive(Args)]

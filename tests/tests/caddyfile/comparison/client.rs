@@ -5,7 +5,7 @@ use crate::caddyfile::service::dechunk;
 use std::io::{self, BufReader, Read, Write};
 use std::net::{IpAddr, TcpStream};
 use std::time::Duration;
-use twinsite_testbed::layout::HTTP_PORT;
+use twinsite_lab::layout::HTTP_PORT;
 
 /// A request in the form `METHOD [:PORT]/TARGET | Header: value | ...`.
 #[derive(Debug, Clone, Copy)]

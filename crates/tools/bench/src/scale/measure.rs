@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
+use twinsite_lab::process::ProcessName;
 use twinsite_model::{NodeName, RoomKey};
-use twinsite_testbed::process::ProcessName;
 
 /// Time over which the idle cluster is measured.
 pub(super) const IDLE: Duration = Duration::from_secs(8);

@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
+use twinsite_lab::layout::{ClusterShape, NetworkMode};
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{AnnounceMode, FloatingIpSpec, HumanDuration, RouteSpec, UpstreamSpec};
-use twinsite_testbed::layout::{ClusterShape, NetworkMode};
 
 /// Number of upstreams in the series of routes. Every route uses them all.
 const UPSTREAMS_OF_ROUTES: usize = 100;

@@ -9,10 +9,10 @@ use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::time::{sleep, timeout};
 use twinsite_api::v1;
+use twinsite_lab::load::IDENTITY_PATH;
+use twinsite_lab::load::http::{self, KeepAliveConnection};
+use twinsite_lab::process::ProcessName;
 use twinsite_model::NodeName;
-use twinsite_testbed::load::IDENTITY_PATH;
-use twinsite_testbed::load::http::{self, KeepAliveConnection};
-use twinsite_testbed::process::ProcessName;
 
 /// Interval between the connection attempts to one address, for each address. The clients share the processors with the cluster.
 const PAUSE_PER_ADDRESS: Duration = Duration::from_micros(400);

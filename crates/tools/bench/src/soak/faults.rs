@@ -2,11 +2,11 @@
 
 use crate::error::BenchError;
 use crate::rig::Rig;
+use twinsite_lab::meeting::ResponseMode;
+use twinsite_lab::process::ProcessName;
+use twinsite_lab::wan::LinkShape;
 use twinsite_model::spec::{RouteSpec, UpstreamSpec};
 use twinsite_model::{MoveKind, NodeName};
-use twinsite_testbed::meeting::ResponseMode;
-use twinsite_testbed::process::ProcessName;
-use twinsite_testbed::wan::LinkShape;
 
 /// One fault. Only the second node of a site is ever killed, so that the other nodes show what accumulates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

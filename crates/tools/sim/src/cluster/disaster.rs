@@ -8,7 +8,7 @@ use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_agents::{LostNode, RecoveryNote};
+use twinsite_cluster_tasks::{LostNode, RecoveryNote};
 use twinsite_consensus::{AsyncRuntime, recover_disk};
 use twinsite_model::Generation;
 

@@ -8,7 +8,7 @@ use crate::runtime::{Executor, SimRuntime};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_agents::{DataPlane, FloatingIpDeps};
+use twinsite_cluster_tasks::{DataPlane, FloatingIpDeps};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_controller::LeaseStopReason;
 use twinsite_floating_ip::{AddressProvider, AddressProviderError, Fencing, Observation, ProviderFuture};

@@ -6,7 +6,7 @@ use crate::runtime::{Executor, Raft, SimRuntime};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use twinsite_agents::{ExternalProbes, timing};
+use twinsite_cluster_tasks::{ExternalProbes, timing};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_controller::OutsideView;
 use twinsite_model::{ClusterName, NodeId};

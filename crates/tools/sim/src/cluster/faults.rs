@@ -15,7 +15,7 @@ use std::time::Duration;
 use twinsite_announce::StoredAnnouncement;
 use twinsite_model::spec::SiteSpec;
 use twinsite_model::{Format, NodeId};
-use twinsite_sessions::StoreDownReason;
+use twinsite_rooms::StoreDownReason;
 
 /// Maximum sync time of a slow disk. It exceeds the voters' lease.
 const SLOW_SYNC: Duration = Duration::from_millis(400);

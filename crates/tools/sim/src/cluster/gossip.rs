@@ -5,11 +5,11 @@ use crate::runtime::{ProcessId, Raft, SimInstant, SimRuntime, spawn};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_agents::{NodeRuntime, PeerRpc};
+use twinsite_cluster_tasks::{NodeRuntime, PeerRpc};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_consensus::runtime::traits::Instant;
 use twinsite_model::{ApplyResult, Command, Proposal, RoomKey, State};
-use twinsite_sessions::{
+use twinsite_rooms::{
     BoxFuture, Gossip, PeerGossip, PeersAnswer, PinProposalError, Proposer, Runtime, RuntimeInstant,
 };
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-use twinsite_agents::{GuardianApi, NodeRuntime, broadcast_releases};
+use twinsite_cluster_tasks::{GuardianApi, NodeRuntime, broadcast_releases};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_controller::{Release, ReleaseSource};
 use twinsite_floating_ip::guardian::{GuardianError, HeldAddress};

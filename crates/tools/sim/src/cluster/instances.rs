@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use twinsite_agents::{InstanceClient, timing};
 use twinsite_announce::{
     AnnounceError, Announcement, AnnouncementDiff, ReconcileResult, StoredAnnouncement, compare,
 };
+use twinsite_cluster_tasks::{InstanceClient, timing};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_model::{ClusterSpec, NodeId, SiteName, Token, UpstreamName};
 

@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_agents::{PeerRpc, PermitIssuer};
+use twinsite_cluster_tasks::{PeerRpc, PermitIssuer};
 use twinsite_model::spec::RedisServerSpec;
 use twinsite_model::{ClusterSpec, NodeId, RedisMode, State};
 

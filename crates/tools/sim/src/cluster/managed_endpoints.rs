@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_agents::{
+use twinsite_cluster_tasks::{
     HeldPermit, NodeRuntime, PeerRpc, PermitClient, PermitGrant, PermitHolder, PermitIssuer,
     RedisRouteUpdate, renew_from_peers,
 };

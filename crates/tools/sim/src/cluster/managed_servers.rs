@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use twinsite_agents::{
+use twinsite_cluster_tasks::{
     PermitIssuer, RedisControl, RedisEndpointStatus, RedisObservation, RedisPosition, RedisRoleChange,
 };
 use twinsite_consensus::AsyncRuntime;

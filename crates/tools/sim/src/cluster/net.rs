@@ -8,14 +8,14 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use twinsite_agents::{PeerRequestHandler, PeerRpc, PermitGrant, ReleaseAck, ReportAck};
+use twinsite_cluster_tasks::{PeerRequestHandler, PeerRpc, PermitGrant, ReleaseAck, ReportAck};
 use twinsite_consensus::{
     AsyncRuntime, InboundHandler, LogIndex, RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport,
     TransportError, pb,
 };
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::{ApplyResult, NodeId, Proposal};
-use twinsite_sessions::Sessions;
+use twinsite_rooms::Sessions;
 
 /// Maximum jitter of a healthy network, in nanoseconds.
 const HEALTHY_SPREAD: TrueTime = 2_000_000;

@@ -9,7 +9,7 @@ use crate::runtime::{Executor, ProcessId, Raft, SimRuntime, spawn};
 use crate::violation::Rule;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_agents::{ControllerHandle, NodeRuntime};
+use twinsite_cluster_tasks::{ControllerHandle, NodeRuntime};
 use twinsite_consensus::{MemberRole, ProposeError, TransferError};
 use twinsite_controller::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use twinsite_model::spec::NodeSpec;

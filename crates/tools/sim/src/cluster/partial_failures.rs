@@ -10,7 +10,7 @@ use crate::runtime::{Executor, Raft};
 use crate::violation::Rule;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_agents::PATH_CHECK_INTERVAL;
+use twinsite_cluster_tasks::PATH_CHECK_INTERVAL;
 use twinsite_controller::Alarm;
 use twinsite_controller::report::report_interval;
 use twinsite_model::spec::{FloatingIpSpec, NodeKind};

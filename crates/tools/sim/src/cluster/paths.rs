@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use twinsite_agents::{
+use twinsite_cluster_tasks::{
     PATH_CHECK_INTERVAL, PATH_PROBE_INTERVAL, PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSize, probe_path,
 };
 use twinsite_consensus::AsyncRuntime;

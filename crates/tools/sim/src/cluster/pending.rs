@@ -2,7 +2,7 @@
 
 use crate::clock::{MS, TrueTime};
 use std::collections::BTreeSet;
-use twinsite_agents::RecoveryNote;
+use twinsite_cluster_tasks::RecoveryNote;
 use twinsite_consensus::TransferError;
 use twinsite_model::{Generation, NodeId, RequestId, Revision};
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use twinsite_agents::{
+use twinsite_cluster_tasks::{
     FloatingIpHandles, LocalRedisStatus, NodeRuntime, ObservationChange, PermitIssuer, ProbeSource,
     ProviderCallStatus, ProviderStatusMap,
 };
@@ -23,7 +23,7 @@ use twinsite_controller::{
 };
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{BootTime, FloatingIpName, Format, Incarnation, NodeId, State, Token, UpstreamName};
-use twinsite_sessions::{StoreRole, StoreStatus};
+use twinsite_rooms::{StoreRole, StoreStatus};
 
 /// The times that a node's reports of an address refer to.
 #[derive(Default)]

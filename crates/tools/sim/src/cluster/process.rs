@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::{
+use twinsite_cluster_tasks::{
     AnnouncementTask, BootstrapInput, ControllerHandle, FloatingIpDeps, FloatingIpHandles, LocalRedisStatus,
     MembershipReconciler, NodeContext, NodeHooks, PeerRequestHandler, PermitIssuer, ProviderCallRunner,
     ProviderStatusMap, QuorumWatch, RecoveryNote, RedisRoleReconciler, Reporter, Routes, StateReconciler,

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use twinsite_agents::NodeRuntime;
+use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::AsyncRuntime;
 use twinsite_floating_ip::ProviderFuture;
 use twinsite_floating_ip::routed::{RoutedApi, RoutedError, Routing};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_model::{NodeId, RoomKey, Token, UpstreamName};
-use twinsite_sessions::{PinUpdate, RoomPin, StoreDownReason};
+use twinsite_rooms::{PinUpdate, RoomPin, StoreDownReason};
 
 const MS: TrueTime = 1_000_000;
 /// Initial value of a server's clock, in milliseconds.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use twinsite_model::{RoomKey, Token, UpstreamName};
-use twinsite_sessions::{PinUpdate, RoomPin};
+use twinsite_rooms::{PinUpdate, RoomPin};
 
 /// A script call. Times are in milliseconds.
 #[derive(Debug, Clone)]

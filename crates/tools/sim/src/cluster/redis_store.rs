@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_model::{NodeId, RoomKey, Token, UpstreamName, WallTime};
-use twinsite_sessions::{
+use twinsite_rooms::{
     BoxFuture, LoadCursor, NodeConnections, PinPage, PinStore, PinUpdate, PlaceRequest, Placement, RoomPin,
     StoreDownReason, StoreError, StoreRole, StoreStatus,
 };

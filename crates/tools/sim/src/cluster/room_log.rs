@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_consensus::runtime::traits::Instant;
-use twinsite_sessions::{ClusterView, Quorum};
+use twinsite_rooms::{ClusterView, Quorum};
 
 /// Event counters, by name.
 type Counts = BTreeMap<&'static str, u64>;

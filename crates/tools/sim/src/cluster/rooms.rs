@@ -17,7 +17,7 @@ use twinsite_consensus::AsyncRuntime;
 use twinsite_consensus::runtime::traits::Instant;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{Event, NodeId, RoomKey, SiteName, State, UpstreamName, Verdict, rendezvous};
-use twinsite_sessions::{
+use twinsite_rooms::{
     ClusterView, EmbeddedStore, NodeConnections, PinEvent, PinStore, PlacementSource, Sessions,
     SessionsOptions,
 };

@@ -9,7 +9,7 @@ use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime};
 use crate::violation::Rule;
 use std::collections::BTreeSet;
-use twinsite_agents::PeerRpc;
+use twinsite_cluster_tasks::PeerRpc;
 use twinsite_model::{NodeId, RoomKey, UpstreamName};
 
 /// Versions from this value on were assigned by a Redis.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_agents::NodeRuntime;
+use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::Disk;
 use twinsite_controller::{OperatorAction, OperatorRequest};
 use twinsite_model::acme::{AcmeCommand, HostNames, IssuedCertificate, KeyId};

@@ -20,7 +20,7 @@ use rand::rngs::StdRng;
 use std::future::Future;
 use std::io;
 use std::time::Duration;
-use twinsite_agents::NodeRuntime;
+use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::runtime::tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioWatch};
 use twinsite_consensus::runtime::traits::{Instant, OptionalSend};
 use twinsite_consensus::{AsyncRuntime, Consensus};

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::process::Command;
+use twinsite_lab::lab::{self, INTERFACE, LabNetwork};
+use twinsite_lab::layout::{HTTP_PORT, InstanceLayout, Layout, NodeLayout};
+use twinsite_lab::process::{Children, FilesError, Launcher, ProcessError, ProcessName};
 use twinsite_model::NodeName;
-use twinsite_testbed::lab::{self, INTERFACE, LabNetwork};
-use twinsite_testbed::layout::{HTTP_PORT, InstanceLayout, Layout, NodeLayout};
-use twinsite_testbed::process::{Children, FilesError, Launcher, ProcessError, ProcessName};
 
 /// Debian's program.
 const PROGRAM: &str = "keepalived";
@@ -198,8 +198,8 @@ fn config(layout: &Layout, host: &NodeName, priority: usize, advert: Duration) -
 #[cfg(test)]
 mod tests {
     use super::*;
+    use twinsite_lab::layout::{ClusterShape, NetworkMode, StoreChoice};
     use twinsite_model::Profile;
-    use twinsite_testbed::layout::{ClusterShape, NetworkMode, StoreChoice};
 
     #[test]
     fn the_configuration_sets_priority_and_advert() {

@@ -11,7 +11,7 @@
 //! responds; for twinsite, the node's own page.
 //!
 //! A new connection starts every 2 ms and times out after
-//! [`CONNECT_TIMEOUT`](twinsite_testbed::load::http::CONNECT_PATIENCE). A SYN is retransmitted only after a
+//! [`CONNECT_TIMEOUT`](twinsite_lab::load::http::CONNECT_PATIENCE). A SYN is retransmitted only after a
 //! second, but that cannot hide a recovery, because the next connection finds it 2 ms later.
 //!
 //! * The **gap** is the longest time without a response on any connection while the cause lasts ([`LASTS`]).
@@ -32,11 +32,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_drill::engine::{ClusterApi, ClusterApiError, EngineError};
-use twinsite_machine::CpuIdleInhibitor;
+use twinsite_lab::lab::{LabError, LabNetwork};
+use twinsite_lab::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
+use twinsite_lab::process::{Cluster, Launcher, ProcessError};
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::lab::{LabError, LabNetwork};
-use twinsite_testbed::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
-use twinsite_testbed::process::{Cluster, Launcher, ProcessError};
+use twinsite_scheduling::CpuIdleInhibitor;
 
 /// A system that manages the floating address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]

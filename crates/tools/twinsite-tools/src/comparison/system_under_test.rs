@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use twinsite_drill::engine::{self, ClusterApi, DrillBackend};
 use twinsite_drill::scenario::LeaderRequirement;
+use twinsite_lab::lab::LabNetwork;
+use twinsite_lab::layout::{Layout, StoreChoice};
+use twinsite_lab::process::{Cluster, ClusterOptions, Launcher, ProcessName};
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::lab::LabNetwork;
-use twinsite_testbed::layout::{Layout, StoreChoice};
-use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher, ProcessName};
 
 /// Timeout for a system to become ready.
 pub(super) const READY_MAX: Duration = Duration::from_mins(1);

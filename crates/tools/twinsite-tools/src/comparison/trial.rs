@@ -5,11 +5,11 @@ use super::{Cause, CompareError};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, sleep_until};
+use twinsite_lab::lab::{LabNetwork, Prober};
+use twinsite_lab::load::{IDENTITY_PATH, LoadGenerator, LoadPlan};
+use twinsite_lab::measure::hosts::{self, Period};
+use twinsite_lab::measure::{Kind, Recorder, gap};
 use twinsite_model::NodeName;
-use twinsite_testbed::lab::{LabNetwork, Prober};
-use twinsite_testbed::load::{IDENTITY_PATH, LoadGenerator, LoadPlan};
-use twinsite_testbed::measure::hosts::{self, Period};
-use twinsite_testbed::measure::{Kind, Recorder, gap};
 
 /// How long a cause lasts, before it is repaired.
 pub const LASTS: Duration = Duration::from_secs(6);

@@ -1,0 +1,161 @@
+//! Events as text for operators.
+
+use crate::v1;
+use std::collections::BTreeMap;
+use twinsite_diagnostics::one_line;
+use twinsite_model::{Event, NodeId, State, event};
+
+impl v1::Severity {
+    /// Returns the name in output and metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Good => "good",
+            Self::Unspecified | Self::Unknown => "unknown",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// Names and sites of the nodes, by id.
+#[derive(Debug, Clone, Default)]
+pub struct NodeNames(BTreeMap<NodeId, (String, String)>);
+
+impl NodeNames {
+    /// Collects the names from a wire state.
+    pub fn of(state: &v1::State) -> Self {
+        Self(
+            state
+                .nodes
+                .iter()
+                .map(|node| (NodeId(node.id), (node.name.clone(), node.site.clone())))
+                .collect(),
+        )
+    }
+
+    /// Collects the names from the replicated specification.
+    pub fn agreed(state: &State) -> Self {
+        let mut names = Self::default();
+        names.add(state);
+        names
+    }
+
+    /// Adds the nodes of a later state. Removed nodes keep their names.
+    pub fn add(&mut self, state: &State) {
+        let nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
+        self.0.extend(nodes.map(|node| (node.id, (node.name.to_string(), node.site.to_string()))));
+    }
+
+    /// Returns a node's name, or its id if the node is unknown.
+    pub fn name(&self, node: NodeId) -> String {
+        self.0.get(&node).map_or_else(|| format!("node {node}"), |(name, _)| name.clone())
+    }
+
+    /// Returns a node's site; empty if the node is unknown.
+    pub fn site(&self, node: NodeId) -> String {
+        self.0.get(&node).map(|(_, site)| site.clone()).unwrap_or_default()
+    }
+}
+
+/// Describes an event in one line.
+pub fn describe_event(names: &NodeNames, event: &Event) -> String {
+    match event {
+        Event::SpecApplied => "a new specification was applied".to_owned(),
+        Event::RedisGivenUp { .. }
+        | Event::RedisFenced { .. }
+        | Event::RedisAppointed { .. }
+        | Event::RedisModeSet { .. } => {
+            event::describe_redis(event, |node| names.name(node)).unwrap_or_default()
+        }
+        Event::TicketKeyRotated => "the TLS session ticket key was rotated".to_owned(),
+        Event::CertificateWithdrawn { serial, by, reason } => {
+            format!("certificate {serial} was withdrawn by {by}: {}", one_line(reason))
+        }
+        Event::CertificateIssued { hosts, serial, expires } => {
+            format!("certificate {hosts} was issued: serial {}, valid until {expires}", one_line(serial))
+        }
+        Event::CertificateOrderFailed { hosts, error } => {
+            format!("certificate {hosts} could not be ordered: {}", one_line(error))
+        }
+        Event::CertificateUpdated { hosts, status } => format!("certificate {hosts}: {}", one_line(status)),
+        Event::UpstreamResolved { upstream, addresses } => {
+            let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+            format!("upstream {upstream} has the addresses {}", addresses.join(", "))
+        }
+        Event::NodePut(node) => format!("{} was added or changed", names.name(*node)),
+        Event::NodeRetired(node) => format!("{} was removed permanently", names.name(*node)),
+        Event::FormatRaised(format) => format!("the cluster uses encoding {}", format.0),
+        Event::NodeStarted { node, incarnation } => {
+            format!("{} started (incarnation {incarnation})", names.name(*node))
+        }
+        Event::VerdictChanged { upstream, from, to, evidence } => {
+            let why = if evidence.is_empty() { String::new() } else { format!(" ({})", evidence.join("; ")) };
+            format!("{upstream}: {} -> {}{why}", from.as_str(), to.as_str())
+        }
+        Event::OperationBegan { ip, operation, kind, reason, target, evidence } => {
+            let why = if evidence.is_empty() { String::new() } else { format!(" ({})", evidence.join("; ")) };
+            let target = names.name(*target);
+            format!("{ip}: {} {operation} to {target} begins: {}{why}", kind.as_str(), reason.as_str())
+        }
+        Event::Retargeted { ip, operation, target } => {
+            format!("{ip}: operation {operation} now goes to {}", names.name(*target))
+        }
+        Event::StepStarted { ip, step, .. } => format!("{ip}: {step} begins"),
+        Event::StepFinished { ip, step, result, detail, .. } => {
+            let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
+            format!("{ip}: {step} {}{detail}", result.as_str())
+        }
+        Event::Fenced { ip, token, fence, .. } => {
+            let token = token.map_or_else(String::new, |token| format!(" token {token}"));
+            format!("{ip}: fenced{token} ({})", fence.as_str())
+        }
+        Event::OwnerChanged { ip, owner } => {
+            format!("{ip}: OWNER is {} with token {}", names.name(owner.node), owner.token)
+        }
+        Event::OperationEnded { ip, operation, outcome } => {
+            format!("{ip}: operation {operation} ended: {}", outcome.as_str())
+        }
+        Event::Paused { until, by, reason } => {
+            let reason = if reason.is_empty() { String::new() } else { format!(": {}", one_line(reason)) };
+            format!("automatic moves are paused until {until} by {by}{reason}")
+        }
+        Event::Resumed { expired: true, .. } => "the pause expired".to_owned(),
+        Event::Resumed { by, .. } => format!("the pause was ended by {by}"),
+        Event::ClockCorrected { from, to } => format!("the cluster's time was set from {from} to {to}"),
+        Event::BreakerReset { by } => format!("the breaker was closed by {by}"),
+        Event::GenerationRaised { generation, statement } => {
+            format!("FORCED RECOVERY: generation {generation}; {statement}")
+        }
+        Event::AnnouncedChanged { upstream, address, token } => {
+            format!("{upstream} announces {address} (token {token})")
+        }
+        Event::RoomPinned { room, upstream, .. } => {
+            format!("room {} is on {upstream}", &room.to_string()[..8])
+        }
+        Event::RoomsExpired { count } => format!("{count} unused rooms were forgotten"),
+        Event::ProviderCallSent { ip, call } => format!(
+            "{ip}: {} calls the provider to route it to {} (call {}, token {})",
+            names.name(call.by),
+            names.name(call.to),
+            call.id,
+            call.token
+        ),
+        Event::ProviderCallRecalled { ip, call } => format!("{ip}: provider call {call} was cancelled"),
+        Event::ProviderCallEnded { ip, call, end } => {
+            format!("{ip}: provider call {call} ended: {}", end.as_str())
+        }
+        Event::DrillBegan { drill, name, by, runner, until } => {
+            format!(
+                "drill {drill} ({name}) begins on {} for {by}, until {until} at most",
+                names.name(*runner)
+            )
+        }
+        Event::DrillStopped { drill, by, reason } => {
+            let reason = if reason.is_empty() { String::new() } else { format!(": {}", one_line(reason)) };
+            format!("{by} requested an abort of drill {drill}{reason}")
+        }
+        Event::DrillEnded { drill, name, outcome } => {
+            format!("drill {drill} ({name}) ended: {}", outcome.as_str())
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Reconciles the role of the local Redis server and records its status.
+
+use super::control::{RedisControl, RedisObservation, RedisRoleChange};
+use super::probes;
+use super::status::LocalRedisStatus;
+use crate::machine::NodeRuntime;
+use crate::quorum::wait_for_change;
+use crate::timing::timing;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use twinsite_consensus::Consensus;
+use twinsite_controller::RedisRole;
+use twinsite_model::{DisabledRule, DisabledRules, Incarnation, NodeId, RedisMode, State};
+
+/// Timeout for a response from the server. A hung server counts as absent.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Bounds of the time between two inspections.
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
+const INTERVAL_MAX: Duration = Duration::from_millis(250);
+
+/// Task that keeps the local Redis server in its assigned role, and probes all servers.
+pub struct RedisRoleReconciler<M: NodeRuntime, C: RedisControl> {
+    pub me: NodeId,
+    pub incarnation: Incarnation,
+    pub raft: Consensus<M>,
+    /// Client for the server.
+    pub control: C,
+    /// Stores the observed status.
+    pub beside: LocalRedisStatus,
+    /// Notified when the status changes.
+    pub changed: Arc<Notify>,
+}
+
+impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
+    /// Reconciles until cancelled.
+    pub async fn run(self, stop: CancellationToken) {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
+            () = self.follow_state() => {}
+            () = probes::run(self.me, &self.raft, &self.control, &self.beside) => {}
+        }
+    }
+
+    async fn follow_state(&self) {
+        let (_, mut changes) = self.raft.subscribe();
+        loop {
+            self.beside.record_endpoint(self.control.endpoint());
+            let state = self.raft.state();
+            let at =
+                state.spec.as_ref().and_then(|spec| spec.redis_server(self.me)).map(|server| server.address);
+            if let Some(at) = at {
+                self.reconcile(&state, at).await;
+            } else {
+                self.beside.record(M::boot_now(), None, None);
+            }
+            // Commands wait until the leader has seen both new roles.
+            let is_swapping =
+                state.redis.switch.as_ref().is_some_and(|switch| switch.fenced && switch.to.is_some());
+            let again = if is_swapping {
+                INTERVAL_MIN
+            } else {
+                (timing(&self.raft).renew * 2).clamp(INTERVAL_MIN, INTERVAL_MAX)
+            };
+            tokio::select! {
+                biased;
+                () = wait_for_change(&self.raft, &mut changes, |now| now.redis == state.redis) => {}
+                () = M::sleep(again) => {}
+            }
+        }
+    }
+
+    async fn reconcile(&self, state: &State, at: SocketAddr) {
+        let seen = self.inspect(state, at).await;
+        let is_current = state.nodes.get(&self.me).is_some_and(|known| known.incarnation == self.incarnation);
+        let Some(order) = seen.and_then(|seen| permitted(state, self.me, &seen, is_current)) else { return };
+        tracing::info!(?order, "this node is changing the role of its local Redis");
+        if M::timeout(2 * ANSWER_TIMEOUT, self.control.change_role(at, order)).await.is_err() {
+            return; // The next inspection follows soon.
+        }
+        self.inspect(state, at).await;
+    }
+
+    async fn inspect(&self, state: &State, at: SocketAddr) -> Option<RedisObservation> {
+        let looked = M::boot_now();
+        let seen = M::timeout(ANSWER_TIMEOUT, self.control.inspect(at)).await.ok().flatten();
+        let inspected = seen.map(|seen| (self.me, seen.server.incarnation));
+        let primary = state
+            .redis
+            .primary
+            .as_ref()
+            .filter(|primary| Some((primary.node, primary.incarnation)) == inspected);
+        if self.beside.record(looked, seen.as_ref(), primary.map(|primary| primary.token)) {
+            let role = seen.as_ref().map_or("not responding", |seen| match seen.server.part {
+                RedisRole::Primary { .. } => "primary",
+                RedisRole::Replica { linked: true } => "replica",
+                RedisRole::Replica { linked: false } => "replica without a link",
+            });
+            tracing::info!(role, "local Redis changed state");
+            tracing::debug!(?seen, "state of the local Redis");
+            self.changed.notify_one();
+        }
+        seen
+    }
+}
+
+/// Returns the role change to make now. `is_current` is whether the state is newer than this node's start.
+/// An older state may name a former primary, whose stale data would replace that of the real one.
+fn permitted(
+    state: &State,
+    me: NodeId,
+    seen: &RedisObservation,
+    is_current: bool,
+) -> Option<RedisRoleChange> {
+    let order = wanted(state, me, seen)?;
+    let demotes =
+        matches!((seen.server.part, order), (RedisRole::Primary { .. }, RedisRoleChange::Follow(_)));
+    (is_current || !demotes).then_some(order)
+}
+
+/// Returns the role change that the server needs, if any.
+fn wanted(state: &State, me: NodeId, seen: &RedisObservation) -> Option<RedisRoleChange> {
+    let spec = state.spec.as_ref()?;
+    let address = |node| spec.redis_server(node).map(|server| server.address);
+    let last = state.redis.primary.as_ref()?;
+    let leads = matches!(seen.server.part, RedisRole::Primary { .. });
+    let ignores_incarnation = DisabledRules::for_thread().has(DisabledRule::RedisIncarnationIgnored);
+    let is_last = last.node == me && (last.incarnation == seen.server.incarnation || ignores_incarnation);
+    if let Some(switch) = &state.redis.switch {
+        // Until the next primary is chosen, all roles stay as they are, so that the replicas keep receiving
+        // the old primary's data.
+        let to = switch.to.filter(|to| switch.fenced && *to != me && is_last && leads)?;
+        return address(to).map(RedisRoleChange::HandOver);
+    }
+    if is_last {
+        let paired = last.mode == RedisMode::Paired;
+        return (!leads || seen.paired != paired).then_some(RedisRoleChange::Lead { paired });
+    }
+    if last.node == me {
+        return None; // The server has restarted; the leader decides on its role.
+    }
+    let primary = address(last.node)?;
+    (leads || seen.follows != Some(primary)).then_some(RedisRoleChange::Follow(primary))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_controller::RedisServerView;
+    use twinsite_controller::report::RedisCondition;
+    use twinsite_model::spec::RedisServerSpec;
+    use twinsite_model::{RedisIncarnation, RedisPrimary, RedisSwitch, Token, WallTime};
+
+    fn at(node: u8) -> SocketAddr {
+        ([10, 0, 0, node], 6_380).into()
+    }
+
+    /// Returns a state with servers on nodes 1 and 3. The first is the primary.
+    fn state(mode: RedisMode) -> State {
+        let text = include_str!("../../../../../deploy/example/cluster.toml");
+        let mut spec = twinsite_model::spec::from_toml(text).unwrap();
+        let server =
+            |index: usize, node| RedisServerSpec { node: spec.nodes[index].name.clone(), address: at(node) };
+        spec.redis.servers = vec![server(0, 1), server(2, 3)];
+        let mut state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        state.redis.primary = Some(RedisPrimary {
+            node: NodeId(1),
+            incarnation: RedisIncarnation(1),
+            token: Token::new(1, 1),
+            since: WallTime(0),
+            mode,
+            permit: ANSWER_TIMEOUT,
+        });
+        state
+    }
+
+    fn seen(incarnation: u64, part: RedisRole, follows: Option<SocketAddr>) -> RedisObservation {
+        let server = RedisServerView {
+            incarnation: RedisIncarnation(incarnation),
+            part,
+            offset: 0,
+            keys: 0,
+            age: Duration::ZERO,
+            silence: None,
+            condition: RedisCondition::default(),
+        };
+        RedisObservation { follows, ..RedisObservation::of(server) }
+    }
+
+    const LEADS: RedisRole = RedisRole::Primary { replicas: 0 };
+    const FOLLOWS: RedisRole = RedisRole::Replica { linked: true };
+
+    #[test]
+    fn each_server_gets_its_assigned_role() {
+        let state = state(RedisMode::Solo);
+        let wanted = |me, seen: &RedisObservation| wanted(&state, NodeId(me), seen);
+        assert_eq!(wanted(1, &seen(1, FOLLOWS, None)), Some(RedisRoleChange::Lead { paired: false }));
+        assert_eq!(wanted(1, &seen(1, LEADS, None)), None);
+        assert_eq!(wanted(3, &seen(3, LEADS, None)), Some(RedisRoleChange::Follow(at(1))));
+        assert_eq!(wanted(3, &seen(3, FOLLOWS, Some(at(9)))), Some(RedisRoleChange::Follow(at(1))));
+        assert_eq!(wanted(3, &seen(3, FOLLOWS, Some(at(1)))), None);
+        assert_eq!(wanted(1, &seen(2, FOLLOWS, None)), None, "another life has other data");
+    }
+
+    #[test]
+    fn a_state_from_before_the_start_demotes_no_primary() {
+        let order =
+            |is_current| permitted(&state(RedisMode::Solo), NodeId(3), &seen(3, LEADS, None), is_current);
+        assert_eq!((order(false), order(true)), (None, Some(RedisRoleChange::Follow(at(1)))));
+    }
+
+    #[test]
+    fn only_a_planned_change_moves_a_server_before_the_next_is_named() {
+        let mut state = state(RedisMode::Solo);
+        let mut switch = RedisSwitch {
+            to: Some(NodeId(3)),
+            why: String::new(),
+            by: String::new(),
+            since: WallTime(0),
+            fenced: false,
+        };
+        state.redis.switch = Some(switch.clone());
+        assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), None, "somebody may still write");
+        switch.fenced = true;
+        state.redis.switch = Some(switch.clone());
+        assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), Some(RedisRoleChange::HandOver(at(3))));
+        assert_eq!(wanted(&state, NodeId(1), &seen(1, FOLLOWS, Some(at(3)))), None, "it has");
+        assert_eq!(wanted(&state, NodeId(3), &seen(3, LEADS, None)), None);
+        switch.to = None;
+        state.redis.switch = Some(switch);
+        assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), None);
+    }
+}

@@ -1,0 +1,371 @@
+//! Generates a readable initial specification from the options of `init`.
+
+use super::service::MeetingService;
+use std::fmt::{Display, Write};
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
+use twinsite_model::spec::{ProviderKind, ServerName, is_public_host};
+use twinsite_model::{ClusterName, InterfaceName, Profile, SiteName};
+
+/// Default ports: peer traffic, the operator API, and the proxy on the node's own address.
+const PORTS: [(&str, u16); 3] = [("peer", 7_100), ("api", 7_101), ("http", 8_080)];
+
+/// A site with a list of values: `gra=10.1.0.1,10.1.0.2`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SiteValues<T> {
+    pub site: SiteName,
+    /// The values, in the given order.
+    pub members: Vec<T>,
+}
+
+impl<T: FromStr<Err: Display>> FromStr for SiteValues<T> {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (site, members) =
+            text.split_once('=').ok_or("write SITE=ADDRESS; separate several addresses with commas")?;
+        let site = site.parse().map_err(|error| format!("{error}"))?;
+        let member = |member: &str| {
+            let member = member.trim();
+            let bare = member.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(member);
+            bare.parse().map_err(|error| format!("`{member}`: {error}"))
+        };
+        Ok(Self { site, members: members.split(',').map(member).collect::<Result<_, _>>()? })
+    }
+}
+
+/// Settings of a new cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct SpecDraft {
+    pub cluster: ClusterName,
+    /// Timing profile.
+    pub profile: Profile,
+    /// Hosts of the serving sites, the preferred site first.
+    pub sites: Vec<SiteValues<IpAddr>>,
+    pub witness: Option<SiteValues<IpAddr>>,
+    /// Meeting instances.
+    pub instances: Vec<SiteValues<SocketAddr>>,
+    /// Media address that each site's instances announce.
+    pub announced: Vec<SiteValues<IpAddr>>,
+    pub floating: Option<FloatingIpDraft>,
+    /// URL of the Redis for room placement. Without one, placement is kept in the replicated state.
+    pub redis: Option<String>,
+    pub service: MeetingService,
+    /// Host names that get automatic certificates.
+    pub https: Vec<String>,
+}
+
+/// Settings of the floating IP.
+#[derive(Debug, Clone)]
+pub(crate) struct FloatingIpDraft {
+    pub address: IpAddr,
+    /// Provider that moves the address.
+    pub provider: ProviderKind,
+    /// Network interface for the address.
+    pub interface: Option<InterfaceName>,
+    /// The routing provider's names for each site's hosts, in host order.
+    pub servers: Vec<SiteValues<ServerName>>,
+}
+
+/// Why the specification cannot be generated.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum DraftError {
+    /// An option names an unknown site.
+    #[error("--{option} {site}=...: there is no --site {site}")]
+    UnknownSite {
+        option: &'static str,
+        /// The unknown site.
+        site: SiteName,
+    },
+    /// A site has instances but no address to announce.
+    #[error(
+        "--instance {0}=...: the site has no media address; add --announce {0}=ADDRESS with the site's public address"
+    )]
+    NothingAnnounced(SiteName),
+    /// The floating IP has no interface.
+    #[error(
+        "--floating-ip: no interface given; add --interface NAME, the interface on which the owner adds the address"
+    )]
+    NoInterface,
+    /// The provider's server names are missing for a site.
+    #[error(
+        "--provider {provider}: add --server {site}=NAME,... with the provider's name for each of the site's {hosts} hosts"
+    )]
+    UnnamedServers {
+        provider: &'static str,
+        site: SiteName,
+        /// Number of hosts at the site.
+        hosts: usize,
+    },
+    /// The Redis URL contains characters that a TOML string would need to escape.
+    #[error("--redis: write a URL like redis://10.3.0.9:6379/0, without quotes, backslashes or spaces")]
+    Redis,
+    /// No public authority issues certificates for this name.
+    #[error("--https {}: write a public host name like meet.example.org, without scheme, port or wildcard", twinsite_diagnostics::one_line(.0))]
+    HttpsHost(String),
+}
+
+impl SpecDraft {
+    /// Returns the text of `cluster.toml`.
+    pub(crate) fn to_toml(&self) -> Result<String, DraftError> {
+        self.check()?;
+        let mut text = format!(
+            "# Specification of the cluster `{0}`. Every host has the same file.\n\
+             # To apply an edit before the first start, run `twinsite init --spec {0}/cluster.toml`, which updates the hosts' files.\n\
+             # After the first start, run `twinsite apply {0}/cluster.toml`.\n\
+             version = 1\n\
+             cluster = \"{0}\"\n\
+             profile = \"{1}\"          # \"lan\" if the sites are about a millisecond apart\n",
+            self.cluster, self.profile,
+        );
+        // Writing to memory cannot fail.
+        let _written = self.write_parts(&mut text);
+        Ok(text)
+    }
+
+    fn check(&self) -> Result<(), DraftError> {
+        let exists = |site: &SiteName| self.sites.iter().any(|known| known.site == *site);
+        let unknown = |option, site: &SiteName| DraftError::UnknownSite { option, site: site.clone() };
+        for group in &self.instances {
+            if !exists(&group.site) {
+                return Err(unknown("instance", &group.site));
+            }
+            if !self.announced.iter().any(|announced| announced.site == group.site) {
+                return Err(DraftError::NothingAnnounced(group.site.clone()));
+            }
+        }
+        if let Some(group) = self.announced.iter().find(|group| !exists(&group.site)) {
+            return Err(unknown("announce", &group.site));
+        }
+        if let Some(floating) = &self.floating {
+            self.check_floating(floating)?;
+        }
+        if let Some(host) = self.https.iter().find(|host| !is_public_host(host) || host.starts_with('*')) {
+            return Err(DraftError::HttpsHost(host.clone()));
+        }
+        let is_plain = |url: &String| url.chars().all(|c| c.is_ascii_graphic() && c != '"' && c != '\\');
+        if self.redis.as_ref().is_some_and(|url| !is_plain(url)) { Err(DraftError::Redis) } else { Ok(()) }
+    }
+
+    fn check_floating(&self, floating: &FloatingIpDraft) -> Result<(), DraftError> {
+        if !floating.provider.is_routed() {
+            return floating.interface.as_ref().map(|_| ()).ok_or(DraftError::NoInterface);
+        }
+        let unnamed = self.sites.iter().find(|site| {
+            let named = floating.servers.iter().find(|servers| servers.site == site.site);
+            named.is_none_or(|named| named.members.len() != site.members.len())
+        });
+        unnamed.map_or(Ok(()), |site| {
+            let (provider, hosts) = (floating.provider.as_str(), site.members.len());
+            Err(DraftError::UnnamedServers { provider, site: site.site.clone(), hosts })
+        })
+    }
+
+    /// Returns the routing provider's name for a host.
+    fn server(&self, site: &SiteName, number: usize) -> Option<&ServerName> {
+        let floating = self.floating.as_ref().filter(|floating| floating.provider.is_routed())?;
+        floating.servers.iter().find(|servers| servers.site == *site)?.members.get(number)
+    }
+
+    fn write_parts(&self, text: &mut String) -> std::fmt::Result {
+        for group in &self.sites {
+            write!(text, "\n[[site]]\nname = \"{}\"\n", group.site)?;
+            let announced = self.announced.iter().find(|announced| announced.site == group.site);
+            if let Some(address) = announced.and_then(|group| group.members.first()) {
+                writeln!(
+                    text,
+                    "announced_ip = \"{address}\"      # the media address that its meeting instances announce"
+                )?;
+            }
+        }
+        if let Some(witness) = &self.witness {
+            write!(text, "\n[[site]]\nname = \"{}\"\nwitness = true\n", witness.site)?;
+        }
+        let serving = self.sites.iter().map(|group| (group, false));
+        let mut id = 0;
+        for (group, is_witness) in serving.chain(self.witness.iter().map(|group| (group, true))) {
+            for (number, host) in group.members.iter().enumerate() {
+                id += 1;
+                let site = &group.site;
+                write!(text, "\n[[node]]\nid = {id}\nname = \"{site}-{}\"\nsite = \"{site}\"\n", number + 1)?;
+                if is_witness {
+                    text.push_str("kind = \"witness\"\n");
+                }
+                if let Some(server) = self.server(site, number) {
+                    writeln!(text, "provider_server = \"{server}\"")?;
+                }
+                for (key, port) in PORTS {
+                    let at = SocketAddr::new(*host, port);
+                    match key {
+                        "http" if is_witness => {}
+                        "http" => writeln!(text, "http = [\"{at}\"]")?,
+                        _ => writeln!(text, "{key} = \"{at}\"")?,
+                    }
+                }
+            }
+        }
+        self.service.write_upstreams(text, &self.instances)?;
+        if let Some(floating) = &self.floating {
+            self.write_floating(text, floating)?;
+        }
+        if !self.https.is_empty() {
+            text.push_str("\n# Certificates from Let's Encrypt. The DNS records of these names must point to the floating IP.\n");
+            text.push_str("[acme]\naccept_terms = true\n");
+            for host in &self.https {
+                write!(text, "\n[[acme.certificate]]\nhosts = [\"{host}\"]\n")?;
+            }
+            text.push_str(HTTPS_REDIRECT);
+        }
+        text.push_str(&self.service.routes(&self.instances));
+        match &self.redis {
+            Some(url) => write!(text, "\n[sessions]\nstore = \"redis\"\nurl = \"{url}\"\n"),
+            None => write!(text, "\n[sessions]\nstore = \"embedded\"\n"),
+        }
+    }
+
+    fn write_floating(&self, text: &mut String, floating: &FloatingIpDraft) -> std::fmt::Result {
+        let FloatingIpDraft { address, provider, interface, .. } = floating;
+        let interface = interface.as_ref().map_or(LOOPBACK, InterfaceName::as_str);
+        let ports =
+            if self.https.is_empty() { "ports = [80]" } else { "ports = [80, 443]\ntls_ports = [443]" };
+        let sites: Vec<_> = self.sites.iter().map(|group| format!("\"{}\"", group.site)).collect();
+        write!(
+            text,
+            "\n# The address that clients use. Do not add it to any host's network configuration.\n\
+             [[floating_ip]]\n\
+             name = \"public\"\n\
+             address = \"{address}\"\n\
+             {ports}\n\
+             provider = \"{}\"\n\
+             interface = \"{interface}\"\n\
+             sites = [{}]\n",
+            provider.as_str(),
+            sites.join(", ")
+        )
+    }
+}
+
+/// Default interface for an address that a provider routes.
+const LOOPBACK: &str = "lo";
+
+/// The first route of a cluster with HTTPS.
+const HTTPS_REDIRECT: &str = r#"
+[[route]]
+name = "to-https"
+match.scheme = "http"
+redirect.to = "https://{host}{uri}"
+"#;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_model::spec;
+
+    fn group<T: FromStr<Err: Display>>(text: &str) -> SiteValues<T> {
+        text.parse().unwrap()
+    }
+
+    fn draft() -> SpecDraft {
+        SpecDraft {
+            cluster: ClusterName::new("meet").unwrap(),
+            profile: Profile::Wan,
+            sites: vec![group("gra=10.1.0.1,10.1.0.2"), group("sbg=10.2.0.1,10.2.0.2")],
+            witness: Some(group("wit=10.3.0.1")),
+            instances: vec![group("gra=10.1.0.1:3443"), group("sbg=10.2.0.1:3443,10.2.0.2:3443")],
+            announced: vec![group("gra=192.0.2.10"), group("sbg=198.51.100.10")],
+            floating: Some(FloatingIpDraft {
+                address: "203.0.113.10".parse().unwrap(),
+                provider: ProviderKind::Netlink,
+                interface: Some("eth0".parse().unwrap()),
+                servers: Vec::new(),
+            }),
+            redis: Some("redis://10.3.0.9:6379/0".to_owned()),
+            service: MeetingService::Edumeet3,
+            https: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_few_options_yield_a_valid_specification() {
+        let spec = spec::from_toml(&draft().to_toml().unwrap()).unwrap();
+        let names: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
+        assert_eq!(names, ["gra-1", "gra-2", "sbg-1", "sbg-2", "wit-1"]);
+        assert_eq!((spec.upstreams.len(), spec.floating_ips.len(), spec.routes.len()), (3, 1, 2));
+        assert!(!spec.nodes[4].kind.serves() && spec.nodes[4].http.is_empty());
+        assert_eq!(spec::validate::warnings(&spec), []);
+
+        let small = SpecDraft {
+            instances: Vec::new(),
+            announced: Vec::new(),
+            floating: None,
+            redis: None,
+            ..draft()
+        };
+        assert!(spec::from_toml(&small.to_toml().unwrap()).is_ok());
+
+        let servers = vec![group("gra=ns1.example,ns2.example"), group("sbg=ns3.example,ns4.example")];
+        let floating = draft().floating.unwrap();
+        let routed = FloatingIpDraft { provider: ProviderKind::Ovh, interface: None, servers, ..floating };
+        let routed = SpecDraft { floating: Some(routed), ..draft() };
+        let spec = spec::from_toml(&routed.to_toml().unwrap()).unwrap();
+        assert_eq!(spec.nodes[3].provider_server.as_ref().unwrap().to_string(), "ns4.example");
+        assert_eq!(spec::validate::warnings(&spec), []);
+    }
+
+    #[test]
+    fn one_option_sets_up_automatic_https() {
+        let https = SpecDraft { https: vec!["meet.example.org".to_owned()], ..draft() };
+        let spec = spec::from_toml(&https.to_toml().unwrap()).unwrap();
+        assert_eq!(spec::validate::warnings(&spec), []);
+        assert_eq!((spec.acme_certificates().len(), &spec.floating_ips[0].tls_ports[..]), (1, &[443][..]));
+        assert!(spec.routes[0].redirect.is_some());
+        for wrong in ["https://meet.example.org", "meet", "*.example.org", "a\".example.org"] {
+            let error = SpecDraft { https: vec![wrong.to_owned()], ..draft() }.to_toml().unwrap_err();
+            assert_eq!(error, DraftError::HttpsHost(wrong.to_owned()));
+        }
+    }
+
+    #[test]
+    fn each_component_of_edumeet_4_has_its_own_upstreams() {
+        let instances = vec![group("gra=10.1.0.1:8443,10.1.0.1:8445"), group("sbg=10.2.0.1:8443")];
+        let text = SpecDraft { service: MeetingService::Edumeet4, instances, ..draft() }.to_toml().unwrap();
+        let spec = spec::from_toml(&text).unwrap();
+        let addresses = |route: &str| {
+            let route = spec.routes.iter().find(|known| known.name.as_str() == route).unwrap();
+            route
+                .upstreams
+                .iter()
+                .map(|name| spec.upstream(name).unwrap().address.as_str())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(addresses("signalling"), ["10.1.0.1:8443", "10.1.0.1:8445", "10.2.0.1:8443"]);
+        assert_eq!(addresses("management"), ["10.1.0.1:3030", "10.2.0.1:3030"]);
+        assert_eq!(addresses("client"), ["10.1.0.1:8081", "10.2.0.1:8081"]);
+        let warnings = spec::validate::warnings(&spec);
+        assert!(warnings.iter().all(|warning| warning.key.ends_with("tls.verify")), "{warnings:?}");
+    }
+
+    #[test]
+    fn errors_name_the_inconsistent_option() {
+        let error_after = |change: &dyn Fn(&mut SpecDraft)| {
+            let mut draft = draft();
+            change(&mut draft);
+            draft.to_toml().unwrap_err().to_string()
+        };
+        assert!(
+            error_after(&|draft| draft.instances[0].site = "rbx".parse().unwrap()).contains("no --site rbx")
+        );
+        assert!(error_after(&|draft| draft.announced.truncate(1)).contains("--announce sbg="));
+        let floating = |draft: &mut SpecDraft, change: &dyn Fn(&mut FloatingIpDraft)| {
+            change(draft.floating.as_mut().unwrap());
+        };
+        let provider = ProviderKind::Ovh;
+        assert!(
+            error_after(&|draft| floating(draft, &|ip| ip.provider = provider)).contains("--server gra=")
+        );
+        assert!(error_after(&|draft| floating(draft, &|ip| ip.interface = None)).contains("--interface"));
+        assert!(error_after(&|draft| draft.redis = Some("redis://a\"b".to_owned())).contains("--redis"));
+        for wrong in ["gra", "gra=", "gra=10.1.0", "Gra=10.1.0.1", "gra=10.1.0.1,"] {
+            assert!(wrong.parse::<SiteValues<IpAddr>>().is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Errors of the cluster's folder and of invitations.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+use twinsite_model::NodeName;
+use twinsite_pki::IssuanceError;
+
+/// Why the cluster folder cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterFolderError {
+    /// The authority's key has a password.
+    #[error("{}: the key has a password; remove it with `openssl pkey -in FILE -out NEW-FILE`", .0.display())]
+    EncryptedKey(PathBuf),
+    /// A file or folder cannot be read or written.
+    #[error("{}: {source}; check the free space and the permissions", path.display())]
+    File {
+        /// The file or folder.
+        path: PathBuf,
+        source: io::Error,
+    },
+    /// A specification already exists, and the operator may have edited it.
+    #[error(
+        "{} already exists; edit it and run `twinsite init --spec` with it, or choose another folder with --out",
+        .0.display()
+    )]
+    Exists(PathBuf),
+    /// The certificate authority is damaged or belongs to another cluster.
+    #[error("{}: {source}; if the certificate authority is lost, create the cluster in another folder", path.display())]
+    Authority { path: PathBuf, source: IssuanceError },
+    /// A certificate cannot be issued.
+    #[error(transparent)]
+    Certificate(#[from] IssuanceError),
+    /// The generation file written by `backup` is damaged.
+    #[error("{}: write the number of the last generation, as `twinsite backup` does", .0.display())]
+    NoGeneration(PathBuf),
+    /// The folder has no certificate authority.
+    #[error("{}: not found; this command needs the folder with the CA key, as created by `twinsite init`", .0.display())]
+    NoAuthority(PathBuf),
+    /// The certificate authority expires soon and was created by another tool.
+    #[error("{}: expires on {ends}, and twinsite did not create it; renew it with the tool that did", path.display())]
+    OtherAuthority {
+        path: PathBuf,
+        /// The expiry date.
+        ends: String,
+    },
+    /// No node or user of this name has a certificate.
+    #[error("{} has no certificate for `{name}`; known names: {known}", root.display())]
+    UnknownHolder {
+        /// The folder.
+        root: PathBuf,
+        name: String,
+        /// The known names.
+        known: String,
+    },
+    /// The client file cannot be serialised.
+    #[error("cannot write client.toml: {0}")]
+    Client(#[from] toml::ser::Error),
+    /// The folder has no files for this host.
+    #[error("{} has no host `{name}`; known hosts: {known}", root.display())]
+    UnknownHost {
+        /// The folder.
+        root: PathBuf,
+        name: NodeName,
+        /// The known hosts.
+        known: String,
+    },
+}
+
+/// Number of wrong secrets after which the invitation is cancelled, to stop guessing.
+pub(super) const WRONG_MAX: u32 = 5;
+
+/// Why a host did not get its files.
+#[derive(Debug, thiserror::Error)]
+pub enum InvitationError {
+    /// The listen address cannot be bound.
+    #[error("cannot listen on {at}: {source}; choose another address or port with --listen")]
+    Listen {
+        /// The address.
+        at: SocketAddr,
+        source: io::Error,
+    },
+    /// No host joined in time.
+    #[error("no host joined within {}; invite again", humantime::format_duration(*.0))]
+    Nobody(Duration),
+    /// Too many wrong tokens were presented.
+    #[error(
+        "invitation cancelled after {WRONG_MAX} wrong tokens; check which hosts can reach this address, then invite again"
+    )]
+    Guessed,
+    /// The inviter is unreachable.
+    #[error(
+        "{at}: {why}; is `twinsite invite` still waiting there, and does the firewall let this host reach it?"
+    )]
+    Unreachable {
+        /// The address.
+        at: SocketAddr,
+        /// The cause.
+        why: String,
+    },
+    /// The server's certificate does not match the token.
+    #[error("the server at {0} did not issue this token, so no data was sent or written; invite again")]
+    ForeignServer(SocketAddr),
+    /// The token was already used, or belongs to another invitation.
+    #[error("refused: {0}")]
+    Refused(String),
+    /// The reply is malformed.
+    #[error("invalid message: {0}; run the same version of twinsite on both sides")]
+    Unclear(String),
+    /// A certificate cannot be issued.
+    #[error(transparent)]
+    Certificate(#[from] IssuanceError),
+    /// Random number generation or the TLS setup failed.
+    #[error("cannot prepare TLS: {0}")]
+    Tls(String),
+}

@@ -1,0 +1,417 @@
+//! The cluster folder on the operator's machine. Writing it again updates it to the specification, and keeps
+//! all keys and all files that the operator may have edited.
+
+use super::error::ClusterFolderError;
+use crate::client_file::ClientFile;
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io::{self, Write};
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use twinsite_cluster_tasks::NodeRuntime;
+use twinsite_consensus::TokioRuntime;
+use twinsite_model::dial::DialMap;
+use twinsite_model::spec::{self, NodeSpec, ProviderKind};
+use twinsite_model::{ClusterSpec, Generation, NodeName, PersonName, Principal, Role};
+use twinsite_node_config::certificate_status::CertificateStatus;
+use twinsite_node_config::config::{TlsConfig, read_cluster_text};
+use twinsite_pki::{CertificateAuthority, IssuanceError, IssuedCertificate};
+
+/// The file with the generation of the last backup.
+const GENERATION: &str = "generation";
+/// Default port of a node's metrics.
+const METRICS_PORT: u16 = 7_102;
+/// Mode of private keys. Any reader could act for the cluster.
+pub(super) const SECRET: u32 = 0o600;
+pub(super) const PLAIN: u32 = 0o644;
+/// Mode of /etc/twinsite.
+const HOST_FOLDER: u32 = 0o750;
+
+/// Names and modes of a host's files. Only root can read `credentials`; the service manager passes them to the services.
+pub(crate) const HOST_FILES: [(&str, u32); 6] = [
+    ("node.toml", PLAIN),
+    ("cluster.toml", PLAIN),
+    ("client.toml", PLAIN),
+    ("credentials/ca.pem", PLAIN),
+    (HOST_CERTIFICATE, PLAIN),
+    (HOST_KEY, SECRET),
+];
+/// The certificate of a host's node.
+pub(super) const HOST_CERTIFICATE: &str = "credentials/node.pem";
+/// The private key of a host's node.
+pub(super) const HOST_KEY: &str = "credentials/node.key";
+
+pub struct ClusterFolder {
+    pub(super) root: PathBuf,
+    /// Whether a new `node.toml` has an `[[instance]]` for each upstream on its host.
+    pub(crate) lists_instances: bool,
+}
+
+/// Paths of the files generated in a cluster folder.
+pub struct GeneratedFiles {
+    /// Each host's folder.
+    pub hosts: Vec<(NodeSpec, PathBuf)>,
+    /// Client file of the folder's owner.
+    pub client: PathBuf,
+}
+
+impl ClusterFolder {
+    /// Refers to the folder at this path, which need not exist.
+    pub fn at(root: impl Into<PathBuf>) -> Self {
+        Self { root: root.into(), lists_instances: true }
+    }
+
+    /// Returns the path of the specification.
+    pub fn spec_file(&self) -> PathBuf {
+        self.root.join("cluster.toml")
+    }
+
+    pub fn write_initial_spec(&self, text: &str) -> Result<(), ClusterFolderError> {
+        folder(&self.root)?;
+        let path = self.spec_file();
+        match OpenOptions::new().write(true).create_new(true).open(&path) {
+            Ok(mut file) => {
+                file.write_all(text.as_bytes()).map_err(|source| ClusterFolderError::File { path, source })
+            }
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                Err(ClusterFolderError::Exists(path))
+            }
+            Err(source) => Err(ClusterFolderError::File { path, source }),
+        }
+    }
+
+    /// Makes a text the folder's specification, which other commands read. Returns the new path of a different one.
+    pub fn store_spec(&self, text: &str) -> Result<Option<PathBuf>, ClusterFolderError> {
+        let path = self.spec_file();
+        if read_cluster_text(&path).is_ok_and(|known| known == text) {
+            return Ok(None);
+        }
+        let former = path.exists().then(|| path.with_extension("toml.previous"));
+        if let Some(former) = &former {
+            fs::rename(&path, former).map_err(|source| ClusterFolderError::File { path, source })?;
+        }
+        self.write_initial_spec(text).map(|()| former)
+    }
+
+    /// Generates the files of the folder's owner and of each host from a specification.
+    pub fn generate(
+        &self,
+        spec: &ClusterSpec,
+        text: &str,
+        owner: &PersonName,
+    ) -> Result<GeneratedFiles, ClusterFolderError> {
+        folder(&self.root)?;
+        let client = self.write_person(spec, &self.authority(spec)?, Role::Admin, owner)?;
+        Ok(GeneratedFiles { hosts: self.generate_hosts(spec, text)?, client: client.join("client.toml") })
+    }
+
+    /// Generates each host's files from a specification. Returns the hosts with their folders.
+    pub fn generate_hosts(
+        &self,
+        spec: &ClusterSpec,
+        text: &str,
+    ) -> Result<Vec<(NodeSpec, PathBuf)>, ClusterFolderError> {
+        let authority = self.authority(spec)?;
+        let bootstrap = spec.nodes.iter().find(|node| node.kind.serves()).map(|node| node.id);
+        let mut hosts = Vec::new();
+        for node in &spec.nodes {
+            let home = self.host(&node.name);
+            let credentials = home.join("credentials");
+            folder(&credentials)?;
+            // `scp -r HOST/.` gives the folder's mode to /etc/twinsite, which the service's group has to enter.
+            fs::set_permissions(&home, Permissions::from_mode(HOST_FOLDER))
+                .map_err(|source| ClusterFolderError::File { path: home.clone(), source })?;
+            write(&home.join("cluster.toml"), text, PLAIN)?;
+            write(&credentials.join("ca.pem"), authority.pem(), PLAIN)?;
+            let (holder, addresses) = (Principal::Node(node.id), addresses(node));
+            self.ensure_identity(spec, &credentials, "node", &holder, || {
+                authority.node(node.id, &addresses)
+            })?;
+            // For root on that host.
+            write(&home.join("client.toml"), &client_toml(spec, "credentials/", "node")?, PLAIN)?;
+            let config = home.join("node.toml");
+            if !config.exists() {
+                write(
+                    &config,
+                    &node_toml(spec, node, Some(node.id) == bootstrap, self.lists_instances),
+                    PLAIN,
+                )?;
+            }
+            hosts.push((node.clone(), home));
+        }
+        Ok(hosts)
+    }
+
+    /// Configures a host to join the existing cluster. Only a cluster's first start may bootstrap.
+    pub fn join_only(&self, name: &NodeName) -> Result<(), ClusterFolderError> {
+        let config = self.host(name).join("node.toml");
+        let text = read(&config)?;
+        let kept: Vec<_> = text.lines().filter(|line| !line.starts_with("bootstrap")).collect();
+        write(&config, &(kept.join("\n") + "\n"), PLAIN)
+    }
+
+    /// Saves the committed specification and the generation, which counts recoveries and restores.
+    pub fn save_backup(&self, spec: &str, generation: Generation) -> Result<(), ClusterFolderError> {
+        folder(&self.root)?;
+        // Leave a file with the same values untouched, to keep its comments.
+        let says = |text: &str| spec::from_toml(text).ok();
+        let present = read(&self.spec_file()).ok().as_deref().and_then(says);
+        if present.is_none() || present != says(spec) {
+            write(&self.spec_file(), spec, PLAIN)?;
+        }
+        write(&self.root.join(GENERATION), &format!("{generation}\n"), PLAIN)
+    }
+
+    /// Configures every host to start the next generation with an empty data directory. The first serving
+    /// host bootstraps the cluster.
+    pub fn start_next_generation(&self, spec: &ClusterSpec) -> Result<Generation, ClusterFolderError> {
+        let path = self.root.join(GENERATION);
+        let last: u64 = read(&path)?.trim().parse().map_err(|_| ClusterFolderError::NoGeneration(path))?;
+        let next = Generation(last.saturating_add(1));
+        let first = spec.nodes.iter().find(|node| node.kind.serves()).map(|node| node.id);
+        for node in &spec.nodes {
+            let config = self.host(&node.name).join("node.toml");
+            let text = read(&config)?;
+            // TOML requires top-level keys to precede the first table.
+            let is_old =
+                |line: &str| ["bootstrap", "first_generation"].iter().any(|key| line.starts_with(key));
+            let mut kept: Vec<_> = text.lines().filter(|line| !is_old(line)).map(str::to_owned).collect();
+            let at = kept.iter().position(|line| line.starts_with("node ")).map_or(0, |at| at + 1);
+            kept.insert(at, format!("first_generation = {next}             # the cluster was restored"));
+            if Some(node.id) == first {
+                kept.insert(at, "bootstrap = true".to_owned());
+            }
+            write(&config, &(kept.join("\n") + "\n"), PLAIN)?;
+        }
+        Ok(next)
+    }
+
+    /// Returns the folder with a host's files.
+    pub fn host(&self, name: &NodeName) -> PathBuf {
+        self.root.join("hosts").join(name.as_str())
+    }
+
+    /// Returns a host's non-secret files with their names.
+    pub fn files_of(
+        &self,
+        spec: &ClusterSpec,
+        name: &NodeName,
+    ) -> Result<Vec<(&'static str, String)>, ClusterFolderError> {
+        if spec.node_named(name).is_none() {
+            let known: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
+            let (root, known) = (self.root.clone(), known.join(", "));
+            return Err(ClusterFolderError::UnknownHost { root, name: name.clone(), known });
+        }
+        let open = HOST_FILES.iter().map(|(file, _)| *file);
+        // The joining host generates its own key and requests its certificate.
+        let open = open.filter(|file| ![HOST_CERTIFICATE, HOST_KEY].contains(file));
+        open.map(|file| Ok((file, read(&self.host(name).join(file))?))).collect()
+    }
+
+    /// Loads the certificate authority, or creates one.
+    pub fn authority(&self, spec: &ClusterSpec) -> Result<CertificateAuthority, ClusterFolderError> {
+        let home = self.root.join("authority");
+        folder(&home)?;
+        let (pem, key) = (home.join("ca.pem"), home.join("ca.key"));
+        if key.exists() {
+            if read(&key)?.contains("ENCRYPTED") {
+                return Err(ClusterFolderError::EncryptedKey(key));
+            }
+            return CertificateAuthority::from_pem(&spec.cluster, &read(&pem)?, &read(&key)?)
+                .map_err(|source| ClusterFolderError::Authority { path: key, source });
+        }
+        let authority = CertificateAuthority::new(&spec.cluster)?;
+        write(&pem, authority.pem(), PLAIN)?;
+        write(&key, &authority.key_pem(), SECRET)?;
+        Ok(authority)
+    }
+
+    /// Issues a certificate for a user or program. Returns the folder with its files.
+    pub fn certify(
+        &self,
+        spec: &ClusterSpec,
+        role: Role,
+        name: &PersonName,
+    ) -> Result<PathBuf, ClusterFolderError> {
+        let home = self.person(name);
+        // Remove the old certificate, because one with another role would otherwise be kept.
+        for file in ["client.pem", "client.key"] {
+            match fs::remove_file(home.join(file)) {
+                Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                    return Err(ClusterFolderError::File { path: home.join(file), source });
+                }
+                _ => {}
+            }
+        }
+        self.write_person(spec, &self.authority(spec)?, role, name)
+    }
+
+    pub(super) fn person(&self, name: &PersonName) -> PathBuf {
+        self.people().join(name.as_str())
+    }
+
+    pub(super) fn people(&self) -> PathBuf {
+        self.root.join("people")
+    }
+
+    /// Writes a new identity if the current one is missing, expired or another principal's. Any other
+    /// identity stays, because it is already in use.
+    fn ensure_identity(
+        &self,
+        spec: &ClusterSpec,
+        home: &Path,
+        name: &str,
+        holder: &Principal,
+        make: impl FnOnce() -> Result<IssuedCertificate, IssuanceError>,
+    ) -> Result<(), ClusterFolderError> {
+        let (certificate, key) = (home.join(format!("{name}.pem")), home.join(format!("{name}.key")));
+        if certificate.exists() && key.exists() {
+            let has_ended = |status: &CertificateStatus| TokioRuntime::wall_now() > status.ends;
+            let text = read(&certificate)?;
+            let status = CertificateStatus::read_without_ca(&text);
+            let is_useless = |status: &CertificateStatus| {
+                has_ended(status) || !status.names.contains(&holder.uri(&spec.cluster))
+            };
+            if !status.as_ref().is_some_and(is_useless) {
+                return Ok(());
+            }
+        }
+        self.write_identity(home, name, holder, &make()?)
+    }
+
+    /// Writes a new identity and records it as issued.
+    pub(super) fn write_identity(
+        &self,
+        home: &Path,
+        name: &str,
+        holder: &Principal,
+        identity: &IssuedCertificate,
+    ) -> Result<(), ClusterFolderError> {
+        write(&home.join(format!("{name}.key")), &identity.key, SECRET)?;
+        write(&home.join(format!("{name}.pem")), &identity.certificate, PLAIN)?;
+        self.record_issued(holder, &identity.certificate)
+    }
+
+    fn write_person(
+        &self,
+        spec: &ClusterSpec,
+        authority: &CertificateAuthority,
+        role: Role,
+        name: &PersonName,
+    ) -> Result<PathBuf, ClusterFolderError> {
+        let home = self.person(name);
+        folder(&home)?;
+        write(&home.join("ca.pem"), authority.pem(), PLAIN)?;
+        let holder = Principal::Person(role, name.clone());
+        self.ensure_identity(spec, &home, "client", &holder, || authority.person(role, name))?;
+        write(&home.join("client.toml"), &client_toml(spec, "", "client")?, PLAIN)?;
+        Ok(home)
+    }
+}
+
+/// Returns a node's peer and API addresses.
+pub(super) fn addresses(node: &NodeSpec) -> Vec<IpAddr> {
+    let mut addresses = vec![node.peer.ip(), node.api.ip()];
+    addresses.dedup();
+    addresses
+}
+
+/// Returns a client file that uses the certificate of this name.
+fn client_toml(spec: &ClusterSpec, folder: &str, name: &str) -> Result<String, toml::ser::Error> {
+    let at = |file: &str| format!("{folder}{file}").into();
+    toml::to_string(&ClientFile {
+        cluster: spec.cluster.clone(),
+        endpoints: spec.nodes.iter().map(|node| node.api).collect(),
+        namespace: None,
+        tls: TlsConfig {
+            ca: at("ca.pem"),
+            cert: at(&format!("{name}.pem")),
+            key: at(&format!("{name}.key")),
+        },
+        dial: DialMap::default(),
+    })
+}
+
+/// Returns the initial `node.toml` of a host.
+fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool, lists_instances: bool) -> String {
+    let mut text = format!(
+        "# {0}: local configuration of this host. Paths are relative to this file.\n\
+         node = \"{0}\"\n\
+         cluster_file = \"cluster.toml\"\n",
+        node.name
+    );
+    if bootstrap {
+        text += "bootstrap = true                 # on exactly one node of a new cluster\n";
+    }
+    text += "data = \"/var/lib/twinsite\"\n\n[tls]\nca = \"credentials/ca.pem\"\n";
+    text += &format!("cert = \"{HOST_CERTIFICATE}\"\nkey = \"{HOST_KEY}\"\n\n");
+    text += &format!("[metrics]\nlisten = \"{}\"\n", SocketAddr::new(node.peer.ip(), METRICS_PORT));
+    let is_here = |address: &str| address.parse().is_ok_and(|at: SocketAddr| at.ip() == node.peer.ip());
+    if lists_instances && spec.upstreams.iter().any(|upstream| is_here(&upstream.address)) {
+        // Nodes with loopback addresses share a machine.
+        let own = Some(node.peer.ip()).filter(IpAddr::is_loopback);
+        let listen = SocketAddr::new(own.unwrap_or(std::net::Ipv4Addr::LOCALHOST.into()), ANNOUNCE_PORT);
+        text += &format!(
+            "\n[announce]                       # where config.js reports its announcedIp\nlisten = \"{listen}\"\n"
+        );
+    }
+    for upstream in spec.upstreams.iter().filter(|upstream| lists_instances && is_here(&upstream.address)) {
+        let name = &upstream.name;
+        text += &format!(
+            "\n[[instance]]                     # a meeting instance on this host, and where it reads its announcedIp\n\
+             upstream = \"{name}\"\nannounced_file = \"/run/twinsite/announced/{name}\"\n"
+        );
+    }
+    let uses = |kind| spec.floating_ips.iter().any(|ip| ip.provider == kind);
+    for (kind, section) in PROVIDERS.into_iter().filter(|(kind, _)| uses(*kind)) {
+        text += &format!("\n{ABOUT_PROVIDERS}# [provider.{}]\n{section}", kind.as_str());
+    }
+    text
+}
+
+const ANNOUNCE_PORT: u16 = 7_103;
+const ABOUT_PROVIDERS: &str = "\
+# Access to the provider that moves the floating IP. Uncomment and complete this section on hosts at both sites and on the
+# witness. Any host that reaches the provider calls it for the others.
+";
+const PROVIDERS: [(ProviderKind, &str); 3] = [
+    (
+        ProviderKind::Ovh,
+        "# application_key = \"...\"\n# application_secret_file = \"credentials/ovh.secret\"\n\
+         # consumer_key_file = \"credentials/ovh.consumer\"\n",
+    ),
+    (ProviderKind::HetznerRobot, "# user = \"...\"\n# password_file = \"credentials/hetzner.password\"\n"),
+    (ProviderKind::Exec, "# program = \"/etc/twinsite/route-address\"\n"),
+];
+
+pub(super) fn folder(path: &Path) -> Result<(), ClusterFolderError> {
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    made.map_err(|source| ClusterFolderError::File { path: path.to_owned(), source })
+}
+
+pub(super) fn read(path: &Path) -> Result<String, ClusterFolderError> {
+    let bytes = twinsite_diagnostics::read_bytes(path, twinsite_node_config::config::FILE_BYTES_MAX);
+    let text = bytes.and_then(|bytes| String::from_utf8(bytes).map_err(io::Error::other));
+    text.map_err(|source| ClusterFolderError::File { path: path.to_owned(), source })
+}
+
+pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), ClusterFolderError> {
+    write_atomically(path, text, mode)
+        .map_err(|source| ClusterFolderError::File { path: path.to_owned(), source })
+}
+
+/// Writes a file atomically. It has the given mode from the moment of its creation.
+pub(crate) fn write_atomically(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    let mut name = path.file_name().unwrap_or_default().to_owned();
+    name.push(".new");
+    let new = path.with_file_name(name);
+    // A leftover temporary file may have other permissions.
+    match fs::remove_file(&new) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file: File = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&new, path)
+}

@@ -1,0 +1,162 @@
+//! `client.toml`: the connection settings that commands use.
+
+use crate::error::CliError;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde::{Deserialize, Serialize};
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use twinsite_api::{Client, ClientOptions};
+use twinsite_cluster_tasks::NodeRuntime;
+use twinsite_consensus::TokioRuntime;
+use twinsite_diagnostics::{Diagnostic, FileError, read_toml};
+use twinsite_lab::lab::{self, LabError, leftovers};
+use twinsite_model::dial::DialMap;
+use twinsite_model::{ClusterName, Principal};
+use twinsite_node_config::certificate_status::{CertificateProblem, CertificateStatus};
+use twinsite_node_config::config::{FILE_BYTES_MAX, TlsConfig};
+use twinsite_node_config::identity::{caller, server_name};
+use twinsite_node_config::live_credentials;
+
+/// Default paths of the client file, in search order.
+const PLACES: [&str; 2] = ["client.toml", "/etc/twinsite/client.toml"];
+
+/// Connection settings for a cluster. Paths are relative to the file's directory.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClientFile {
+    pub cluster: ClusterName,
+    /// API addresses of the nodes. Any of them accepts any call.
+    pub endpoints: Vec<SocketAddr>,
+    /// Network namespace of a local lab to connect from, named as in `ip netns`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// The caller's certificate.
+    pub tls: TlsConfig,
+    /// Address translations, for networks that need them.
+    #[serde(default)]
+    pub dial: DialMap,
+}
+
+impl ClientFile {
+    /// Reads the named file, or else the first default path that exists.
+    pub fn find(named: Option<&Path>) -> Result<Self, CliError> {
+        if let Some(path) = named {
+            return Self::read(path);
+        }
+        let places = PLACES.iter().map(PathBuf::from).chain([demo_path()]);
+        match places.clone().find(|path| path.exists() && (*path != demo_path() || is_mine(path))) {
+            Some(path) => Self::read(&path),
+            None => {
+                let looked: Vec<_> = places.map(|path| path.display().to_string()).collect();
+                Err(CliError::Usage(format!(
+                    "no client file found (tried {}); start `twinsite demo`, or name a file with --client",
+                    looked.join(", ")
+                )))
+            }
+        }
+    }
+
+    fn read(path: &Path) -> Result<Self, CliError> {
+        let mut file: Self = read_toml(path, FILE_BYTES_MAX)?;
+        // The demo's file is a symlink, and its paths are relative to the link's target.
+        let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        let base = real.parent().unwrap_or(Path::new("."));
+        for path in [&mut file.tls.ca, &mut file.tls.cert, &mut file.tls.key] {
+            *path = base.join(&*path);
+        }
+        if file.endpoints.is_empty() {
+            let problem = Diagnostic::new("endpoints: the list is empty; name at least one API address");
+            return Err(FileError::new(path.display(), problem).into());
+        }
+        Ok(file)
+    }
+
+    /// Moves this thread into the cluster's network namespace, if it has one. Threads started later inherit it.
+    pub fn enter(&self) -> Result<(), CliError> {
+        let Some(namespace) = &self.namespace else { return Ok(()) };
+        if leftovers::own_namespace(std::slice::from_ref(namespace)).is_some() {
+            return Ok(());
+        }
+        let gone = |why: &str| {
+            let cluster = &self.cluster;
+            CliError::Unreachable(format!(
+                "the cluster `{cluster}` is in a lab, in network namespace {namespace}, {why}"
+            ))
+        };
+        match lab::enter(namespace) {
+            Ok(()) => Ok(()),
+            Err(LabError::Enter { source, .. }) => match source.kind() {
+                std::io::ErrorKind::NotFound => Err(gone("which is gone: the lab is down")),
+                std::io::ErrorKind::PermissionDenied => {
+                    Err(gone("which only root may enter: run it with sudo"))
+                }
+                _ => Err(gone(&format!("which cannot be entered: {source}"))),
+            },
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the holder of the certificate.
+    pub fn principal(&self) -> Result<Principal, CliError> {
+        let credentials = live_credentials::of_command(&self.tls)?;
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(credentials.cert()).flatten().collect();
+        Ok(caller(&self.cluster, &certificates)?)
+    }
+
+    pub fn write(&self, path: &Path) -> Result<(), CliError> {
+        let failed = |source| CliError::Write { path: path.to_owned(), source };
+        let text = toml::to_string(self).map_err(|error| failed(std::io::Error::other(error)))?;
+        fs::write(path, text).map_err(failed)
+    }
+}
+
+/// Returns the path of the link to the running demo's client file.
+pub fn demo_path() -> PathBuf {
+    let user = rustix::process::getuid().as_raw();
+    std::env::temp_dir().join(format!("twinsite-demo-{user}.toml"))
+}
+
+/// Whether this user owns both the link and its target. Any user can write to the temporary directory.
+fn is_mine(path: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt;
+    let user = rustix::process::getuid().as_raw();
+    fs::symlink_metadata(path).is_ok_and(|found| found.uid() == user)
+        && fs::metadata(path).is_ok_and(|found| found.uid() == user)
+}
+
+/// Makes this demo the default cluster for commands. The newest demo wins.
+pub fn point_demo_at(file: &Path) -> Result<(), CliError> {
+    let link = demo_path();
+    let failed = |source| CliError::Write { path: link.clone(), source };
+    match fs::remove_file(&link) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
+        _ => {}
+    }
+    std::os::unix::fs::symlink(file, &link).map_err(failed)
+}
+
+/// Removes the link, unless a newer demo has replaced it.
+pub fn forget_demo(file: &Path) {
+    let link = demo_path();
+    if fs::read_link(&link).is_ok_and(|target| target == file) {
+        // A dangling link is harmless, because the search skips it.
+        fs::remove_file(&link).ok();
+    }
+}
+
+/// Creates an API client from a client file.
+pub fn client(file: &ClientFile) -> Result<Client, CliError> {
+    let credentials = live_credentials::of_command(&file.tls)?;
+    let status = CertificateStatus::of(&credentials).ok();
+    if let Some(ended @ CertificateProblem::Ended(_)) =
+        status.and_then(|own| own.unusable(TokioRuntime::wall_now()))
+    {
+        return Err(CliError::Unreachable(format!("{}: {ended}", file.tls.cert.display())));
+    }
+    let tls = credentials.client();
+    let mut options = ClientOptions::new(file.endpoints.clone(), tls, server_name(&file.cluster));
+    options.dial = file.dial.clone();
+    Ok(Client::new(options)?)
+}

@@ -1,0 +1,83 @@
+//! Checks that the commands in the manual and in the help texts exist, under their documented names.
+
+use super::tree::CliArguments;
+use clap::{Command, CommandFactory};
+use std::path::Path;
+
+/// Returns the mistake in a command line. Values are not checked, because many are placeholders.
+fn mistake(root: &Command, line: &str) -> Option<String> {
+    let words = shlex::split(line).unwrap_or_default();
+    let mut command = root;
+    for word in words.iter().skip(1).take_while(|word| !["--", "|", "&&", ">"].contains(&word.as_str())) {
+        if let Some(option) = word.trim_matches(['[', ']']).strip_prefix("--") {
+            let name = option.split('=').next();
+            if !command.get_arguments().any(|known| known.get_long() == name && !known.is_hide_set()) {
+                return Some(format!("{line}: no option {word}"));
+            }
+        } else if let Some(inner) = command.get_subcommands().find(|inner| inner.get_name() == word) {
+            if inner.get_about().is_some_and(|about| about.to_string().starts_with("The former name")) {
+                return Some(format!("{line}: `{word}` is a former name"));
+            }
+            command = inner;
+        } else if command.is_subcommand_required_set()
+            && word.bytes().all(|b| b.is_ascii_lowercase() || b == b'-')
+        {
+            return Some(format!("{line}: no command {word}"));
+        }
+    }
+    None
+}
+
+/// Returns the commands in shell blocks and in backticks.
+fn commands_of_page(page: &str) -> Vec<String> {
+    let page = page.replace("\\\n", " ");
+    let code = page.split("```").enumerate().flat_map(|(index, part)| match index % 2 {
+        0 => part.split('`').skip(1).step_by(2).collect(),
+        _ => part.strip_prefix("sh\n").map(|block| block.lines().collect::<Vec<_>>()).unwrap_or_default(),
+    });
+    let code = code.flat_map(|line| line.split(" && ")).map(|line| line.trim_start_matches("sudo "));
+    code.filter(|line| line.starts_with("twinsite ")).map(str::to_owned).collect()
+}
+
+/// Returns the examples of a command and its subcommands, without their descriptions.
+fn examples(command: &Command) -> Vec<String> {
+    let help = command.get_after_help().map(ToString::to_string).unwrap_or_default().replace("\\\n   ", "");
+    let own = help
+        .lines()
+        .filter(|line| line.starts_with("  twinsite "))
+        .filter_map(|line| line[2..].split("   ").next());
+    own.map(str::to_owned).chain(command.get_subcommands().flat_map(examples)).collect()
+}
+
+#[test]
+fn every_documented_command_and_option_exists() {
+    let mut root = CliArguments::command();
+    let mut lines = examples(&root);
+    root.build();
+    assert!(
+        mistake(&root, "twinsite certify ada").is_some()
+            && mistake(&root, "twinsite status --jsno").is_some()
+    );
+    let tree = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+    for entry in [tree.join("docs"), tree].iter().flat_map(|folder| folder.read_dir().unwrap()) {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "md") {
+            lines.extend(commands_of_page(&std::fs::read_to_string(path).unwrap()));
+        }
+    }
+    let mistakes: Vec<_> = lines.iter().filter_map(|line| mistake(&root, line)).collect();
+    assert!(lines.len() > 300 && mistakes.is_empty(), "{} commands: {mistakes:#?}", lines.len());
+}
+
+/// Help is wrapped at 110 columns. A wrapped example would fail when it is pasted into a shell.
+#[test]
+fn no_example_is_longer_than_a_line_of_help() {
+    let mut commands = vec![CliArguments::command()];
+    while let Some(command) = commands.pop() {
+        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        for line in help.lines().filter(|line| line.starts_with("  ")) {
+            assert!(line.chars().count() <= 110, "{line}");
+        }
+        commands.extend(command.get_subcommands().cloned());
+    }
+}

@@ -1,0 +1,88 @@
+//! The configuration from which the files are rendered.
+
+use super::arguments::RenderArguments;
+use crate::error::CliError;
+use std::path::{Path, PathBuf};
+use twinsite_model::ClusterSpec;
+use twinsite_model::spec::{MediaPlan, NodeSpec, UpstreamSpec};
+use twinsite_node_config::config::{NodeConfig, read_cluster, read_node};
+
+/// A generated file.
+pub(super) struct Fragment {
+    /// Default installation path.
+    pub(super) path: PathBuf,
+    pub(super) text: String,
+}
+
+/// Inputs from which the files are generated.
+pub(super) struct RenderInput {
+    pub(super) cluster_file: PathBuf,
+    pub(super) spec: ClusterSpec,
+    /// Configuration of a node that delivers announcements to instances, if a file was given.
+    pub(super) node: Option<NodeConfig>,
+    pub(super) config_file: Option<PathBuf>,
+}
+
+/// The host of a node or of a meeting instance.
+pub(super) enum Host<'a> {
+    Node(&'a NodeSpec),
+    Upstream(&'a UpstreamSpec),
+}
+
+impl RenderInput {
+    pub(super) fn read(source: &RenderArguments) -> Result<Self, CliError> {
+        let node = source.config.as_deref().map(read_node).transpose()?;
+        let named = source.cluster.clone().or_else(|| node.as_ref().map(|node| node.cluster_file.clone()));
+        let cluster_file = named.unwrap_or_else(|| {
+            let here = PathBuf::from("cluster.toml");
+            if here.exists() { here } else { PathBuf::from("/etc/twinsite/cluster.toml") }
+        });
+        let spec = read_cluster(&cluster_file)?;
+        let config_file = source.config.as_deref().map(std::path::absolute).transpose();
+        let config_file =
+            config_file.map_err(|source| CliError::System { what: "find the current folder", source })?;
+        Ok(Self { cluster_file, spec, node, config_file })
+    }
+
+    pub(super) fn upstream(&self, name: &str) -> Result<&UpstreamSpec, CliError> {
+        let known = self.spec.upstreams.iter().find(|upstream| upstream.name.as_str() == name);
+        known.ok_or_else(|| self.unknown(name, "upstream", self.upstream_names()))
+    }
+
+    pub(super) fn host(&self, name: &str) -> Result<Host<'_>, CliError> {
+        let node = self.spec.nodes.iter().find(|node| node.name.as_str() == name).map(Host::Node);
+        let upstream = self.spec.upstreams.iter().find(|upstream| upstream.name.as_str() == name);
+        let nodes = self.spec.nodes.iter().map(|node| node.name.to_string());
+        node.or(upstream.map(Host::Upstream)).ok_or_else(|| {
+            self.unknown(name, "node or upstream", nodes.chain(self.upstream_names()).collect())
+        })
+    }
+
+    fn upstream_names(&self) -> Vec<String> {
+        self.spec.upstreams.iter().map(|upstream| upstream.name.to_string()).collect()
+    }
+
+    fn unknown(&self, name: &str, what: &str, known: Vec<String>) -> CliError {
+        let (file, known) = (self.cluster_file.display(), known.join(", "));
+        CliError::Usage(format!("{file}: there is no {what} `{name}`; name one of: {known}"))
+    }
+
+    pub(super) fn plan(&self) -> Result<MediaPlan, CliError> {
+        MediaPlan::of(&self.spec).map_err(|error| {
+            CliError::Usage(format!(
+                "{}: {error}; enlarge `media.ports`, or write `media_ports` for each upstream",
+                self.cluster_file.display()
+            ))
+        })
+    }
+
+    /// Returns the file from which an instance reads the address to announce.
+    pub(super) fn announced_file(&self, upstream: &UpstreamSpec) -> PathBuf {
+        let instances = self.node.iter().flat_map(|node| &node.instances);
+        let mut files = instances.filter(|instance| instance.upstream == upstream.name);
+        files.next().map_or_else(
+            || Path::new("/run/twinsite/announced").join(upstream.name.as_str()),
+            |instance| instance.announced_file.clone(),
+        )
+    }
+}

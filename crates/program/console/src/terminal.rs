@@ -1,0 +1,124 @@
+//! The overview as lines for a terminal, the most important first.
+
+use crate::overview::{Fact, Overview, Severity, TimelineEntry, counted, duration};
+use anstyle::{AnsiColor, Style};
+use twinsite_diagnostics::one_line;
+
+/// Width of the bars of the timeline, in columns.
+const BAR_COLUMNS: u64 = 30;
+
+/// Returns the lines of an overview. Long texts are wrapped at `width` columns.
+pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
+    let mut screen = Screen { lines: Vec::new(), width: width.max(40) };
+    screen.fact(&overview.cluster, &overview.headline);
+    screen.fact("quorum", &overview.quorum);
+    for address in &overview.addresses {
+        screen.heading(&format!("{} {}", address.name, address.address));
+        screen.fact("owner", &address.owner);
+        screen.fact("served", &address.served);
+        screen.fact("failover", &address.failover);
+    }
+    if !overview.problems.is_empty() {
+        screen.heading("Problems");
+    }
+    for problem in &overview.problems {
+        screen.row(
+            "",
+            problem.severity,
+            &format!("{}. {} {}", problem.title, problem.consequence, problem.remedy),
+        );
+    }
+    for site in &overview.sites {
+        screen.heading(&format!("Site {}", site.name));
+        for node in &site.nodes {
+            let load = node.rooms.zip(node.connections).map_or_else(String::new, |(rooms, connections)| {
+                format!(", {}, {}", counted(rooms, "room"), counted(connections, "connection"))
+            });
+            screen.row(
+                &node.name,
+                node.status.severity,
+                &format!("{}, {}{load}", node.kind, node.status.text),
+            );
+        }
+        let is_healthy = |severity| severity == Severity::Good;
+        let others: Vec<_> = site.upstreams.iter().filter(|it| !is_healthy(it.status.severity)).collect();
+        if others.len() < site.upstreams.len() {
+            let healthy = site.upstream_count - others.len();
+            screen.row("upstreams", Severity::Good, &format!("{healthy} of {} healthy", site.upstream_count));
+        }
+        for upstream in others {
+            screen.fact(&upstream.name, &upstream.status);
+        }
+    }
+    screen.heading("Links, Redis and certificates");
+    overview.links.iter().for_each(|link| screen.fact(&link.sites.join("-"), &link.status));
+    overview.redis.iter().for_each(|fact| screen.fact("redis", fact));
+    overview.certificates.iter().for_each(|fact| screen.fact("certificate", fact));
+    screen.heading("Timeline");
+    for drill in &overview.drills {
+        screen.row("drill", drill.outcome.severity, &format!("{}: {}", drill.name, drill.outcome.text));
+    }
+    let longest = overview.timeline.iter().map(|entry| entry.duration_ms).max().unwrap_or(0);
+    for entry in &overview.timeline {
+        let age = format!("{} ago", duration(overview.now_ms.saturating_sub(entry.began_ms)));
+        let text = format!(
+            "{} {} {}, {}",
+            bar(entry, longest),
+            entry.title,
+            duration(entry.duration_ms),
+            entry.outcome.text
+        );
+        screen.row(&age, entry.outcome.severity, &text);
+    }
+    screen.lines
+}
+
+/// Draws an entry to scale. Each column has the initial of its phase.
+fn bar(entry: &TimelineEntry, longest_ms: u64) -> String {
+    let column = |column: u64| {
+        let at_ms = (2 * column + 1) * longest_ms / (2 * BAR_COLUMNS);
+        let phase =
+            entry.phases.iter().rev().find(|phase| phase.offset_ms <= at_ms && at_ms < entry.duration_ms);
+        phase.and_then(|phase| phase.name.chars().next()).unwrap_or('.')
+    };
+    (0..BAR_COLUMNS).map(column).collect()
+}
+
+struct Screen {
+    lines: Vec<String>,
+    width: usize,
+}
+
+impl Screen {
+    fn heading(&mut self, text: &str) {
+        let bold = Style::new().bold();
+        self.lines.push(format!("{bold}{}{bold:#}", one_line(text)));
+    }
+
+    fn fact(&mut self, label: &str, fact: &Fact) {
+        self.row(label, fact.severity, &fact.text);
+    }
+
+    /// Adds a row. Its mark repeats the colour, for terminals without colours.
+    fn row(&mut self, label: &str, severity: Severity, text: &str) {
+        let (mark, colour) = match severity {
+            Severity::Good => ("ok", AnsiColor::Green),
+            Severity::Unknown => ("??", AnsiColor::White),
+            Severity::Warning => ("! ", AnsiColor::Yellow),
+            Severity::Critical => ("!!", AnsiColor::Red),
+        };
+        let (style, label) = (colour.on_default().bold(), format!("{:<12}", one_line(label)));
+        let indent = label.chars().count() + 4;
+        let (mut line, mut columns) = (format!(" {style}{mark}{style:#} {label}"), indent);
+        for word in one_line(text).split(' ') {
+            let length = word.chars().count() + 1;
+            if columns + length > self.width && columns > indent {
+                self.lines.push(std::mem::replace(&mut line, " ".repeat(indent)));
+                columns = indent;
+            }
+            line += &format!(" {word}");
+            columns += length;
+        }
+        self.lines.push(line);
+    }
+}

@@ -1,0 +1,109 @@
+//! `twinsite guardian`: watches one node, and reports the addresses that its exit released.
+
+use crate::error::NodeError;
+use crate::exit::{cancel_on_signal, exit_with_stdin};
+use crate::peer::PeerClient;
+use crate::tasks::follow_renewals;
+use futures_util::FutureExt;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::{PeerRpc as _, broadcast_releases};
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::{Release, ReleaseSource};
+use twinsite_floating_ip::guardian::{self, EndedToken, GuardianConfig, ReleaseObserver};
+use twinsite_model::NodeId;
+use twinsite_model::spec::validate::FLOATING_IPS_MAX;
+use twinsite_node_config::live_credentials::{self, LiveCredentials};
+use twinsite_node_config::telemetry::LogFormat;
+use twinsite_node_config::{config, service_manager, telemetry};
+use twinsite_scheduling::raise_thread_priority;
+
+/// Timeout for a ping to one node.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Interval of the pings that keep connections open, so that a release needs no handshake.
+const WARM_EVERY: Duration = Duration::from_secs(1);
+
+/// Pause after the start of a broadcast. Addresses that become free meanwhile share the next one.
+const GATHER: Duration = Duration::from_millis(10);
+
+/// Runs the guardian until it receives a termination signal.
+pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
+    let loaded = config::load(config_file)?;
+    let credentials = live_credentials::load(&loaded)?;
+    telemetry::start(log);
+    let data = loaded.node.data.clone();
+    std::fs::create_dir_all(&data).map_err(|source| NodeError::Data { path: data.clone(), source })?;
+    exit_with_stdin(loaded.node.lab.exit_with_stdin);
+    // This thread does all the work, and must detect a silent or exited node in time.
+    raise_thread_priority();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|source| NodeError::System { what: "start the runtime", source })?;
+    runtime.block_on(async {
+        let peers =
+            PeerClient::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
+        let stop = cancel_on_signal()?;
+        let credentials = LiveCredentials::new(&loaded, credentials);
+        tokio::spawn(follow_renewals(credentials.clone(), peers.clone(), None, stop.clone()).boxed());
+        tokio::spawn(credentials.follow_files(stop.clone()).boxed());
+        tokio::spawn(service_manager::send_watchdog_pings().boxed());
+        tokio::spawn(keep_warm(peers.clone(), stop.clone()).boxed());
+        let (queue, queued) = mpsc::unbounded_channel();
+        tokio::spawn(broadcast_queued(peers, queued).boxed());
+        let releases = Arc::new(ReleaseBroadcaster { me: loaded.me.id, queue });
+        guardian::run(&GuardianConfig { data }, releases, stop).await?;
+        Ok(())
+    })
+}
+
+/// Broadcasts releases to the cluster.
+struct ReleaseBroadcaster {
+    me: NodeId,
+    /// Bounded by the number of addresses that the node held.
+    queue: mpsc::UnboundedSender<Release>,
+}
+
+impl ReleaseObserver for ReleaseBroadcaster {
+    fn guarding(&self) {
+        service_manager::ready("guarding");
+    }
+
+    fn ended(&self, ended: EndedToken) {
+        let release = Release {
+            ip: ended.ip,
+            node: self.me,
+            incarnation: ended.incarnation,
+            token: ended.token,
+            by: ReleaseSource::Guardian,
+        };
+        tracing::warn!(ip = %release.ip, token = %release.token, "node process has ended; broadcasting release");
+        drop(self.queue.send(release)); // fails only during process shutdown
+    }
+}
+
+async fn broadcast_queued(peers: PeerClient, mut queued: mpsc::UnboundedReceiver<Release>) {
+    let mut releases = Vec::new();
+    while queued.recv_many(&mut releases, FLOATING_IPS_MAX).await > 0 {
+        tokio::spawn(
+            broadcast_releases::<TokioRuntime, _>(peers.clone(), std::mem::take(&mut releases)).boxed(),
+        );
+        tokio::time::sleep(GATHER).await;
+    }
+}
+
+async fn keep_warm(peers: PeerClient, stop: CancellationToken) {
+    loop {
+        let nodes = peers.all_nodes().into_iter();
+        let pinged: FuturesUnordered<_> = nodes.map(|node| peers.ping(node, ANSWER_TIMEOUT)).collect();
+        drop(pinged.collect::<Vec<_>>().await);
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(WARM_EVERY) => {}
+        }
+    }
+}

@@ -1,0 +1,531 @@
+//! Client for calls to other nodes.
+
+use super::caller_header::CallerHeader;
+use super::pb::{self, node_service_client::NodeServiceClient};
+use super::public_addresses::PublicAddresses;
+use super::report_wire;
+use super::wire::{self, MalformedMessage};
+use super::{DrillStartRequest, EndedDrill, REMOVED, drill_wire};
+use crate::tasks::Raft;
+use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Response, Status};
+use twinsite_api::ApiError;
+use twinsite_cluster_tasks::{
+    ConnectionSync, PermitGrant, ReleaseAck, ReportAck, SyncMessage, urgent_runtime,
+};
+use twinsite_consensus::LogIndex;
+use twinsite_consensus::grpc::{PeerIdentity, PeerTls, SmallSegmentConnector};
+use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
+use twinsite_model::dial::DialMap;
+use twinsite_model::{
+    ApplyResult, ClusterName, ClusterSpec, NodeId, Proposal, Revision, RoomKey, UpstreamName, WallTime,
+    encoding,
+};
+use twinsite_rooms::{Gossip, RoomPin};
+
+/// Timeout for establishing a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Keep-alive interval and timeout.
+const KEEP_ALIVE: Duration = Duration::from_secs(1);
+
+/// Time without any response after which a connection is replaced, because TCP may wait for minutes after a
+/// partition. One timed-out call is not enough: many callers give up long before a response could arrive.
+const STALE_AFTER: Duration = Duration::from_millis(500);
+/// Time for which the clock in a ping response counts.
+const CLOCK_FRESH: Duration = Duration::from_secs(3);
+/// Padding of a large ping, in bytes. It fills several packets, and fits into the initial congestion window.
+const LARGE_BYTES: usize = 8 << 10;
+
+type ServiceClient = NodeServiceClient<InterceptedService<Channel, CallerHeader>>;
+
+/// Traffic class. Each class has its own connection, so that neither waits for the other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CallPriority {
+    /// Calls that a lease depends on. Pings keep this connection open.
+    Urgent,
+    /// All other calls.
+    Ordinary,
+}
+
+/// The connection to one node for one traffic class.
+#[derive(Default)]
+struct Connection {
+    channel: Option<Channel>,
+    /// Start of the current run of unanswered calls.
+    unanswered_since: Option<Instant>,
+    /// Duration of the last answered ping.
+    round_trip: Option<Duration>,
+    /// The node's clock in the last answered ping, and the time of its arrival.
+    clock: Option<(WallTime, Instant)>,
+}
+
+/// Why a call to a peer failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PeerError {
+    /// The node is not in the specification.
+    #[error("node {0} is not known")]
+    Unknown(NodeId),
+    /// The node did not respond.
+    #[error("node {0} does not respond")]
+    Unreachable(NodeId),
+    /// The node refused the call, temporarily or permanently.
+    #[error("node {node}: {why}")]
+    Refused {
+        node: NodeId,
+        /// The node's reason.
+        why: String,
+    },
+    /// The response is malformed.
+    #[error(transparent)]
+    Malformed(#[from] MalformedMessage),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PingResult {
+    /// Round-trip time.
+    pub took: Duration,
+    /// The node's clock when it responded; `None` if its version does not send it.
+    pub clock: Option<WallTime>,
+}
+
+/// Connections to the other nodes.
+#[derive(Clone)]
+pub struct PeerClient(Arc<Inner>);
+
+struct Inner {
+    me: NodeId,
+    cluster: ClusterName,
+    tls: ArcSwap<PeerTls>,
+    /// Whether a node has answered that this one was removed from the cluster.
+    removed: AtomicBool,
+    /// The node's consensus, whose header goes with every call.
+    raft: OnceLock<Raft>,
+    dial: DialMap,
+    addresses: ArcSwap<BTreeMap<NodeId, SocketAddr>>,
+    connections: Mutex<BTreeMap<(NodeId, CallPriority), Connection>>,
+    public_addresses: PublicAddresses,
+}
+
+impl PeerClient {
+    /// Creates a client for the nodes in the specification. Connections are opened on demand.
+    pub fn new(me: NodeId, spec: &ClusterSpec, tls: PeerTls, dial: DialMap) -> Self {
+        let inner = Inner {
+            me,
+            cluster: spec.cluster.clone(),
+            tls: ArcSwap::from_pointee(tls),
+            removed: AtomicBool::new(false),
+            raft: OnceLock::new(),
+            dial,
+            addresses: ArcSwap::from_pointee(addresses(spec)),
+            connections: Mutex::default(),
+            public_addresses: PublicAddresses::default(),
+        };
+        Self(Arc::new(inner))
+    }
+
+    /// Sends the history and the disk of this consensus with every later call.
+    pub(crate) fn identify_with(&self, raft: &Raft) {
+        self.0.raft.get_or_init(|| raft.clone());
+    }
+
+    /// Updates the addresses from a new specification.
+    pub fn update(&self, spec: &ClusterSpec) {
+        self.set_addresses(addresses(spec));
+    }
+
+    /// Replaces the list of nodes.
+    pub fn set_addresses(&self, new: BTreeMap<NodeId, SocketAddr>) {
+        let old = self.0.addresses.load_full();
+        if *old == new {
+            return;
+        }
+        self.connections().retain(|(node, _), _| old.get(node) == new.get(node));
+        self.0.addresses.store(Arc::new(new));
+    }
+
+    /// Switches to another certificate and replaces all connections. Calls in flight finish on the old ones.
+    pub fn renew_certificate(&self, tls: PeerTls) {
+        let mut connections = self.connections();
+        self.0.tls.store(Arc::new(tls));
+        connections.clear();
+    }
+
+    /// Whether a node has answered that this one was removed from the cluster for good.
+    pub fn is_removed(&self) -> bool {
+        self.0.removed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the public addresses of this host, and those of the other nodes as of their last pings.
+    pub(crate) fn public_addresses(&self) -> &PublicAddresses {
+        &self.0.public_addresses
+    }
+
+    /// Returns the round-trip time of the last ping that a node answered.
+    pub fn round_trip(&self, to: NodeId) -> Option<Duration> {
+        self.connections().get(&(to, CallPriority::Urgent))?.round_trip
+    }
+
+    /// Returns the current time on a node's clock, if it has recently answered a ping.
+    pub fn clock(&self, of: NodeId) -> Option<WallTime> {
+        let (clock, at) = self.connections().get(&(of, CallPriority::Urgent))?.clock?;
+        (at.elapsed() < CLOCK_FRESH).then(|| clock.plus(at.elapsed()))
+    }
+
+    /// Whether a node is in the specification.
+    pub fn knows(&self, node: NodeId) -> bool {
+        self.0.addresses.load().contains_key(&node)
+    }
+
+    /// Asks a node to propose a session command.
+    pub async fn propose_session(
+        &self,
+        to: NodeId,
+        proposal: &Proposal,
+        timeout: Duration,
+    ) -> Result<ApplyResult, PeerError> {
+        let request = pb::ProposeSessionRequest { proposal: encoding::encode_proposal(proposal) };
+        let answer = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| {
+                client.propose_session(request).await
+            })
+            .await?;
+        Ok(wire::applied(&proposal.command, answer)?)
+    }
+
+    /// Asks the leader to propose a command about certificates or dynamic upstreams. Returns the revision, or
+    /// the state's refusal.
+    pub async fn propose_command(
+        &self,
+        to: NodeId,
+        proposal: &Proposal,
+        timeout: Duration,
+    ) -> Result<Result<Revision, String>, PeerError> {
+        let request = pb::ProposeCommandRequest { proposal: encoding::encode_proposal(proposal) };
+        let response = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| {
+                client.propose_command(request).await
+            })
+            .await?;
+        Ok(response.refusal.map_or(Ok(Revision(response.revision)), Err))
+    }
+
+    /// Sends room placements to a node.
+    pub async fn send_gossip(&self, to: NodeId, gossip: &Gossip, timeout: Duration) -> Result<(), PeerError> {
+        let request = wire::gossip_to_pb(gossip);
+        self.call(to, CallPriority::Ordinary, timeout, async |mut client| client.spread_pins(request).await)
+            .await?;
+        Ok(())
+    }
+
+    /// Asks a node for a room's pin.
+    pub async fn query_pin(
+        &self,
+        to: NodeId,
+        room: RoomKey,
+        timeout: Duration,
+    ) -> Result<Option<RoomPin>, PeerError> {
+        let request = pb::AskPinRequest { room: room.0.to_vec() };
+        let answer = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.ask_pin(request).await)
+            .await?;
+        Ok(answer.pin.map(wire::pin).transpose()?.map(|update| update.pin))
+    }
+
+    /// Asks a node for the upstream of a room's tunnels, or of a Socket.IO session.
+    pub async fn find_upstream(
+        &self,
+        to: NodeId,
+        key: RoomKey,
+        timeout: Duration,
+    ) -> Result<Option<UpstreamName>, PeerError> {
+        let request = pb::FindUpstreamRequest { key: key.0.to_vec() };
+        let answer = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.find_upstream(request).await)
+            .await?;
+        Ok(answer.upstream.map(wire::upstream_name).transpose()?)
+    }
+
+    /// Asks a node for a permit for this host's Redis endpoint.
+    pub async fn redis_permit(
+        &self,
+        to: NodeId,
+        timeout: Duration,
+    ) -> Result<Option<PermitGrant>, PeerError> {
+        let request = pb::GetRedisPermitRequest {};
+        let answer = self
+            .call(to, CallPriority::Urgent, timeout, async |mut client| {
+                client.get_redis_permit(request).await
+            })
+            .await?;
+        Ok(wire::permit(&answer)?)
+    }
+
+    /// Asks the leader to start a drill that this node runs. A dry run returns zero if the leader would accept it.
+    pub async fn begin_drill(
+        &self,
+        to: NodeId,
+        start: &DrillStartRequest,
+        dry_run: bool,
+        timeout: Duration,
+    ) -> Result<Result<u64, ApiError>, PeerError> {
+        let request = drill_wire::drill_request_to_pb(start, dry_run);
+        let answer = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.begin_drill(request).await)
+            .await?;
+        Ok(answer.refused.map_or(Ok(answer.drill), |refused| Err(drill_wire::refused(refused))))
+    }
+
+    /// Reports the outcome of this node's drill to the leader.
+    pub async fn end_drill(
+        &self,
+        to: NodeId,
+        ended: &EndedDrill,
+        timeout: Duration,
+    ) -> Result<Result<(), ApiError>, PeerError> {
+        let request = drill_wire::drill_ended_to_pb(ended);
+        let answer = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.end_drill(request).await)
+            .await?;
+        Ok(answer.refused.map_or(Ok(()), |refused| Err(drill_wire::refused(refused))))
+    }
+
+    /// Pings a node with this many bytes of padding in each direction.
+    pub async fn echo(&self, to: NodeId, bytes: usize, timeout: Duration) -> Result<PingResult, PeerError> {
+        let request = pb::PingRequest { padding: vec![0; bytes] };
+        let sent_at = Instant::now();
+        let answer = self
+            .call(to, CallPriority::Urgent, timeout, async |mut client| client.ping(request).await)
+            .await?;
+        let clock = Some(WallTime(answer.wall_ms)).filter(|clock| clock.0 > 0);
+        self.0.public_addresses.set(to, answer.public_addresses.iter().filter_map(|text| text.parse().ok()));
+        Ok(PingResult { took: sent_at.elapsed(), clock })
+    }
+
+    pub(super) async fn call<R>(
+        &self,
+        to: NodeId,
+        lane: CallPriority,
+        timeout: Duration,
+        call: impl AsyncFnOnce(ServiceClient) -> Result<Response<R>, Status>,
+    ) -> Result<R, PeerError> {
+        let header = CallerHeader(self.0.raft.get().map(|raft| raft.header(to)));
+        let client = NodeServiceClient::with_interceptor(self.channel(to, lane)?, header);
+        let result = match tokio::time::timeout(timeout, call(client)).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status))
+                if matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled) =>
+            {
+                Err(PeerError::Unreachable(to))
+            }
+            Ok(Err(status)) => {
+                if status.metadata().contains_key(REMOVED) {
+                    self.0.removed.store(true, Ordering::Relaxed);
+                }
+                Err(PeerError::Refused { node: to, why: status.message().to_owned() })
+            }
+            Err(_) => return Err(PeerError::Unreachable(to)),
+        };
+        // Any result clears the mark, even a refused connection, because the channel then reconnects
+        // automatically. Only a timeout leaves it.
+        if let Some(connection) = self.connections().get_mut(&(to, lane)) {
+            connection.unanswered_since = None;
+        }
+        result
+    }
+
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<(NodeId, CallPriority), Connection>> {
+        self.0.connections.lock()
+    }
+
+    fn channel(&self, to: NodeId, lane: CallPriority) -> Result<Channel, PeerError> {
+        let address = self.0.addresses.load().get(&to).copied().ok_or(PeerError::Unknown(to))?;
+        let mut connections = self.connections();
+        let connection = connections.entry((to, lane)).or_default();
+        if let Some(channel) = connection.channel_for_call(Instant::now()) {
+            return Ok(channel);
+        }
+        let address = self.0.dial.resolve(address);
+        let refused = |why: String| PeerError::Refused { node: to, why };
+        let endpoint = Endpoint::from_shared(format!("https://{address}"))
+            .map_err(|error| refused(error.to_string()))?
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE);
+        // Accept only the expected node's certificate, regardless of which process listens at the address.
+        let expected = PeerIdentity { cluster: self.0.cluster.clone(), node: to };
+        let endpoint =
+            self.0.tls.load().secure(endpoint, expected).map_err(|error| refused(error.to_string()))?;
+        // A connection's task runs on the runtime in which the connection is created.
+        let runtime = if lane == CallPriority::Urgent { urgent_runtime() } else { Handle::current() };
+        let _entered = runtime.enter();
+        let channel =
+            endpoint.connect_with_connector_lazy(SmallSegmentConnector { address, timeout: CONNECT_TIMEOUT });
+        connection.channel = Some(channel.clone());
+        Ok(channel)
+    }
+}
+
+impl twinsite_cluster_tasks::PeerRpc for PeerClient {
+    type Error = PeerError;
+
+    fn others(&self) -> Vec<NodeId> {
+        self.0.addresses.load().keys().copied().filter(|node| *node != self.0.me).collect()
+    }
+
+    fn all_nodes(&self) -> Vec<NodeId> {
+        self.0.addresses.load().keys().copied().collect()
+    }
+
+    async fn report(
+        &self,
+        to: NodeId,
+        report: NodeReport,
+        timeout: Duration,
+    ) -> Result<ReportAck, PeerError> {
+        let request = report_wire::report_to_pb(report);
+        let answer = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.report(request).await)
+            .await?;
+        Ok(report_wire::report_ack(answer)?)
+    }
+
+    async fn ping(&self, to: NodeId, timeout: Duration) -> Result<(), PeerError> {
+        let PingResult { took, clock } = self.echo(to, 0, timeout).await?;
+        if let Some(connection) = self.connections().get_mut(&(to, CallPriority::Urgent)) {
+            connection.round_trip = Some(took);
+            connection.clock = clock.map(|clock| (clock, Instant::now()));
+        }
+        Ok(())
+    }
+
+    async fn ping_large(&self, to: NodeId, timeout: Duration) -> Result<(), PeerError> {
+        self.echo(to, LARGE_BYTES, timeout).await.map(drop)
+    }
+
+    async fn renew(
+        &self,
+        to: NodeId,
+        renewal: Renewal,
+        timeout: Duration,
+    ) -> Result<RenewalAnswer, PeerError> {
+        let request = wire::renewal_to_pb(renewal);
+        let answer = self
+            .call(to, CallPriority::Urgent, timeout, async |mut client| client.renew(request).await)
+            .await?;
+        Ok(wire::answer(answer)?)
+    }
+
+    async fn read_index(&self, to: NodeId, timeout: Duration) -> Result<LogIndex, PeerError> {
+        let request = pb::ReadIndexRequest {};
+        let answer = self
+            .call(to, CallPriority::Urgent, timeout, async |mut client| client.read_index(request).await)
+            .await?;
+        Ok(LogIndex(answer.index))
+    }
+
+    async fn release(
+        &self,
+        to: NodeId,
+        release: &Release,
+        timeout: Duration,
+    ) -> Result<ReleaseAck, PeerError> {
+        Ok(release_ack(&self.send_releases(to, release, &[], timeout).await?))
+    }
+
+    async fn release_all(
+        &self,
+        to: NodeId,
+        releases: &[Release],
+        timeout: Duration,
+    ) -> Result<Vec<ReleaseAck>, PeerError> {
+        let mut acks = Vec::new();
+        // An older node responds only to the first release of a request, so the rest is sent again.
+        while let Some((first, rest)) = releases.get(acks.len()..).and_then(<[Release]>::split_first) {
+            let is_alike = |next: &&Release| {
+                (next.node, next.incarnation, next.by) == (first.node, first.incarnation, first.by)
+            };
+            let more = &rest[..rest.iter().take_while(is_alike).count()];
+            let answer = self.send_releases(to, first, more, timeout).await?;
+            acks.extend(std::iter::once(&answer).chain(answer.more.iter().take(more.len())).map(release_ack));
+        }
+        Ok(acks)
+    }
+}
+
+impl PeerClient {
+    async fn send_releases(
+        &self,
+        to: NodeId,
+        first: &Release,
+        more: &[Release],
+        timeout: Duration,
+    ) -> Result<pb::ReleaseResponse, PeerError> {
+        let request = wire::releases_to_pb(first, more);
+        self.call(to, CallPriority::Urgent, timeout, async |mut client| client.release(request).await).await
+    }
+}
+
+fn release_ack(answer: &pb::ReleaseResponse) -> ReleaseAck {
+    ReleaseAck { leads: answer.leads, current: answer.current.map(wire::token) }
+}
+
+impl ConnectionSync for PeerClient {
+    type Error = PeerError;
+
+    async fn send_updates(&self, to: NodeId, call: SyncMessage, timeout: Duration) -> Result<u64, PeerError> {
+        let request = wire::sync_message_to_pb(call);
+        let answer = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.call_roll(request).await)
+            .await?;
+        Ok(answer.has)
+    }
+}
+
+impl Connection {
+    /// Returns the channel, unless it is missing or stale. A caller that gives up leaves `unanswered_since` set.
+    fn channel_for_call(&mut self, now: Instant) -> Option<Channel> {
+        let since = *self.unanswered_since.get_or_insert(now);
+        if now - since > STALE_AFTER {
+            self.channel = None;
+            self.unanswered_since = Some(now);
+        }
+        self.channel.clone()
+    }
+}
+
+fn addresses(spec: &ClusterSpec) -> BTreeMap<NodeId, SocketAddr> {
+    spec.nodes.iter().map(|node| (node.id, node.peer)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_prolonged_silence_replaces_a_connection() {
+        let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
+        let mut connection = Connection { channel: Some(channel), ..Connection::default() };
+        let began = Instant::now();
+        for millis in [0, 20, 100, 500] {
+            let at = began + Duration::from_millis(millis);
+            assert!(
+                connection.channel_for_call(at).is_some(),
+                "calls given up early say nothing: {millis} ms"
+            );
+        }
+        connection.unanswered_since = None; // one call got a response
+        let later = began + Duration::from_secs(3_600);
+        assert!(connection.channel_for_call(later).is_some(), "nobody asked anything meanwhile");
+        assert!(connection.channel_for_call(later + STALE_AFTER).is_some());
+        assert!(connection.channel_for_call(later + STALE_AFTER + Duration::from_millis(1)).is_none());
+    }
+}

@@ -1,0 +1,134 @@
+//! `twinsite redis-endpoint`: the Redis proxy for this host's meeting servers.
+
+mod node_link;
+mod router;
+
+use crate::error::NodeError;
+use crate::exit::{cancel_on_signal, exit_with_stdin};
+use crate::peer::PeerClient;
+use crate::redis_protocol;
+use crate::tasks::follow_renewals;
+use futures_util::FutureExt;
+use router::Router;
+use rustix::fs::{FlockOperation, flock};
+use std::fs::{File, Permissions};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::Path;
+use tokio::net::{TcpListener, UnixListener};
+use tokio::runtime::{Builder, LocalOptions};
+use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::{NodeRuntime, renew_from_peers};
+use twinsite_consensus::TokioRuntime;
+use twinsite_node_config::config::{self, HostConfig, RedisEndpointConfig};
+use twinsite_node_config::live_credentials::{self, LiveCredentials};
+use twinsite_node_config::redis_settings::{EndpointSettings, PrimarySource};
+use twinsite_node_config::telemetry::LogFormat;
+use twinsite_node_config::{service_manager, telemetry};
+use twinsite_redis_endpoint::{RedisEndpoint, RedisEndpointListener, RedisEndpointOptions};
+
+/// Number of connections read before their commands are forwarded, so that the server works while the next ones are read.
+const CLIENTS_PER_TURN: usize = 8;
+
+/// Runs the endpoint until it receives a termination signal.
+pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
+    let loaded = config::load(config_file)?;
+    let Some(RedisEndpointConfig { listen, socket, .. }) = loaded.node.redis.clone() else {
+        let problem = "there is no [redis] section; add one with `listen = \"127.0.0.1:6379\"`";
+        return Err(NodeError::Usage(format!("{}: {problem}", config_file.display())));
+    };
+    telemetry::start(log);
+    exit_with_stdin(loaded.node.lab.exit_with_stdin);
+    let _alone = acquire_instance_lock(&loaded.node.data)?;
+    let system = |what| move |source| NodeError::System { what, source };
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .max_io_events_per_tick(CLIENTS_PER_TURN)
+        .build_local(LocalOptions::default());
+    runtime.map_err(system("start the runtime"))?.block_on(async {
+        let listener = TcpListener::bind(listen).await.map_err(|source| NodeError::Bind {
+            key: "redis.listen",
+            address: listen,
+            source,
+        })?;
+        let in_files = socket.as_deref().map(bind_unix_socket).transpose()?;
+        let stop = cancel_on_signal()?;
+        let endpoint = start(loaded, &stop)?;
+        if let Some(in_files) = in_files {
+            let endpoint = endpoint.clone();
+            tokio::task::spawn_local(
+                async move { endpoint.serve(RedisEndpointListener::Unix(in_files)).await },
+            );
+        }
+        service_manager::ready("serving");
+        tracing::info!(%listen, ?socket, "Redis endpoint listening");
+        stop.run_until_cancelled(endpoint.serve(RedisEndpointListener::Tcp(listener))).await;
+        Ok(())
+    })
+}
+
+/// Starts the endpoint and its routing tasks. The committed settings take priority over the host's `cluster.toml`.
+fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, NodeError> {
+    let (file, socket) = (loaded.node.cluster_file.clone(), redis_protocol::socket(&loaded.node.data));
+    let invalid = |problem: String| NodeError::Usage(format!("{}: {problem}", file.display()));
+    let settings = EndpointSettings::read(&loaded.node.data).or_else(|| EndpointSettings::of(&loaded.spec));
+    let settings =
+        settings.ok_or_else(|| invalid("no Redis is configured; add a [redis] section".to_owned()))?;
+    let peers = connect_peers(&loaded, stop);
+    if let (Err(error), PrimarySource::Cluster) = (&peers, &settings.source) {
+        tracing::warn!(%error, "no certificate: commands will wait while the node of this host restarts");
+    }
+    let mut options = RedisEndpointOptions::new(TokioRuntime::boot_now);
+    (options.timeout, options.serve_stale) = (settings.patience, settings.serve_stale);
+    let router =
+        Router::new(loaded, settings, peers.ok()).map_err(|error| invalid(format!("redis.url: {error}")))?;
+    let endpoint = RedisEndpoint::start(router.route(), options);
+    let handle = endpoint.clone();
+    tokio::task::spawn_local(async move {
+        tokio::join!(
+            node_link::run(&socket, &router, &endpoint),
+            renew_from_peers::<TokioRuntime>(&router),
+            router.follow_settings(&endpoint),
+            router.follow_sentinels(),
+        )
+    });
+    Ok(handle)
+}
+
+/// Binds a Unix socket. Replaces only a stale socket left by an earlier endpoint.
+fn bind_unix_socket(path: &Path) -> Result<UnixListener, NodeError> {
+    let failed = |source| NodeError::Socket { key: "redis.socket", path: path.to_owned(), source };
+    let is_left = std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
+    if is_left && std::os::unix::net::UnixStream::connect(path).is_err() {
+        std::fs::remove_file(path).map_err(failed)?;
+    }
+    let listener = UnixListener::bind(path).map_err(failed)?;
+    // Open to all local users, like a TCP port. The folder's permissions can restrict access.
+    std::fs::set_permissions(path, Permissions::from_mode(0o666)).map_err(failed)?;
+    Ok(listener)
+}
+
+/// Locks out a second endpoint for this node. A change of primary must stop every endpoint, but the node tracks only one.
+fn acquire_instance_lock(data: &Path) -> Result<File, NodeError> {
+    let failed = |source| NodeError::Data { path: data.to_owned(), source };
+    std::fs::create_dir_all(data).map_err(failed)?;
+    let lock = File::create(data.join("redis-endpoint.lock")).map_err(failed)?;
+    flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
+        rustix::io::Errno::WOULDBLOCK => NodeError::Usage(format!(
+            "{}: another endpoint is running for this node; stop it first",
+            data.display()
+        )),
+        error => failed(error.into()),
+    })?;
+    Ok(lock)
+}
+
+/// Creates a peer client with the certificate of this host's node. Without it, only that node can grant permits.
+fn connect_peers(loaded: &HostConfig, stop: &CancellationToken) -> Result<PeerClient, NodeError> {
+    let credentials = live_credentials::load(loaded)?;
+    let peers =
+        PeerClient::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
+    let credentials = LiveCredentials::new(loaded, credentials);
+    tokio::spawn(follow_renewals(credentials.clone(), peers.clone(), None, stop.clone()).boxed());
+    tokio::spawn(credentials.follow_files(stop.clone()).boxed());
+    Ok(peers)
+}

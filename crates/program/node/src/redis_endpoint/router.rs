@@ -1,0 +1,214 @@
+//! Chooses the server for the endpoint's commands: by the settings, by Sentinels, or by permits.
+
+use crate::peer::PeerClient;
+use crate::tasks::{redis_credentials, redis_server};
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use twinsite_cluster_tasks::{HeldPermit, PermitClient, PermitGrant, PermitHolder, RedisRouteUpdate};
+use twinsite_model::NodeId;
+use twinsite_node_config::config::HostConfig;
+use twinsite_node_config::redis_settings::{EndpointSettings, PrimarySource};
+use twinsite_redis_endpoint::{Permit, RedisEndpoint, Route};
+use twinsite_rooms::{RedisConfigError, RedisCredentials, RedisServer, SecretSource, primary_by_sentinels};
+
+/// Time between two reads of the settings, and between two queries of the Sentinels.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Publishes the endpoint's route. It runs on the endpoint's thread, so a change applies before the next response is read.
+pub(super) struct Router {
+    loaded: HostConfig,
+    settings: RefCell<EndpointSettings>,
+    route: watch::Sender<Route>,
+    holder: Cell<PermitHolder>,
+    /// URL of the server that the Sentinels named last.
+    named_by_sentinels: RefCell<Option<String>>,
+    /// `None` if this process has no certificate.
+    peers: Option<PeerClient>,
+}
+
+impl Router {
+    pub(super) fn new(
+        loaded: HostConfig,
+        settings: EndpointSettings,
+        peers: Option<PeerClient>,
+    ) -> Result<Self, RedisConfigError> {
+        let route = watch::Sender::new(first_route(&loaded, &settings.source)?);
+        let (holder, named_by_sentinels) = (Cell::default(), RefCell::default());
+        let router =
+            Self { loaded, settings: RefCell::new(settings), route, holder, named_by_sentinels, peers };
+        router.update_peers();
+        Ok(router)
+    }
+
+    pub(super) fn route(&self) -> watch::Receiver<Route> {
+        self.route.subscribe()
+    }
+
+    /// Applies every change of the committed settings. Client connections stay open.
+    pub(super) async fn follow_settings(&self, endpoint: &RedisEndpoint) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let data = self.loaded.node.data.clone();
+            let read = tokio::task::spawn_blocking(move || EndpointSettings::read(&data)).await;
+            let Some(new) = read.ok().flatten().filter(|new| *new != *self.settings.borrow()) else {
+                continue;
+            };
+            endpoint.configure(new.patience, new.serve_stale);
+            let source = new.source.clone();
+            if self.settings.replace(new).source != source {
+                self.named_by_sentinels.take();
+                let route = first_route(&self.loaded, &source);
+                self.route
+                    .send_replace(route.unwrap_or_else(|error| nowhere(&format!("redis.url: {error}"))));
+            }
+            self.update_peers();
+            tracing::info!("new settings in use");
+        }
+    }
+
+    fn update_peers(&self) {
+        if let Some(peers) = &self.peers {
+            peers.set_addresses(self.settings.borrow().voters.iter().copied().collect());
+        }
+    }
+
+    /// Follows the Sentinels, if the settings name any. While none responds, the last server stays in use.
+    pub(super) async fn follow_sentinels(&self) {
+        // The clients are kept, because their TLS settings are expensive.
+        let (mut known, mut sentinels, mut problem) = (Vec::new(), Ok(Vec::new()), None);
+        loop {
+            let source = self.settings.borrow().source.clone();
+            if let PrimarySource::Sentinels { name, addresses } = &source {
+                if known != *addresses || sentinels.is_err() {
+                    known.clone_from(addresses);
+                    sentinels = addresses.iter().map(|address| self.sentinel(*address)).collect();
+                }
+                let primary = match &sentinels {
+                    Ok(sentinels) => primary_by_sentinels(sentinels, name).await,
+                    Err(error) => Err(RedisConfigError::to_string(error)),
+                };
+                match &primary {
+                    _ if self.settings.borrow().source != source => {}
+                    Ok((host, port)) => self.use_sentinel_primary(host, *port),
+                    Err(why) if problem.as_ref() == Some(why) => {}
+                    Err(why) => {
+                        tracing::warn!(%why, "no Sentinel reports the primary");
+                        if self.named_by_sentinels.borrow().is_none() {
+                            self.route
+                                .send_replace(nowhere(&format!("no Sentinel reports the primary: {why}")));
+                        }
+                    }
+                }
+                problem = primary.err();
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn sentinel(&self, address: SocketAddr) -> Result<RedisServer, RedisConfigError> {
+        let mut server = external(&self.loaded, &format!("{}://{address}", self.sentinel_scheme()))?;
+        let config = self.loaded.node.redis.as_ref();
+        let secret = |file: Option<&PathBuf>| file.cloned().map_or(SecretSource::None, SecretSource::File);
+        server.credentials = RedisCredentials {
+            username: secret(config.and_then(|config| config.sentinel_username_file.as_ref())),
+            password: secret(config.and_then(|config| config.sentinel_password_file.as_ref())),
+        };
+        Ok(server)
+    }
+
+    fn sentinel_scheme(&self) -> &'static str {
+        if self.loaded.node.redis.as_ref().is_some_and(|config| config.sentinel_tls) {
+            "rediss"
+        } else {
+            "redis"
+        }
+    }
+
+    fn use_sentinel_primary(&self, host: &str, port: u16) {
+        let scheme = self.sentinel_scheme();
+        let url = if host.contains(':') {
+            format!("{scheme}://[{host}]:{port}")
+        } else {
+            format!("{scheme}://{host}:{port}")
+        };
+        if self.named_by_sentinels.replace(Some(url.clone())).as_ref() == Some(&url) {
+            return;
+        }
+        match external(&self.loaded, &url) {
+            Ok(mut server) => {
+                // Sentinels may name a server that has just become a replica.
+                server.must_be_primary = true;
+                let route = Route::To { server: Arc::new(server), under: None };
+                tracing::info!(%host, port, "Sentinel primary selected");
+                self.route.send_replace(route);
+            }
+            Err(error) => tracing::error!(%host, port, %error, "Sentinel primary is unusable"),
+        }
+    }
+
+    fn is_managed(&self) -> bool {
+        self.settings.borrow().source == PrimarySource::Cluster
+    }
+
+    /// Returns the route for a permit. A renewal keeps the server, and with it the open connection.
+    fn route_of(&self, permit: HeldPermit, before: Option<HeldPermit>) -> Option<Route> {
+        let server = match &*self.route.borrow() {
+            Route::To { server, .. } if before.is_some_and(|before| before.server == permit.server) => {
+                Arc::clone(server)
+            }
+            _ => Arc::new(redis_server(&self.loaded.node, permit.server)?),
+        };
+        Some(Route::To { server, under: Some(Permit { token: permit.token, until: permit.until }) })
+    }
+}
+
+impl PermitClient for Router {
+    fn nodes(&self) -> Vec<NodeId> {
+        self.settings.borrow().voters.iter().map(|(node, _)| *node).filter(|_| self.is_managed()).collect()
+    }
+
+    fn permit_duration(&self) -> Duration {
+        self.settings.borrow().permit
+    }
+
+    fn permit(&self) -> Option<HeldPermit> {
+        self.holder.get().permit()
+    }
+
+    async fn request(&self, node: NodeId, timeout: Duration) -> Option<PermitGrant> {
+        self.peers.as_ref()?.redis_permit(node, timeout).await.ok()?
+    }
+
+    fn apply(&self, route_update: &RedisRouteUpdate) {
+        let mut holder = self.holder.get();
+        holder.apply(route_update);
+        let before = self.holder.replace(holder).permit();
+        if self.is_managed() && holder.permit() != before {
+            let route = holder.permit().and_then(|permit| self.route_of(permit, before));
+            self.route.send_replace(route.unwrap_or_else(|| nowhere("the primary Redis is being selected")));
+        }
+    }
+}
+
+fn first_route(loaded: &HostConfig, source: &PrimarySource) -> Result<Route, RedisConfigError> {
+    match source {
+        PrimarySource::Cluster => Ok(nowhere("no node has reported the primary Redis yet")),
+        PrimarySource::Sentinels { .. } => Ok(nowhere("no Sentinel has reported the primary Redis yet")),
+        PrimarySource::Url(url) => Ok(Route::To { server: Arc::new(external(loaded, url)?), under: None }),
+    }
+}
+
+/// Returns a server that this cluster does not manage.
+fn external(loaded: &HostConfig, url: &str) -> Result<RedisServer, RedisConfigError> {
+    let mut server = RedisServer::new(url, loaded.node.sessions.ca_file.as_deref())?;
+    (server.credentials, server.dial) = (redis_credentials(&loaded.node), loaded.node.dial.clone());
+    Ok(server)
+}
+
+fn nowhere(why: &str) -> Route {
+    Route::Nowhere { why: why.to_owned() }
+}

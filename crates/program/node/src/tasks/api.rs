@@ -1,0 +1,539 @@
+//! This node's implementation of the public API, backed by its state, its controller and its consensus.
+
+use super::drill_runner::{ClusterAccess, DrillRunner, live_scenarios, reject_repetition};
+use super::shared::NodeShared;
+use super::voters::Voters;
+use super::{api_convert, drill_follower, reported};
+use futures_util::FutureExt;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use twinsite_api::{
+    ApiBackend, ApiError, CallerAccess, ClientOptions, DrillCall, DrillMessages, DrillUpdates, ErrorReason,
+    LeaderHint, MoveResponse, Mutation, RoomLocation, v1,
+};
+use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _, timing};
+use twinsite_consensus::{LogIndex, ReadError, TokioRuntime, TransferError};
+use twinsite_controller::report::report_interval;
+use twinsite_controller::{NodeReport, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
+use twinsite_model::spec::NodeSpec;
+use twinsite_model::{
+    CertificateSerial, ClusterSpec, DrillId, FloatingIpName, Format, MoveRequest, NodeId, NodeName,
+    OperationId, Refusal, Revision, RoomKey, State, UpstreamName, Verdict,
+};
+
+/// Maximum wait for this node's state to catch up with a quorum.
+const APPLY_MAX: Duration = Duration::from_secs(2);
+
+/// Timeout for a follower's request of a read index from the leader.
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Minimum time for which a confirmed quorum counts, even if voters do not answer meanwhile.
+const QUORUM_FRESH_MIN: Duration = Duration::from_secs(1);
+
+/// The backend behind the API services.
+pub(super) struct NodeBackend {
+    pub(super) shared: Arc<NodeShared>,
+    access: Arc<ClusterAccess>,
+    drills: Arc<DrillRunner>,
+}
+
+impl NodeBackend {
+    /// Creates the backend. `access` lets the node call its own cluster, to forward calls and to run drills.
+    pub(super) fn new(shared: Arc<NodeShared>, access: ClusterAccess) -> Self {
+        let access = Arc::new(access);
+        let drills = Arc::new(DrillRunner::new(Arc::clone(&shared), Arc::clone(&access)));
+        Self { shared, access, drills }
+    }
+
+    /// Returns the error for a node that does not lead. An unreachable last known leader is not named,
+    /// because it may be down.
+    fn not_leader(&self, leader: Option<NodeId>) -> ApiError {
+        let voters = self.voters();
+        if !self.quorum().0 {
+            return voters.no_quorum(&self.shared);
+        }
+        let state = self.shared.raft.state();
+        let hint = leader.filter(|leader| voters.heard.contains(leader)).and_then(|leader| {
+            let node = state.spec.as_ref()?.node(leader)?;
+            Some(LeaderHint { node: leader, name: node.name.to_string(), api: node.api })
+        });
+        ApiError::not_leader(hint)
+    }
+
+    fn voters(&self) -> Voters {
+        let heard = self.shared.peers_heard.lock().clone();
+        Voters::new(self.shared.me, &self.shared.raft.status().borrow(), &heard)
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        self.shared.raft.status().borrow().leader
+    }
+
+    /// Fails unless a quorum confirms that this node leads. Returns the confirmed state.
+    pub(super) async fn confirm_leadership(&self) -> Result<Arc<State>, ApiError> {
+        self.require_leader()?;
+        self.linearizable().await
+    }
+
+    /// Returns the log index that a linearizable read must wait for.
+    async fn read_index(&self) -> Result<LogIndex, ApiError> {
+        let leader = match self.shared.raft.read_index().await {
+            Ok(index) => return Ok(index),
+            Err(ReadError::NotLeader { leader }) => leader,
+            Err(ReadError::NoQuorum) => return Err(self.no_quorum()),
+            Err(ReadError::Stopped(why)) => {
+                return Err(ApiError::new(ErrorReason::Unavailable, why.to_string()));
+            }
+        };
+        let reachable = leader.filter(|leader| self.shared.reachable_nodes().contains(leader));
+        let Some(leader) = reachable else { return Err(self.not_leader(None)) };
+        self.shared.peers.read_index(leader, READ_INDEX_TIMEOUT).await.map_err(|_| self.not_leader(None))
+    }
+
+    async fn operate(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        action: OperatorAction,
+    ) -> Result<OperatorAnswer, ApiError> {
+        // Without a quorum, the caller gets a certain refusal instead of an unknown outcome.
+        let state = self.confirm_leadership().await?;
+        let request = OperatorRequest {
+            by: caller.to_owned(),
+            request: mutation.request,
+            expected_revision: mutation.expected_revision,
+            preconditions: mutation.preconditions,
+            action,
+        };
+        if mutation.dry_run {
+            let revision = state.revision;
+            let check = move |controller: &twinsite_controller::Controller| {
+                controller.dry_run(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state, &request)
+            };
+            let checked = self.shared.controller_task.inspect(check).await;
+            let checked = checked.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
+            return checked
+                .map(|()| OperatorAnswer::Unchanged { revision })
+                .map_err(|refusal| self.refused(&refusal));
+        }
+        // An isolated leader cannot commit, so limit the caller's wait.
+        let timeout = 2 * timing(&self.shared.raft).lease + Duration::from_secs(1);
+        match tokio::time::timeout(timeout, self.shared.controller_task.operator(request)).await {
+            Err(_) => {
+                Err(ApiError::new(ErrorReason::OutcomeUnknown, OperatorRefusal::OutcomeUnknown.to_string()))
+            }
+            Ok(Err(busy)) => Err(ApiError::new(ErrorReason::Busy, busy.to_string())),
+            Ok(Ok(Ok(answer))) => Ok(answer),
+            Ok(Ok(Err(refusal))) => Err(self.refused(&refusal)),
+        }
+    }
+
+    pub(super) async fn change(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        action: OperatorAction,
+    ) -> Result<Revision, ApiError> {
+        Ok(match self.operate(caller, mutation, action).await? {
+            OperatorAnswer::Done { revision }
+            | OperatorAnswer::Unchanged { revision }
+            | OperatorAnswer::Repeated { revision }
+            | OperatorAnswer::Began { revision, .. } => revision,
+        })
+    }
+
+    fn refused(&self, refusal: &OperatorRefusal) -> ApiError {
+        if *refusal == OperatorRefusal::NotLeader {
+            return self.not_leader(self.leader().filter(|leader| *leader != self.shared.me));
+        }
+        api_convert::refusal(refusal)
+    }
+
+    pub(super) async fn reports(&self) -> Vec<NodeReport> {
+        let state = self.shared.raft.state();
+        let look = move |controller: &twinsite_controller::Controller| {
+            controller.reports(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
+        };
+        self.shared.controller_task.inspect(look).await.unwrap_or_default()
+    }
+
+    pub(super) async fn heard(&self) -> Option<std::collections::BTreeSet<NodeId>> {
+        let state = self.shared.raft.state();
+        let look = move |controller: &twinsite_controller::Controller| {
+            controller.live_nodes(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
+        };
+        self.shared.controller_task.inspect(look).await.ok().flatten()
+    }
+}
+
+#[tonic::async_trait]
+impl ApiBackend for NodeBackend {
+    fn me(&self) -> (NodeId, NodeName) {
+        (self.shared.me, self.shared.name.clone())
+    }
+
+    fn local_state(&self) -> Arc<State> {
+        self.shared.raft.state()
+    }
+
+    fn require_leader(&self) -> Result<(), ApiError> {
+        let (leads, leader) = {
+            let status = self.shared.raft.status();
+            let status = status.borrow();
+            (status.is_leader, status.leader)
+        };
+        // An isolated leader does not know of its successor. Its refusals would be wrong, and clients take them as final.
+        let is_isolated = !self.quorum().0 && !self.voters().are_quorum();
+        if leads && !is_isolated { Ok(()) } else { Err(self.not_leader(leader)) }
+    }
+
+    fn forwarding(&self) -> Option<ClientOptions> {
+        // An older leader would take the forwarding node for the caller.
+        (self.shared.raft.state().format >= Format::API).then(|| self.access.options(Vec::new()))
+    }
+
+    fn no_quorum(&self) -> ApiError {
+        self.voters().no_quorum(&self.shared)
+    }
+
+    async fn linearizable(&self) -> Result<Arc<State>, ApiError> {
+        let index = self.read_index().await?;
+        let caught_up = self.shared.raft.wait_applied(index, APPLY_MAX).await;
+        caught_up.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?;
+        // The first leader after `init`, `restore` or `recover` commits the specification and the generation in a moment.
+        let is_complete =
+            |state: &State| state.spec.is_some() && state.generation >= self.shared.raft.generation();
+        if !is_complete(&self.shared.raft.state()) {
+            let (_, mut changes) = self.shared.raft.subscribe();
+            let complete =
+                async { while !is_complete(&self.shared.raft.state()) && changes.next().await.is_ok() {} };
+            tokio::time::timeout(APPLY_MAX, complete).await.ok();
+        }
+        Ok(self.shared.raft.state())
+    }
+
+    async fn health(&self) -> v1::ClusterHealth {
+        self.cluster_health().await
+    }
+
+    async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]) {
+        let state = self.shared.raft.state();
+        let look = move |controller: &twinsite_controller::Controller| {
+            let (now, wall) = (TokioRuntime::boot_now(), TokioRuntime::wall_now());
+            (controller.upstream_evidence(now, wall, &state), controller.reports(now, wall, &state))
+        };
+        let (evidence, reports) = self.shared.controller_task.inspect(look).await.unwrap_or_default();
+        reported::refresh_upstreams(upstreams, evidence, &reports);
+    }
+
+    fn quorum(&self) -> (bool, Option<Duration>) {
+        let timing = timing(&self.shared.raft);
+        let (known, age) =
+            (self.shared.quorum.is_known::<TokioRuntime>(&timing), self.shared.quorum.age::<TokioRuntime>());
+        // On a busy machine voters may answer late, while the leader goes on confirming its quorum.
+        let fresh = (2 * report_interval(&timing)).max(QUORUM_FRESH_MIN);
+        let is_fresh = age.is_some_and(|age| age < fresh);
+        (known && (is_fresh || self.voters().are_quorum()), age)
+    }
+
+    async fn explain(
+        &self,
+        ip: FloatingIpName,
+        consistency: v1::Consistency,
+    ) -> Result<v1::Explanation, ApiError> {
+        let is_local = consistency == v1::Consistency::Local;
+        let state = if is_local { self.shared.raft.state() } else { self.confirm_leadership().await? };
+        let (looked_at, wanted) = (Arc::clone(&state), ip.clone());
+        let look = move |controller: &twinsite_controller::Controller| {
+            controller.explain(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &wanted)
+        };
+        let explained = self.shared.controller_task.inspect(look).await;
+        let explained = explained.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
+        let unknown =
+            || ApiError::new(ErrorReason::UnknownFloatingIp, format!("there is no floating IP `{ip}`"));
+        let explanation = api_convert::explanation(&state, &explained.ok_or_else(unknown)?);
+        if !is_local || self.quorum().0 {
+            return Ok(explanation);
+        }
+        Ok(api_convert::without_quorum(explanation, self.no_quorum().message))
+    }
+
+    async fn move_ip(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        request: MoveRequest,
+        plan_only: bool,
+    ) -> Result<MoveResponse, ApiError> {
+        if mutation.dry_run && !plan_only {
+            self.operate(caller, mutation.clone(), OperatorAction::Move(request.clone())).await?;
+        }
+        if plan_only || mutation.dry_run {
+            let state = self.confirm_leadership().await?;
+            let looked_at = Arc::clone(&state);
+            let look = move |controller: &twinsite_controller::Controller| {
+                controller.plan(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &request)
+            };
+            let planned = self.shared.controller_task.inspect(look).await;
+            let planned = planned.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
+            let plan = planned.map_err(|refusal| self.refused(&refusal))?;
+            let plan = Some(api_convert::plan(&state, &plan));
+            return Ok(MoveResponse { operation: None, revision: state.revision, plan });
+        }
+        let answer = self.operate(caller, mutation, OperatorAction::Move(request)).await?;
+        Ok(match answer {
+            OperatorAnswer::Began { operation, revision } => {
+                MoveResponse { operation: Some(operation), revision, plan: None }
+            }
+            // The original request started a move, and a move's id is the revision at which it began.
+            OperatorAnswer::Repeated { revision } => {
+                MoveResponse { operation: Some(OperationId(revision.0)), revision, plan: None }
+            }
+            OperatorAnswer::Done { revision } | OperatorAnswer::Unchanged { revision } => {
+                MoveResponse { operation: None, revision, plan: None }
+            }
+        })
+    }
+
+    async fn abort(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        ip: FloatingIpName,
+        reason: String,
+    ) -> Result<Revision, ApiError> {
+        self.change(caller, mutation, OperatorAction::Abort { ip, detail: reason }).await
+    }
+
+    async fn pause(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        duration: Option<Duration>,
+        reason: String,
+    ) -> Result<Revision, ApiError> {
+        self.change(caller, mutation, OperatorAction::Pause { duration, reason }).await
+    }
+
+    async fn resume(&self, caller: &str, mutation: Mutation) -> Result<Revision, ApiError> {
+        self.change(caller, mutation, OperatorAction::Resume).await
+    }
+
+    async fn set_drain(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        upstream: UpstreamName,
+        draining: bool,
+        timeout: Option<Duration>,
+    ) -> Result<Revision, ApiError> {
+        self.change(caller, mutation, OperatorAction::SetDrain { upstream, draining, timeout }).await
+    }
+
+    async fn reset_breaker(&self, caller: &str, mutation: Mutation) -> Result<Revision, ApiError> {
+        self.change(caller, mutation, OperatorAction::ResetBreaker).await
+    }
+
+    async fn switch_redis(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        to: NodeId,
+        reason: String,
+    ) -> Result<Revision, ApiError> {
+        self.change(caller, mutation, OperatorAction::SwitchRedis { to, why: reason }).await
+    }
+
+    async fn apply_spec(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        spec: ClusterSpec,
+    ) -> Result<Revision, ApiError> {
+        self.change(caller, mutation, OperatorAction::ApplySpec(Arc::new(spec))).await
+    }
+
+    async fn put_node(&self, caller: &str, mutation: Mutation, node: NodeSpec) -> Result<Revision, ApiError> {
+        self.change(caller, mutation, OperatorAction::PutNode(node)).await
+    }
+
+    async fn retire_node(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        node: NodeId,
+    ) -> Result<(Revision, bool), ApiError> {
+        self.remove_member(caller, mutation, node).await
+    }
+
+    fn next_node_id(&self) -> NodeId {
+        self.unused_node_id()
+    }
+
+    async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
+        self.require_leader()?;
+        Ok(self.list_certificates().await)
+    }
+
+    async fn withdraw_certificate(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        serial: CertificateSerial,
+        reason: String,
+    ) -> Result<Revision, ApiError> {
+        self.change(caller, mutation, OperatorAction::WithdrawCertificate { serial, reason }).await
+    }
+
+    async fn install_certificate(
+        &self,
+        caller: &str,
+        files: v1::InstallCertificateRequest,
+    ) -> Result<v1::InstallCertificateResponse, ApiError> {
+        self.take_certificate(caller, files).await
+    }
+
+    async fn server_certificates(&self) -> Result<v1::ListServerCertificatesResponse, ApiError> {
+        let state = self.confirm_leadership().await?;
+        Ok(self.list_server_certificates(&state).await)
+    }
+
+    async fn renew_server_certificates(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        hosts: Vec<String>,
+    ) -> Result<Revision, ApiError> {
+        self.request_renewal(caller, mutation, &hosts).await
+    }
+
+    async fn import_server_certificate(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        chain: String,
+        key: String,
+    ) -> Result<Revision, ApiError> {
+        self.import(caller, mutation, &chain, key).await
+    }
+
+    async fn transfer_leadership(&self, caller: &str, node: NodeId, dry_run: bool) -> Result<(), ApiError> {
+        self.confirm_leadership().await?;
+        if !self.shared.raft.status().borrow().voters().any(|voter| voter == node) {
+            return Err(ApiError::new(ErrorReason::UnknownNode, TransferError::NotVoter(node).to_string()));
+        }
+        if dry_run || node == self.shared.me {
+            return Ok(());
+        }
+        tracing::info!(%node, by = caller, "transferring leadership");
+        let transfer =
+            twinsite_cluster_tasks::transfer_leadership_to(&self.shared.raft, &self.shared.peers, node);
+        transfer.await.map_err(|error| match error {
+            TransferError::NotLeader { leader } => self.not_leader(leader),
+            TransferError::NotVoter(_) => ApiError::new(ErrorReason::UnknownNode, error.to_string()),
+            other => ApiError::new(ErrorReason::Unavailable, other.to_string()),
+        })
+    }
+
+    async fn run_drill(
+        &self,
+        caller: &str,
+        access: CallerAccess,
+        call: DrillCall,
+    ) -> Result<DrillMessages, ApiError> {
+        if let Some(id) = &call.mutation.request {
+            reject_repetition(&*self.linearizable().await?, id)?;
+        }
+        // A separate task, because a caller that disconnects must not leave a registered drill without its run.
+        let (drills, caller) = (Arc::clone(&self.drills), caller.to_owned());
+        let started = tokio::spawn(async move { drills.run(&caller, access, call).await }.boxed()).await;
+        started.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
+    }
+
+    fn follow_drill(&self, drill: DrillId) -> DrillUpdates {
+        drill_follower::follow(Arc::clone(&self.drills), drill)
+    }
+
+    fn scenarios(&self) -> Vec<v1::Scenario> {
+        live_scenarios()
+    }
+
+    async fn abort_drill(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        reason: String,
+    ) -> Result<Revision, ApiError> {
+        self.change(caller, mutation, OperatorAction::StopDrill { reason }).await
+    }
+
+    async fn move_room(
+        &self,
+        caller: &str,
+        room: RoomKey,
+        from: UpstreamName,
+        to: UpstreamName,
+        dry_run: bool,
+    ) -> Result<UpstreamName, ApiError> {
+        let state = self.shared.raft.state();
+        if state.spec.as_ref().and_then(|spec| spec.upstream(&to)).is_none() {
+            return Err(ApiError::new(
+                ErrorReason::UnknownUpstream,
+                Refusal::UnknownUpstream(to).to_string(),
+            ));
+        }
+        let is_placed = self.shared.sessions.is_placed(room).await;
+        if !is_placed.map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))? {
+            let problem = format!("room {room} is not placed: ListPins lists the rooms");
+            return Err(ApiError::new(ErrorReason::UnknownRoom, problem));
+        }
+        if state.verdict(&to) != Verdict::Healthy {
+            let why = format!("{to} is {}, so no room can move there", state.verdict(&to).as_str());
+            return Err(ApiError::new(ErrorReason::RuleForbids, why));
+        }
+        if dry_run {
+            return Ok(from);
+        }
+        tracing::info!(%room, %from, %to, caller, "moving room");
+        let placed = self.shared.sessions.place(room, to, Some(from)).await;
+        placed.map(|placed| placed.upstream).map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))
+    }
+
+    fn pins(&self) -> Vec<RoomLocation> {
+        let mut participants = BTreeMap::<RoomKey, u32>::new();
+        for counts in self.shared.sessions.connections().into_values() {
+            for (room, count) in counts.rooms {
+                *participants.entry(room).or_default() += count;
+            }
+        }
+        let known = self.shared.sessions.snapshot().into_iter().map(|update| RoomLocation {
+            participants: participants.get(&update.room).copied().unwrap_or(0),
+            room: update.room,
+            upstream: update.pin.upstream,
+            token: update.pin.token,
+        });
+        let mut places: Vec<_> = known.collect();
+        places.sort_by_key(|place| place.room);
+        places
+    }
+
+    fn connections(&self) -> v1::ListConnectionsResponse {
+        let state = self.shared.raft.state();
+        let nodes =
+            self.shared.sessions.connections().into_iter().map(|(node, counts)| v1::NodeConnections {
+                node: node.0,
+                node_name: api_convert::node_name(&state, node),
+                rooms: u32::try_from(counts.rooms.len()).unwrap_or(u32::MAX),
+                upstreams: counts
+                    .upstreams
+                    .into_iter()
+                    .map(|(upstream, connections)| v1::UpstreamConnections {
+                        upstream: upstream.to_string(),
+                        connections,
+                    })
+                    .collect(),
+            });
+        v1::ListConnectionsResponse { nodes: nodes.collect() }
+    }
+}

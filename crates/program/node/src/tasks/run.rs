@@ -1,0 +1,202 @@
+//! Starts a node: data directory, guardian, consensus and proxy.
+
+use super::assembly::{GUARDIAN_TIMEOUT, run_until_stopped};
+use super::faults::Faults;
+use super::provider_clients::ProviderClients;
+use super::redis::HostRedisStatus;
+use super::rooms::{self, GrpcPeerGossip, ProxyRooms};
+use super::servers::NodeListeners;
+use super::shared::NodeShared;
+use super::{floating_ip_deps, incarnation, renewal, urgent};
+use crate::error::NodeError;
+use crate::exit::{cancel_on_signal, exit_with_stdin};
+use futures_util::FutureExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use twinsite_acme::KeyStore;
+use twinsite_announce::forget_tokens;
+use twinsite_cluster_tasks::{
+    Connections, ControllerHandle, FloatingIpHandles, ProviderStatusMap, QuorumWatch, RecoveryNote,
+    Supervisor,
+};
+use twinsite_consensus::{DiskError, RedbDisk};
+use twinsite_health::UpstreamProbes;
+use twinsite_model::{Generation, Incarnation};
+use twinsite_node_config::checksum_file::ChecksumFileError;
+use twinsite_node_config::config::{self, HostConfig};
+use twinsite_node_config::identity::TlsCredentials;
+use twinsite_node_config::live_credentials::{self, LiveCredentials};
+use twinsite_node_config::telemetry::LogFormat;
+use twinsite_node_config::{recovery_note, service_manager, telemetry};
+use twinsite_proxy::{Descriptors, Proxy, ProxyOptions};
+use twinsite_rooms::{Sessions, SessionsOptions};
+
+/// Time allowed for the runtime threads to stop at the end of shutdown.
+const RUNTIME_END_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// `twinsite node`.
+pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
+    let loaded = config::load(config_file)?;
+    let credentials = live_credentials::load(&loaded)?;
+    telemetry::start(log);
+    raise_descriptor_limit(&loaded);
+    let (urgent, ordinary) = urgent::start_runtimes()?;
+    let result = ordinary.block_on(run_node(loaded, credentials));
+    ordinary.shutdown_timeout(RUNTIME_END_TIMEOUT);
+    urgent.shutdown_timeout(RUNTIME_END_TIMEOUT);
+    result
+}
+
+/// Raises the descriptor limit to its maximum, and logs how many clients it allows.
+fn raise_descriptor_limit(loaded: &HostConfig) {
+    let descriptors = Descriptors::raise();
+    if !loaded.me.kind.serves() {
+        return;
+    }
+    let allowed = loaded.spec.proxy.connections_max;
+    if let Some(shortage) = descriptors.shortage(allowed) {
+        tracing::warn!("{shortage}");
+    }
+    let connections = descriptors.connections_max().min(allowed);
+    tracing::info!(descriptors = descriptors.max(), connections, "concurrent client limit");
+}
+
+/// Runs a node from start-up to shutdown.
+async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(), NodeError> {
+    let ended = cancel_on_signal()?;
+    tokio::spawn(service_manager::send_watchdog_pings().boxed());
+    let data = loaded.node.data.clone();
+    std::fs::create_dir_all(&data).map_err(|source| NodeError::Data { path: data.clone(), source })?;
+    let provider_clients = ProviderClients::new(&loaded.node.provider)?;
+    let listeners = NodeListeners::bind(&loaded).await?;
+    let recovery = read_recovery_note(&data)?.or_else(|| restore_note(loaded.node.first_generation));
+    if !data.join(RedbDisk::FILE).exists() {
+        let files = loaded.node.instances.iter().map(|instance| instance.announced_file.as_path());
+        if let Err(error) = forget_tokens(files) {
+            tracing::warn!(%error, "the token of an earlier cluster could not be removed");
+        }
+    }
+    // Count the incarnation before creating the database, so that a database without a counter indicates data loss.
+    let incarnation = begin_incarnation(&data)?;
+    let disk = urgent::open_disk(&loaded).await?;
+    tracing::info!(
+        node = %loaded.me.name, cluster = %loaded.spec.cluster, %incarnation,
+        version = env!("CARGO_PKG_VERSION"), "starting"
+    );
+    let stop = CancellationToken::new();
+    exit_with_stdin(loaded.node.lab.exit_with_stdin);
+
+    // Prepare all that a leader needs before the first vote. An elected but unresponsive leader would prevent
+    // the election of another.
+    let guard = tokio::select! {
+        guard = urgent::find_guardian(&loaded, incarnation, GUARDIAN_TIMEOUT) => guard?,
+        () = ended.cancelled() => return Ok(()),
+    };
+    floating_ip_deps::prepare_host(&loaded)?;
+    let credentials = LiveCredentials::new(&loaded, credentials);
+    let (raft, transport) = urgent::prepare_consensus(&loaded, &credentials, disk).await?;
+    let supervisor = Supervisor::new(stop.clone());
+    let peers = crate::peer::PeerClient::new(
+        loaded.me.id,
+        &loaded.spec,
+        credentials.now().peer_tls()?,
+        loaded.node.dial.clone(),
+    );
+    peers.identify_with(&raft);
+    renewal::start(&credentials, &peers, transport, &supervisor, &stop);
+    let controller_task =
+        ControllerHandle::start(loaded.me.id, raft.clone(), peers.clone(), &supervisor, stop.clone());
+    let quorum = QuorumWatch::default();
+    let store = rooms::store(&loaded, &raft, &peers)?;
+    let mut options = SessionsOptions::new(loaded.me.id);
+    options.room_ttl = loaded.spec.sessions.room_ttl.0;
+    options.store_timeout = loaded.spec.sessions.placement_timeout.0;
+    let spread = Arc::new(GrpcPeerGossip::new(peers.clone()));
+    let sessions = Sessions::start(options, store, spread, quorum.view());
+    let peers_heard = Arc::default();
+    let rooms = ProxyRooms {
+        sessions: sessions.clone(),
+        peers: peers.clone(),
+        heard: Arc::clone(&peers_heard),
+        runtime: tokio::runtime::Handle::current(),
+    };
+    let proxy = start_proxy(&loaded, incarnation, rooms)?;
+    let shared = Arc::new(NodeShared {
+        me: loaded.me.id,
+        name: loaded.me.name.clone(),
+        incarnation,
+        raft,
+        controller_task,
+        peers,
+        sessions,
+        connections: Connections::default(),
+        proxy,
+        probes: Arc::new(UpstreamProbes::start(loaded.node.dial.clone(), loaded.me.id.0)),
+        guard,
+        ip_driver: FloatingIpHandles::default(),
+        provider_statuses: ProviderStatusMap::new(provider_clients.budgets.clone()),
+        provider_clients,
+        closing: CancellationToken::new(),
+        report_soon: Arc::default(),
+        faults: Faults::default(),
+        redis: HostRedisStatus::default(),
+        peers_heard,
+        alarm_tracker: super::SharedAlarmTracker::default(),
+        quorum,
+        supervisor,
+        credentials,
+        keys: loaded.me.kind.serves().then(|| KeyStore::new(&data)),
+        published: Arc::default(),
+    });
+    run_until_stopped(loaded, recovery, shared, listeners, ended, stop).await
+}
+
+fn begin_incarnation(data: &Path) -> Result<Incarnation, NodeError> {
+    let used = data.join(RedbDisk::FILE).exists();
+    incarnation::begin(data, used).map_err(|error| match error {
+        ChecksumFileError::Io(source) => NodeError::Data { path: data.to_owned(), source },
+        ChecksumFileError::Damaged(what) => {
+            NodeError::Disk(DiskError::Damaged { path: data.display().to_string(), what })
+        }
+    })
+}
+
+fn read_recovery_note(data: &Path) -> Result<Option<RecoveryNote>, NodeError> {
+    recovery_note::read(data).map_err(|error| match error {
+        ChecksumFileError::Io(source) => NodeError::Data { path: data.to_owned(), source },
+        ChecksumFileError::Damaged(what) => NodeError::DamagedNote { path: data.to_owned(), what },
+    })
+}
+
+/// Returns a recovery note for a restored cluster, so that it records its generation as a recovered one does.
+/// The note has no effect once that is recorded.
+fn restore_note(generation: Generation) -> Option<RecoveryNote> {
+    (generation > Generation(1)).then(|| RecoveryNote { generation, lost: Vec::new(), attested: false })
+}
+
+fn start_proxy(
+    loaded: &HostConfig,
+    incarnation: Incarnation,
+    rooms: ProxyRooms,
+) -> Result<Option<Proxy>, NodeError> {
+    if !loaded.me.kind.serves() {
+        return Ok(None);
+    }
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let options = ProxyOptions {
+        node: loaded.me.id,
+        name: loaded.me.name.clone(),
+        cluster: loaded.spec.cluster.clone(),
+        incarnation,
+        cores: loaded.node.cores.unwrap_or(cores).max(1),
+        own: loaded.me.http.clone(),
+        own_tls: loaded.me.https.clone(),
+        access_log: loaded.node.access_log.clone(),
+        private_paths: loaded.node.private_paths(),
+        key_directory: KeyStore::new(&loaded.node.data).directory().to_owned(),
+        dial: loaded.node.dial.clone(),
+    };
+    Ok(Some(Proxy::start(options, Arc::new(rooms))?))
+}

@@ -1,0 +1,183 @@
+//! A node's listeners other than the proxy's: for peers, the public API, Prometheus and local meeting instances.
+
+use super::api::NodeBackend;
+use super::api_health::report_serving_status;
+use super::callers::{CallerAuthoriser, Port};
+use super::drill_runner::ClusterAccess;
+use super::incoming::incoming;
+use super::readiness::Readiness;
+use super::shared::NodeShared;
+use super::tls_acceptor::secured;
+use super::{DrillCoordinator, metrics};
+use crate::error::NodeError;
+use crate::peer::{self, PeerServerDeps};
+use futures_util::FutureExt;
+use metrics_exporter_prometheus::PrometheusHandle;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tonic::service::{InterceptorLayer, Routes};
+use tonic::transport::Server;
+use twinsite_announce::AnnounceEndpoint;
+use twinsite_api::WatchHub;
+use twinsite_cluster_tasks::{PeerRequestHandler, urgent_runtime};
+use twinsite_consensus::grpc::{PeerCheck, listen_with_small_segments, service};
+use twinsite_node_config::config::HostConfig;
+
+/// Keep-alive interval and timeout.
+const KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// Maximum concurrent requests on one connection of a peer.
+const CONCURRENCY_MAX: usize = 256;
+/// Maximum streams on one connection to the API: all watches of a node, and 256 other calls.
+const API_STREAMS_MAX: u32 = 2_256;
+/// Maximum size of a request for health or reflection, in bytes. Such a request holds only a name.
+const NAME_REQUEST_BYTES_MAX: usize = 4 << 10;
+
+/// The node's listening sockets. They are bound first, so that an address in use is detected immediately.
+pub(super) struct NodeListeners {
+    peer: TcpListener,
+    api: TcpListener,
+    metrics: Option<(TcpListener, PrometheusHandle)>,
+    announce: Option<TcpListener>,
+}
+
+impl NodeListeners {
+    /// Binds the addresses.
+    pub(super) async fn bind(loaded: &HostConfig) -> Result<Self, NodeError> {
+        let peer = listen_with_small_segments(loaded.me.peer).map_err(|source| NodeError::Bind {
+            key: "node.peer",
+            address: loaded.me.peer,
+            source,
+        })?;
+        let api = bind("node.api", loaded.me.api).await?;
+        let metrics = match &loaded.node.metrics {
+            Some(config) => {
+                let listener = bind("metrics.listen", config.listen).await?;
+                // Install the recorder first, because earlier measurements would be lost.
+                metrics::install().map(|handle| (listener, handle))
+            }
+            None => None,
+        };
+        let announce = match &loaded.node.announce {
+            Some(config) => Some(bind("announce.listen", config.listen).await?),
+            None => None,
+        };
+        Ok(Self { peer, api, metrics, announce })
+    }
+}
+
+async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, NodeError> {
+    TcpListener::bind(address).await.map_err(|source| NodeError::Bind { key, address, source })
+}
+
+/// Starts the servers, which run until cancelled.
+#[allow(clippy::too_many_arguments)] // all parts of a node are connected here
+pub(super) fn start(
+    tasks: &mut JoinSet<()>,
+    listeners: NodeListeners,
+    loaded: &HostConfig,
+    shared: &Arc<NodeShared>,
+    hub: WatchHub,
+    readiness: &Readiness,
+    announced: AnnounceEndpoint,
+    stop: &CancellationToken,
+) -> Result<(), NodeError> {
+    let cluster = loaded.spec.cluster.clone();
+    let supervisor = &shared.supervisor;
+    let local = PeerServerDeps {
+        cluster: cluster.clone(),
+        request_handler: PeerRequestHandler {
+            me: shared.me,
+            peers: shared.peers.clone(),
+            controller_task: shared.controller_task.clone(),
+            raft: shared.raft.clone(),
+        },
+        sessions: shared.sessions.clone(),
+        proxy: shared.proxy.clone(),
+        connections: shared.connections.clone(),
+        certificates: shared.certificate_deps(),
+        alarm_tracker: shared.alarm_tracker.clone(),
+        targets: super::notifications::local_targets(&loaded.node.notify),
+        drills: DrillCoordinator::new(shared.me, shared.controller_task.clone(), shared.raft.clone()),
+    };
+    let callers = CallerAuthoriser::new(cluster.clone(), shared.raft.clone());
+    let peers = server()
+        .concurrency_limit_per_connection(CONCURRENCY_MAX)
+        .layer(InterceptorLayer::new(callers.clone().interceptor(Port::Peer)))
+        .add_service(service(shared.raft.inbound(), PeerCheck::Certificate(cluster.clone())))
+        .add_service(peer::serve(local));
+    let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials, Port::Peer)?;
+    let stopped = stop.clone().cancelled_owned();
+    let serving = supervisor.permanent("the peer server", async move {
+        if let Err(error) = peers.serve_with_incoming_shutdown(accepted, stopped).await {
+            tracing::error!(%error, "peer server failed");
+        }
+    });
+    tasks.spawn_on(serving, &urgent_runtime());
+
+    let access =
+        ClusterAccess { cluster, credentials: shared.credentials.clone(), dial: loaded.node.dial.clone() };
+    let backend = Arc::new(NodeBackend::new(Arc::clone(shared), access));
+    let (health, health_service) = tonic_health::server::health_reporter();
+    let health_service = health_service.max_decoding_message_size(NAME_REQUEST_BYTES_MAX);
+    let reporting =
+        stop.clone().run_until_cancelled_owned(report_serving_status(Arc::clone(&backend), health));
+    tasks.spawn(supervisor.permanent("the health service", reporting.map(drop)));
+    let known = callers.clone();
+    let caller = Arc::new(move |certificates: &[_]| known.caller(certificates));
+    let routes = twinsite_api::routes(backend, hub, caller, with_reflection(Routes::new(health_service))?);
+    // The routes limit the calls of each certificate. A queue in front of them would hold unchecked requests.
+    let api = server()
+        .max_concurrent_streams(API_STREAMS_MAX)
+        .accept_http1(true)
+        .layer(InterceptorLayer::new(callers.interceptor(Port::Api)))
+        .add_routes(routes);
+    let accepted = secured(incoming(listeners.api, "api"), &shared.credentials, Port::Api)?;
+    let stopped = stop.clone().cancelled_owned();
+    tasks.spawn(supervisor.permanent("the API server", async move {
+        if let Err(error) = api.serve_with_incoming_shutdown(accepted, stopped).await {
+            tracing::error!(%error, "API server failed");
+        }
+    }));
+
+    if let Some(listener) = listeners.announce {
+        let answering = announced.serve(listener, stop.clone());
+        tasks.spawn(supervisor.permanent("the endpoint for meeting instances", answering));
+    }
+    if let Some((listener, handle)) = listeners.metrics {
+        let (shared, readiness, stop) = (Arc::clone(shared), readiness.clone(), stop.clone());
+        tasks.spawn(supervisor.permanent("the metrics listener", async move {
+            if let Err(error) = metrics::serve(listener, handle, shared, readiness, stop).await {
+                tracing::error!(%error, "metrics listener failed");
+            }
+        }));
+    }
+    Ok(())
+}
+
+/// Adds both versions of server reflection. Google's Python client knows only `v1alpha`.
+fn with_reflection(routes: Routes) -> Result<Routes, NodeError> {
+    let builder = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(twinsite_api::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(twinsite_api::ERROR_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let failed = |error| NodeError::System { what: "describe the API", source: std::io::Error::other(error) };
+    Ok(routes
+        .add_service(builder().build_v1().map_err(failed)?.max_decoding_message_size(NAME_REQUEST_BYTES_MAX))
+        .add_service(
+            builder().build_v1alpha().map_err(failed)?.max_decoding_message_size(NAME_REQUEST_BYTES_MAX),
+        ))
+}
+
+/// Returns a server builder for connections accepted by [`secured`].
+fn server() -> Server {
+    Server::builder()
+        .tcp_nodelay(true)
+        .http2_keepalive_interval(Some(KEEP_ALIVE))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE))
+}

@@ -1,0 +1,102 @@
+//! Tasks that a lease depends on: the guardian, the log on the disk, the consensus. Their dedicated threads have priority
+//! over the host's others, so that no probe, report, specification or request delays a renewal.
+
+use super::Raft;
+use super::guardian_handle::GuardianHandle;
+use super::renewal::RenewableTransport;
+use crate::error::NodeError;
+use futures_util::FutureExt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinError;
+use twinsite_cluster_tasks::{set_urgent_runtime, urgent_runtime};
+use twinsite_consensus::{
+    Consensus, DiskIdentity, ElectionBias, FoundingPlan, RaftOptions, RedbDisk, TokioRuntime,
+};
+use twinsite_model::spec::NodeKind;
+use twinsite_model::{Incarnation, Timing};
+use twinsite_node_config::config::HostConfig;
+use twinsite_node_config::live_credentials::LiveCredentials;
+use twinsite_node_config::telemetry;
+use twinsite_scheduling::raise_thread_priority;
+
+/// Worker threads of each runtime.
+const THREADS: usize = 2;
+
+/// Starts the runtime for urgent tasks and the one for all others, in this order.
+pub(super) fn start_runtimes() -> Result<(Runtime, Runtime), NodeError> {
+    let start = |name: &str, prepare_thread: fn()| {
+        let mut builder = Builder::new_multi_thread();
+        builder.enable_all().worker_threads(THREADS).thread_name(name).on_thread_start(prepare_thread);
+        builder.build().map_err(|source| NodeError::System { what: "start the runtime", source })
+    };
+    let urgent = start("lease", || {
+        raise_thread_priority();
+    })?;
+    set_urgent_runtime(urgent.handle());
+    Ok((urgent, start("node", || {})?))
+}
+
+/// Connects to the guardian, if this node may own addresses. It holds none without a guardian.
+pub(super) async fn find_guardian(
+    loaded: &HostConfig,
+    incarnation: Incarnation,
+    timeout: Duration,
+) -> Result<Option<GuardianHandle>, NodeError> {
+    if !loaded.me.kind.may_own() {
+        return Ok(None);
+    }
+    let data = loaded.node.data.clone();
+    let found = urgent_runtime()
+        .spawn(async move { GuardianHandle::connect(&data, incarnation, timeout).await }.boxed());
+    Ok(Some(found.await.map_err(|error| startup_error(&error))??))
+}
+
+/// Opens the data directory. The disk writer thread inherits the priority of the thread that opens it.
+pub(super) async fn open_disk(loaded: &HostConfig) -> Result<Arc<RedbDisk>, NodeError> {
+    let new_disk = getrandom::u64().map_err(|error| NodeError::System {
+        what: "generate a random number",
+        source: std::io::Error::other(error),
+    })?;
+    let (cluster, node) = (loaded.spec.cluster.clone(), loaded.me.id);
+    let identity = DiskIdentity { cluster, node, new_disk, new_generation: loaded.node.first_generation };
+    let data = loaded.node.data.clone();
+    let open = move || telemetry::without_panic_messages(|| RedbDisk::open(&data, &identity));
+    let opened = urgent_runtime().spawn_blocking(open).await.map_err(|error| startup_error(&error))?;
+    Ok(Arc::new(opened?))
+}
+
+/// Prepares the consensus, which stays silent until it is activated.
+pub(super) async fn prepare_consensus(
+    loaded: &HostConfig,
+    credentials: &LiveCredentials,
+    disk: Arc<RedbDisk>,
+) -> Result<(Raft, RenewableTransport), NodeError> {
+    let (cluster, dial) = (loaded.spec.cluster.clone(), loaded.node.dial.clone());
+    let transport = RenewableTransport::new(cluster, dial, credentials)?;
+    let mut options = RaftOptions::new(loaded.spec.cluster.clone(), loaded.me.id, configured_timing(loaded));
+    options.bias = bias(loaded);
+    options.founding = loaded.node.bootstrap.then(|| FoundingPlan::of(&loaded.spec));
+    // The preparation computes for up to 200 ms. At real-time priority it would stall every other process of
+    // the host, so it runs on an ordinary thread. The tasks that it spawns go to the urgent runtime.
+    let (urgent, prepare) =
+        (urgent_runtime(), Consensus::<TokioRuntime>::prepare(options, disk, transport.clone()));
+    let prepared = tokio::task::spawn_blocking(move || urgent.block_on(prepare));
+    Ok((prepared.await.map_err(|error| startup_error(&error))??, transport))
+}
+
+/// Returns the timing from the local file, because heartbeats and elections are needed before any committed
+/// state can be read.
+fn configured_timing(loaded: &HostConfig) -> Timing {
+    loaded.spec.timing()
+}
+
+/// Returns the election bias. A witness leads only if no other node does.
+fn bias(loaded: &HostConfig) -> ElectionBias {
+    if loaded.me.kind == NodeKind::Witness { ElectionBias::Reluctant } else { ElectionBias::Normal }
+}
+
+fn startup_error(error: &JoinError) -> NodeError {
+    NodeError::System { what: "start the node", source: std::io::Error::other(error.to_string()) }
+}

@@ -1,0 +1,223 @@
+//! One health check of an upstream, and the classification of its result.
+
+use crate::cookies::CookieJar;
+use crate::exchange::{Extent, ProbeError, ProbeRequest, ProbeResponse};
+use http::{HeaderValue, header};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use twinsite_connector::{ConnectTarget, Connector, LocalShortage, Purpose};
+use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeSettings};
+
+/// A Socket.IO handshake without a room: the server answers and forgets it.
+const HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
+/// Number of consecutive late checks after which a connect timeout means a full accept queue, not a lost host.
+const LATE_BEFORE_FULL_QUEUE: u32 = 2;
+
+/// Kind of a failed check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FailureKind {
+    /// The upstream cannot be reached.
+    Gone,
+    /// It accepts a connection and does not respond in time.
+    Late,
+    /// Its response reports a failure, or is invalid.
+    Sick,
+    /// This host could not send the check, so the upstream's health is unknown.
+    Unsent(LocalShortage),
+}
+
+/// A failed check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) kind: FailureKind,
+    detail: String,
+}
+
+impl Failure {
+    fn sick(detail: String) -> Self {
+        Self { kind: FailureKind::Sick, detail }
+    }
+
+    /// Returns the resource that this host lacked, if the check was not sent.
+    pub(crate) const fn shortage(&self) -> Option<LocalShortage> {
+        match self.kind {
+            FailureKind::Unsent(shortage) => Some(shortage),
+            FailureKind::Gone | FailureKind::Late | FailureKind::Sick => None,
+        }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = match self.kind {
+            FailureKind::Gone => "gone",
+            FailureKind::Late => "late",
+            FailureKind::Sick => "sick",
+            FailureKind::Unsent(_) => "not sent",
+        };
+        write!(f, "{kind}, {}", self.detail)
+    }
+}
+
+/// Checks one upstream.
+pub(crate) struct Checker {
+    connector: Arc<Connector>,
+    /// Address at which the upstream serves clients.
+    service: String,
+    /// Target of the checks; it may have another port.
+    target: ConnectTarget,
+    settings: ProbeSettings,
+    timeout: Duration,
+    handshake: bool,
+    cookies: CookieJar,
+    /// `ETag` of Socket.IO's script. It saves a transfer of 150 kB in each check.
+    etag: Option<HeaderValue>,
+    late_streak: u32,
+}
+
+impl Checker {
+    pub(crate) fn new(
+        connector: Arc<Connector>,
+        mut target: ConnectTarget,
+        settings: ProbeSettings,
+        health: &HealthSpec,
+    ) -> Self {
+        let service = target.address.clone();
+        if let (Some(port), Some((host, _))) = (settings.port, service.rsplit_once(':')) {
+            target.address = format!("{host}:{port}");
+        }
+        let (timeout, handshake, cookies) = (health.timeout.0, health.socket_io, CookieJar::default());
+        Self { connector, service, target, settings, timeout, handshake, cookies, etag: None, late_streak: 0 }
+    }
+
+    /// Runs one check.
+    pub(crate) async fn check(&mut self) -> Result<(), Failure> {
+        let mut result = self.request().await;
+        if let Err(failure) = &mut result
+            && failure.kind == FailureKind::Gone
+            && self.target.address != self.service
+            && self.connect(&self.service).await.err().is_none_or(|failure| failure.shortage().is_some())
+        {
+            *failure = Failure::sick(format!("health port: {}", failure.detail));
+        }
+        self.late_streak = match result.as_ref().map_err(|failure| failure.kind) {
+            Err(FailureKind::Late) => self.late_streak.saturating_add(1),
+            Err(FailureKind::Unsent(_)) => self.late_streak,
+            _ => 0,
+        };
+        result
+    }
+
+    async fn request(&mut self) -> Result<(), Failure> {
+        let start = Instant::now();
+        let extent = match self.settings.kind {
+            ProbeKind::Tcp => return self.connect(&self.target.address).await,
+            ProbeKind::SocketIo => Extent::Head,
+            ProbeKind::Http => Extent::Body,
+        };
+        let answer = self.get(self.settings.path(), extent, self.timeout).await?;
+        self.cookies.store(&answer.headers);
+        if answer.status.is_success() && self.settings.accepts(304) {
+            self.etag = answer.headers.get(header::ETAG).cloned();
+        }
+        judge_response(&self.settings, &answer).map_err(Failure::sick)?;
+        if self.handshake {
+            let answer =
+                self.get(HANDSHAKE_PATH, Extent::Body, self.timeout.saturating_sub(start.elapsed())).await;
+            let answer = answer.map_err(|failure| match failure.kind {
+                FailureKind::Unsent(_) => failure,
+                _ => Failure::sick(format!("Socket.IO: {}", failure.detail)),
+            })?;
+            self.cookies.store(&answer.headers);
+            judge_handshake(&answer).map_err(Failure::sick)?;
+        }
+        Ok(())
+    }
+
+    async fn connect(&self, address: &str) -> Result<(), Failure> {
+        let connected = self
+            .connector
+            .connect(
+                &ConnectTarget {
+                    proxy_protocol: self.target.proxy_protocol,
+                    ..ConnectTarget::cleartext(address)
+                },
+                Purpose::Requests,
+                self.timeout,
+            )
+            .await;
+        connected.map(drop).map_err(|error| classify(&error.into(), self.late_streak))
+    }
+
+    async fn get(&self, path: &str, extent: Extent, timeout: Duration) -> Result<ProbeResponse, Failure> {
+        let mut headers = self.cookies.headers();
+        let etag = self.etag.clone().filter(|_| extent == Extent::Head);
+        headers.extend(etag.map(|etag| (header::IF_NONE_MATCH, etag)));
+        let host = self.settings.host.as_deref().unwrap_or(self.target.authority());
+        let request = ProbeRequest { host, path, headers: &headers, extent };
+        let answer = request.send(&self.connector, &self.target, timeout).await;
+        answer.map_err(|error| classify(&error, self.late_streak))
+    }
+}
+
+fn classify(error: &ProbeError, late_streak: u32) -> Failure {
+    let kind = match error {
+        ProbeError::ConnectTimeout(_) if late_streak >= LATE_BEFORE_FULL_QUEUE => FailureKind::Late,
+        ProbeError::Shortage(shortage) => FailureKind::Unsent(*shortage),
+        ProbeError::Late(_) => FailureKind::Late,
+        ProbeError::Tls(_) | ProbeError::Broken(_) => FailureKind::Sick,
+        // A port forwarder accepts and closes when its backend is dead.
+        ProbeError::Closed(_)
+        | ProbeError::Unresolved { .. }
+        | ProbeError::Connect(_)
+        | ProbeError::ConnectTimeout(_) => FailureKind::Gone,
+    };
+    Failure { kind, detail: error.to_string() }
+}
+
+/// Requires an accepted status code. A successful JSON response with a field `status` must have a good value there.
+pub(crate) fn judge_response(settings: &ProbeSettings, answer: &ProbeResponse) -> Result<(), String> {
+    if !settings.accepts(answer.status.as_u16()) {
+        return Err(format!("answers {} at {}", answer.status, settings.path()));
+    }
+    let json: Option<serde_json::Value> = serde_json::from_slice(&answer.body).ok();
+    match json.as_ref().and_then(|json| json.get("status")) {
+        Some(status) if answer.status.is_success() && !is_good_word(status) => {
+            Err(format!("says that its status is {}", twinsite_diagnostics::one_line(&status.to_string())))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_good_word(status: &serde_json::Value) -> bool {
+    const GOOD: [&str; 6] = ["ok", "up", "pass", "healthy", "green", "true"];
+    match status {
+        serde_json::Value::String(word) => GOOD.iter().any(|good| word.eq_ignore_ascii_case(good)),
+        serde_json::Value::Bool(good) => *good,
+        serde_json::Value::Number(number) => number.as_u64().is_some_and(|code| (200..300).contains(&code)),
+        _ => false,
+    }
+}
+
+pub(crate) fn judge_handshake(answer: &ProbeResponse) -> Result<(), String> {
+    if !answer.status.is_success() {
+        return Err(format!("Socket.IO answers {}", answer.status));
+    }
+    let text = String::from_utf8_lossy(&answer.body);
+    if text.contains("\"sid\"") { Ok(()) } else { Err("Socket.IO opens no session".to_owned()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_full_accept_queue_of_a_stopped_process_is_late() {
+        let timeout = ProbeError::ConnectTimeout(Duration::from_secs(1));
+        assert_eq!(classify(&timeout, 1).kind, FailureKind::Gone, "a host that died during a check");
+        assert_eq!(classify(&timeout, 2).kind, FailureKind::Late);
+        assert_eq!(classify(&ProbeError::Connect("refused".to_owned()), 9).kind, FailureKind::Gone);
+    }
+}

@@ -1,0 +1,530 @@
+//! The connection to the server: one per database and protocol, shared by all clients. That costs the server less than one
+//! connection per client, and clients do not notice when it is lost.
+
+use crate::counts::{CommandCounters, RedisEndpointStats, add};
+use crate::frame::{Protocol, Scanner};
+use crate::handshake::handshake;
+use crate::options::RedisEndpointOptions;
+use crate::outbox::ANSWER_BYTES_MAX;
+use crate::queue::{Queue, Request};
+use crate::route::Route;
+use crate::stale_cache::StaleCache;
+use bytes::{Buf, BytesMut};
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+use tokio::io::AsyncWrite;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::io::poll_read_buf;
+use tokio_util::sync::CancellationToken;
+use twinsite_rooms::{RedisStream, StoreDownReason};
+
+/// Initial and maximum pause between connection attempts.
+pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(5);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// Polling interval for timeouts.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Size of one read.
+const READ_BYTES: usize = 64 * 1024;
+/// Time without a server before stale replies are served. A planned change of primary takes less.
+const STALE_AFTER: Duration = Duration::from_secs(2);
+/// Period for which the server's refusals are passed to clients, once one has lasted three quarters of the command timeout.
+const FRANK_FOR: Duration = Duration::from_secs(30);
+/// Error replies that mean: try again later, or on another server.
+const NOT_NOW: [&[u8]; 8] = [
+    b"-READONLY",
+    b"-LOADING",
+    b"-MASTERDOWN",
+    b"-NOREPLICAS",
+    b"-CLUSTERDOWN",
+    b"-TRYAGAIN",
+    b"-BUSY ",
+    b"-NOAUTH",
+];
+
+/// Whether a reply is one of [`NOT_NOW`], directly or as the reason for a discarded transaction.
+pub(crate) fn is_temporary_refusal(reply: &[u8]) -> bool {
+    let error = reply
+        .strip_prefix(b"-EXECABORT Transaction discarded because of: ")
+        .or_else(|| reply.strip_prefix(b"-"));
+    error.is_some_and(|error| NOT_NOW.iter().any(|word| error.starts_with(&word[1..])))
+}
+
+/// The stale cache of one database, if stale replies are enabled. All its connections share it.
+pub(crate) type SharedCache = Rc<RefCell<Option<StaleCache>>>;
+
+/// Why a connection is no longer usable.
+enum ServerDisconnect {
+    Why(StoreDownReason),
+    /// The server temporarily refuses commands.
+    NotNow(String),
+    /// The route names no usable server.
+    Nowhere(String),
+    /// The permit has expired, or another server has become primary.
+    Permit,
+}
+
+impl ServerDisconnect {
+    fn text(&self) -> String {
+        match self {
+            Self::Why(why) => why.to_string(),
+            Self::NotNow(code) => format!("it responds with {code}"),
+            Self::Nowhere(why) => why.clone(),
+            Self::Permit => "the primary server is being chosen".to_owned(),
+        }
+    }
+}
+
+/// The server connection and command queue of one database.
+pub(crate) struct ServerConnection {
+    database: u8,
+    protocol: Protocol,
+    options: Cell<RedisEndpointOptions>,
+    queue: RefCell<Queue>,
+    /// Notified when a command arrives and no other is waiting.
+    begun: Notify,
+    /// Start and cause of the current outage.
+    away: RefCell<Option<(Instant, String)>>,
+    /// Time until which refusals are passed to clients.
+    pass_errors: Cell<Option<Instant>>,
+    tally: Rc<CommandCounters>,
+    memory: SharedCache,
+    /// Number of lost connections and failed attempts.
+    disconnects: Cell<u64>,
+}
+
+impl ServerConnection {
+    /// Connects, and stays connected until `stop` is cancelled.
+    pub(crate) fn start(
+        (database, protocol): (u8, Protocol),
+        memory: SharedCache,
+        stop: &CancellationToken,
+        options: RedisEndpointOptions,
+        tally: &Rc<CommandCounters>,
+        route: watch::Receiver<Route>,
+    ) -> Rc<Self> {
+        let lane = Rc::new(Self {
+            database,
+            protocol,
+            options: Cell::new(options),
+            queue: RefCell::default(),
+            begun: Notify::new(),
+            away: RefCell::new(Some((Instant::now(), StoreDownReason::Starting.to_string()))),
+            pass_errors: Cell::new(None),
+            tally: Rc::clone(tally),
+            memory,
+            disconnects: Cell::new(0),
+        });
+        let tasks = [
+            tokio::task::spawn_local(Rc::clone(&lane).serve_stale_replies()),
+            tokio::task::spawn_local(Rc::clone(&lane).run(route)),
+            tokio::task::spawn_local(Rc::clone(&lane).expire()),
+        ];
+        let stopped = stop.clone().cancelled_owned();
+        tokio::task::spawn_local(async move {
+            stopped.await;
+            tasks.iter().for_each(tokio::task::JoinHandle::abort);
+        });
+        lane
+    }
+
+    pub(crate) fn configure(&self, options: RedisEndpointOptions) {
+        self.options.set(options);
+    }
+
+    pub(crate) fn disconnects(&self) -> u64 {
+        self.disconnects.get()
+    }
+
+    /// Adds this connection's gauges to `counts`.
+    pub(crate) fn count(&self, counts: &mut RedisEndpointStats) {
+        let queue = self.queue.borrow();
+        counts.waiting += queue.len() as u64;
+        counts.waiting_bytes += queue.bytes() as u64;
+        let away = self.away.borrow().as_ref().map_or(Duration::ZERO, |(since, _)| since.elapsed());
+        counts.away_ms = counts.away_ms.max(u64::try_from(away.as_millis()).unwrap_or(u64::MAX));
+    }
+
+    fn no_answer(&self, request: Request, why: &str) {
+        add(&self.tally.unanswered, request.commands);
+        request.fail(&no_answer(why));
+    }
+
+    /// Whether the outage has lasted long enough to serve stale replies.
+    fn should_serve_stale(&self) -> bool {
+        let after = STALE_AFTER.min(self.options.get().timeout / 2);
+        self.away.borrow().as_ref().is_some_and(|(since, _)| since.elapsed() >= after)
+    }
+
+    /// Serves stale replies to commands that were queued before stale serving began.
+    async fn serve_stale_replies(self: Rc<Self>) {
+        loop {
+            sleep(LOOK_EVERY).await;
+            if self.should_serve_stale()
+                && let Some(memory) = &*self.memory.borrow()
+            {
+                let recalled = self.queue.borrow_mut().take_answerable(|message| memory.lookup(message));
+                add(&self.tally.stale, recalled.len());
+                for (request, answer) in recalled {
+                    request.answer(&answer);
+                }
+            }
+        }
+    }
+
+    /// Whether the stale cache is enabled. It inspects each command, which rules out batching.
+    pub(crate) fn has_stale_cache(&self) -> bool {
+        self.options.get().serve_stale.is_some()
+    }
+
+    /// Queues a request, or answers it immediately during a long outage.
+    pub(crate) fn submit(&self, request: Request) {
+        if let Some(memory) = &mut *self.memory.borrow_mut() {
+            if request.is_single() {
+                memory.sent(&request.message);
+            } else {
+                memory.forget_all(&request.message);
+            }
+            if self.should_serve_stale()
+                && request.is_single()
+                && let Some(answer) = memory.lookup(&request.message)
+            {
+                add(&self.tally.stale, 1);
+                return request.answer(&answer);
+            }
+        }
+        if let Some((since, why)) = &*self.away.borrow()
+            && since.elapsed() >= self.options.get().timeout
+        {
+            // Fail fast, because earlier commands have already timed out in this outage.
+            return self.no_answer(request, why);
+        }
+        let mut queue = self.queue.borrow_mut();
+        // The queue may still hold expired commands, and the expiry task does not watch those.
+        let is_first = queue.oldest().is_none();
+        match queue.push(request, self.options.get().waiting_bytes_max) {
+            Ok(()) if is_first => self.begun.notify_one(),
+            Ok(()) => {}
+            Err(request) => {
+                drop(queue);
+                self.no_answer(request, "too many commands are waiting");
+            }
+        }
+    }
+
+    /// Fails the commands that have timed out.
+    async fn expire(self: Rc<Self>) {
+        loop {
+            let Some(came) = self.queue.borrow().oldest() else {
+                self.begun.notified().await;
+                continue;
+            };
+            let left = self.options.get().timeout.saturating_sub(came.elapsed());
+            if !left.is_zero() {
+                // The timeout may be reconfigured meanwhile.
+                sleep(left.min(LOOK_EVERY)).await;
+                continue;
+            }
+            let why = self
+                .away
+                .borrow()
+                .as_ref()
+                .map_or_else(|| StoreDownReason::ResponseTimeout.to_string(), |(_, why)| why.clone());
+            let expired = self.queue.borrow_mut().expire(self.options.get().timeout, &no_answer(&why));
+            add(&self.tally.unanswered, expired);
+        }
+    }
+
+    /// Connects and serves the connection, and reconnects whenever it is lost.
+    async fn run(self: Rc<Self>, mut route: watch::Receiver<Route>) {
+        let mut pause = PAUSE_MIN;
+        loop {
+            let to = route.borrow_and_update().clone();
+            if !to.permits(&to, self.options.get().clock) {
+                self.handle_disconnect(&ServerDisconnect::Nowhere(to.unavailable_reason()));
+                if route.changed().await.is_err() {
+                    return; // the route's sender is gone, so the process is exiting
+                }
+                pause = PAUSE_MIN;
+                continue;
+            }
+            let lost = match self.connect(&to).await {
+                Ok(stream) => {
+                    if let Some((since, _)) = self.away.take() {
+                        let after = since.elapsed();
+                        tracing::info!(database = self.database, %to, ?after, "Redis connected");
+                    }
+                    let (begun, lost) =
+                        (Instant::now(), self.drive_connection(stream, &to, &mut route).await);
+                    if begun.elapsed() > PAUSE_MAX {
+                        pause = PAUSE_MIN;
+                    }
+                    lost
+                }
+                Err(lost) => lost,
+            };
+            self.handle_disconnect(&lost);
+            if matches!(lost, ServerDisconnect::Permit) {
+                pause = PAUSE_MIN;
+            }
+            let waited = sleep(pause.mul_f64(0.75 + fastrand::f64() / 2.0));
+            tokio::select! {
+                biased;
+                () = route_changed(&mut route, &to) => pause = PAUSE_MIN,
+                () = waited => pause = (2 * pause).min(PAUSE_MAX),
+            }
+        }
+    }
+
+    async fn connect(&self, to: &Route) -> Result<RedisStream, ServerDisconnect> {
+        let Route::To { server, under } = to else {
+            return Err(ServerDisconnect::Nowhere(to.unavailable_reason()));
+        };
+        let mut stream = server.connect().await.map_err(ServerDisconnect::Why)?;
+        let greeting = handshake(
+            &mut stream,
+            server,
+            self.database,
+            self.protocol,
+            under.is_some() || server.must_be_primary,
+        );
+        match timeout(self.options.get().response_timeout, greeting).await {
+            Ok(Ok(())) => Ok(stream),
+            Ok(Err(why)) => Err(ServerDisconnect::Why(why)),
+            Err(_) => Err(ServerDisconnect::Why(StoreDownReason::ResponseTimeout)),
+        }
+    }
+
+    /// Exchanges commands and replies until the connection becomes unusable.
+    async fn drive_connection(
+        &self,
+        stream: RedisStream,
+        to: &Route,
+        route: &mut watch::Receiver<Route>,
+    ) -> ServerDisconnect {
+        let heard = Cell::new(Instant::now());
+        let mut talk = ActiveConnection {
+            lane: self,
+            to,
+            stream,
+            route: route.clone(),
+            heard: &heard,
+            out: BytesMut::new(),
+            is_flushed: true,
+            input: BytesMut::new(),
+            scanner: Scanner::of_answers(),
+        };
+        tokio::select! {
+            biased;
+            lost = poll_fn(|cx| talk.poll(cx)) => lost,
+            () = route_changed(route, to) => ServerDisconnect::Permit,
+            () = self.reply_timeout(&heard) => ServerDisconnect::Why(StoreDownReason::ResponseTimeout),
+        }
+    }
+
+    /// Completes when the server has owed a reply for too long.
+    async fn reply_timeout(&self, heard: &Cell<Instant>) {
+        loop {
+            sleep(LOOK_EVERY).await;
+            if !self.queue.borrow().is_awaiting() {
+                heard.set(Instant::now());
+            } else if heard.get().elapsed() > self.options.get().response_timeout {
+                return;
+            }
+        }
+    }
+
+    fn handle_disconnect(&self, lost: &ServerDisconnect) {
+        let text = lost.text();
+        add(&self.disconnects, 1);
+        {
+            let mut away = self.away.borrow_mut();
+            if away.as_ref().is_none_or(|(_, why)| *why != text) {
+                tracing::warn!(database = self.database, why = %text, "Redis unavailable; commands wait");
+            }
+            let since = away.as_ref().map_or_else(Instant::now, |(since, _)| *since);
+            *away = Some((since, text));
+        }
+        let in_flight = self.queue.borrow().in_flight();
+        let unknown =
+            self.queue.borrow_mut().requeue_after_disconnect(matches!(lost, ServerDisconnect::NotNow(_)));
+        add(&self.tally.unknown, unknown.len());
+        add(&self.tally.repeated, in_flight - unknown.len());
+        for request in unknown {
+            request.fail(
+                b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this was done\r\n",
+            );
+        }
+    }
+
+    /// Fails if the reply is a temporary refusal that should be retried instead of passed to the client.
+    fn check_refusal(&self, answer: &[u8]) -> Result<(), ServerDisconnect> {
+        if answer[0] != b'-' || !is_temporary_refusal(answer) {
+            return Ok(());
+        }
+        let now = Instant::now();
+        let oldest = self.queue.borrow().oldest();
+        let is_tired =
+            oldest.is_some_and(|came| now.duration_since(came) >= self.options.get().timeout / 4 * 3);
+        if is_tired {
+            self.pass_errors.set(Some(now + FRANK_FOR));
+        }
+        if self.pass_errors.get().is_some_and(|until| now < until) {
+            return Ok(());
+        }
+        let code = answer.split(|byte| *byte == b' ').next().unwrap_or_default();
+        Err(ServerDisconnect::NotNow(
+            String::from_utf8_lossy(code).trim_matches(['-', '\r', '\n']).to_owned(),
+        ))
+    }
+
+    /// Returns the number of outstanding replies for the next batch.
+    fn awaited(&self) -> usize {
+        self.queue.borrow().awaited().map_or(0, |request| request.commands)
+    }
+
+    /// Delivers the replies to commands of one batch.
+    fn answered(&self, answers: &[u8], commands: usize) -> Result<(), ServerDisconnect> {
+        let mut queue = self.queue.borrow_mut();
+        let request = queue.awaited().ok_or(ServerDisconnect::Why(StoreDownReason::Protocol))?;
+        match &mut *self.memory.borrow_mut() {
+            Some(memory) if request.is_single() => memory.answered(&request.message, answers),
+            // A read that was sent before a transaction may have filled the cache again.
+            Some(memory) if answers != b"+QUEUED\r\n" => memory.forget_all(&request.message),
+            Some(_) | None => {}
+        }
+        queue.answered(answers, commands);
+        add(&self.tally.answered, commands);
+        Ok(())
+    }
+}
+
+/// Completes when the route changes. A renewed permit is not a change.
+async fn route_changed(route: &mut watch::Receiver<Route>, to: &Route) {
+    while route.changed().await.is_ok() {
+        if !route.borrow_and_update().is_same_target(to) {
+            return;
+        }
+    }
+    std::future::pending::<()>().await; // the route's sender is gone, so the process is exiting
+}
+
+/// Returns the error reply for a command that no server answered. A retry may succeed.
+fn no_answer(why: &str) -> Vec<u8> {
+    format!("-TRYAGAIN twinsite: no answer from Redis: {why}\r\n").into_bytes()
+}
+
+/// An established connection.
+struct ActiveConnection<'a> {
+    lane: &'a ServerConnection,
+    /// The route for which the connection was opened.
+    to: &'a Route,
+    stream: RedisStream,
+    route: watch::Receiver<Route>,
+    /// Time of the last data from the server.
+    heard: &'a Cell<Instant>,
+    out: BytesMut,
+    /// Whether all written data has been flushed.
+    is_flushed: bool,
+    input: BytesMut,
+    scanner: Scanner,
+}
+
+impl ActiveConnection<'_> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ServerDisconnect> {
+        self.lane.queue.borrow_mut().register_waker(cx.waker());
+        if let Err(lost) = self.write(cx) {
+            return Poll::Ready(lost);
+        }
+        match ready!(self.read(cx)) {
+            Ok(()) => {
+                // Yield, so that clients receive their replies and send more while the server is still writing.
+                cx.waker().wake_by_ref();
+                Poll::Pending
+            }
+            Err(lost) => Poll::Ready(lost),
+        }
+    }
+
+    fn is_permitted(&self) -> bool {
+        self.route.borrow().permits(self.to, self.lane.options.get().clock)
+    }
+
+    /// Writes as much as the server accepts.
+    fn write(&mut self, cx: &mut Context<'_>) -> Result<(), ServerDisconnect> {
+        loop {
+            if self.out.is_empty() && self.lane.queue.borrow().has_more() && !self.is_permitted() {
+                return Err(ServerDisconnect::Permit);
+            }
+            self.lane.queue.borrow_mut().gather(&mut self.out);
+            if self.out.is_empty() {
+                break;
+            }
+            match Pin::new(&mut self.stream).poll_write(cx, &self.out) {
+                Poll::Ready(Ok(written)) if written > 0 => self.out.advance(written),
+                Poll::Ready(_) => return Err(ServerDisconnect::Why(StoreDownReason::Closed)),
+                Poll::Pending => return Ok(()),
+            }
+            self.is_flushed = false;
+        }
+        // TLS buffers the last record until it is flushed.
+        if !self.is_flushed {
+            match Pin::new(&mut self.stream).poll_flush(cx) {
+                Poll::Ready(Ok(())) => self.is_flushed = true,
+                Poll::Ready(Err(_)) => return Err(ServerDisconnect::Why(StoreDownReason::Closed)),
+                Poll::Pending => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ServerDisconnect>> {
+        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
+            self.input.reserve(READ_BYTES);
+        }
+        match ready!(poll_read_buf(Pin::new(&mut self.stream), cx, &mut self.input)) {
+            Ok(read) if read > 0 => {}
+            _ => return Poll::Ready(Err(ServerDisconnect::Why(StoreDownReason::Closed))),
+        }
+        if !self.is_permitted() {
+            return Poll::Ready(Err(ServerDisconnect::Permit)); // see `Permit`
+        }
+        self.heard.set(Instant::now());
+        Poll::Ready(self.answers())
+    }
+
+    /// Delivers all buffered replies.
+    fn answers(&mut self) -> Result<(), ServerDisconnect> {
+        let (mut end, mut commands) = (0, 0);
+        let all = loop {
+            let length = match self.scanner.scan(&self.input[end..]) {
+                Ok(Some(length)) if length <= ANSWER_BYTES_MAX => length,
+                Ok(_) => break Ok(()),
+                Err(_) => break Err(ServerDisconnect::Why(StoreDownReason::Protocol)),
+            };
+            if let Err(lost) = self.lane.check_refusal(&self.input[end..end + length]) {
+                break Err(lost);
+            }
+            (end, commands) = (end + length, commands + 1);
+            if commands >= self.lane.awaited() {
+                self.lane.answered(&self.input[..end], commands)?;
+                self.input.advance(end);
+                (end, commands) = (0, 0);
+            }
+        };
+        if commands > 0 {
+            self.lane.answered(&self.input[..end], commands)?;
+            self.input.advance(end);
+        }
+        if self.input.len() > ANSWER_BYTES_MAX {
+            // Fail the command, because a retry would get an equally large reply.
+            self.lane.answered(b"-ERR twinsite: the answer is too large\r\n", 1)?;
+            return Err(ServerDisconnect::Why(StoreDownReason::Protocol));
+        }
+        all
+    }
+}

@@ -1,0 +1,307 @@
+//! The server connection of one subscribing client. It restores the subscriptions on every new server, and relays messages.
+//!
+//! The connection always uses protocol version 2, and needs no permit. A former primary that has become a replica still relays
+//! messages, so it stays in use until the next server is connected.
+
+use crate::frame::{CommandArguments, Protocol, Scanner, command};
+use crate::handshake::handshake;
+use crate::outbox::{ANSWER_BYTES_MAX, Outbox};
+use crate::route::Route;
+use crate::server_connection::{PAUSE_MAX, PAUSE_MIN, is_temporary_refusal};
+use crate::server_connections::ServerConnections;
+use crate::subscriptions::{ChannelKind, Subscriptions};
+use bytes::{Buf, BytesMut};
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Notify;
+use tokio::time::{interval, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use twinsite_rooms::{RedisStream, StoreDownReason};
+
+/// Polling interval for timeouts.
+const TICK: Duration = Duration::from_millis(250);
+/// Silence after which the server is pinged.
+const PING_AFTER: Duration = Duration::from_secs(1);
+/// Unread bytes and undelivered messages at which the server's messages are left unread. Redis then applies its own limit.
+const BACKLOG_BYTES_MAX: usize = 8 * 1024 * 1024;
+const BACKLOG_MESSAGES_MAX: u64 = 20_000;
+const READ_BYTES: usize = 16 * 1024;
+
+/// A client's subscriptions and their connection, which closes on drop.
+pub(crate) struct Subscriber {
+    state: Rc<SubscriberState>,
+    _task: AbortOnDropHandle<()>,
+}
+
+struct SubscriberState {
+    servers: Rc<ServerConnections>,
+    outbox: Rc<Outbox>,
+    protocol: Cell<Protocol>,
+    subscriptions: RefCell<Subscriptions>,
+    /// Confirmations that wait for the server, oldest first.
+    pending: RefCell<VecDeque<PendingConfirmation>>,
+    /// Commands to send; `None` without a connection.
+    outgoing: RefCell<Option<Vec<u8>>>,
+    has_outgoing: Notify,
+}
+
+struct PendingConfirmation {
+    /// Its place in the outbox.
+    number: u64,
+    reply: Vec<u8>,
+    kind: ChannelKind,
+    /// The names that were new.
+    added: Vec<Box<[u8]>>,
+    since: Instant,
+}
+
+impl Subscriber {
+    pub(crate) fn start(servers: &Rc<ServerConnections>, outbox: &Rc<Outbox>, protocol: Protocol) -> Self {
+        let state = Rc::new(SubscriberState {
+            servers: Rc::clone(servers),
+            outbox: Rc::clone(outbox),
+            protocol: Cell::new(protocol),
+            subscriptions: RefCell::default(),
+            pending: RefCell::default(),
+            outgoing: RefCell::default(),
+            has_outgoing: Notify::new(),
+        });
+        let running = Rc::clone(&state);
+        let task = tokio::task::spawn_local(async move {
+            tokio::join!(running.stay_connected(), running.confirm_overdue());
+        });
+        Self { state, _task: AbortOnDropHandle::new(task) }
+    }
+
+    pub(crate) fn is_subscribed(&self) -> bool {
+        !self.state.subscriptions.borrow().is_empty()
+    }
+
+    pub(crate) fn set_protocol(&self, protocol: Protocol) {
+        self.state.protocol.set(protocol);
+    }
+
+    /// Whether a confirmation still waits for the server.
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.state.pending.borrow().is_empty()
+    }
+
+    /// Handles a subscribe command. It is confirmed once the server has it, so that no later message is missed.
+    pub(crate) fn subscribe(&self, kind: ChannelKind, message: &[u8]) {
+        let (state, names) = (&self.state, CommandArguments::of(message).skip(1).collect::<Vec<_>>());
+        let (number, mut subscriptions) = (state.outbox.number(1), state.subscriptions.borrow_mut());
+        if names.is_empty() {
+            return state.outbox.answer(number, b"-ERR wrong number of arguments\r\n", 1, false);
+        }
+        let added = names
+            .iter()
+            .filter(|name| !subscriptions.contains(kind, name))
+            .map(|name| (*name).into())
+            .collect();
+        let Some(reply) = subscriptions.add(kind, &names, state.protocol.get()) else {
+            return state.outbox.answer(number, b"-ERR twinsite: too many subscriptions\r\n", 1, false);
+        };
+        state.pending.borrow_mut().push_back(PendingConfirmation {
+            number,
+            reply,
+            kind,
+            added,
+            since: Instant::now(),
+        });
+        state.send(message);
+        state.send(&ping(number + 1));
+    }
+
+    /// Handles an unsubscribe command. It takes effect immediately.
+    pub(crate) fn unsubscribe(&self, kind: ChannelKind, message: &[u8]) {
+        let (state, names) = (&self.state, CommandArguments::of(message).skip(1).collect::<Vec<_>>());
+        let reply = state.subscriptions.borrow_mut().remove(kind, &names, state.protocol.get());
+        state.outbox.answer(state.outbox.number(1), &reply, 1, false);
+        state.send(message);
+    }
+}
+
+/// Returns a `PING` whose reply releases the confirmations before the outbox place `number`.
+fn ping(number: u64) -> Vec<u8> {
+    command([&b"PING"[..], number.to_string().as_bytes()].into_iter())
+}
+
+impl SubscriberState {
+    fn send(&self, commands: &[u8]) {
+        if let Some(outgoing) = &mut *self.outgoing.borrow_mut() {
+            outgoing.extend_from_slice(commands);
+            self.has_outgoing.notify_one();
+        }
+    }
+
+    fn confirm_while(&self, is_ready: impl Fn(&PendingConfirmation) -> bool) {
+        while let Some(ready) = self.pending.borrow_mut().pop_front_if(|pending| is_ready(pending)) {
+            self.outbox.answer(ready.number, &ready.reply, 1, false);
+        }
+    }
+
+    /// Confirms subscriptions that no server has received in time. An error could end the client, and the next server gets them.
+    async fn confirm_overdue(&self) {
+        loop {
+            sleep(TICK).await;
+            self.confirm_while(|pending| pending.since.elapsed() >= self.servers.options.get().timeout);
+        }
+    }
+
+    async fn stay_connected(&self) {
+        let mut next = None;
+        loop {
+            let (stream, server) = match next.take() {
+                Some(connected) => connected,
+                None => self.connect(None).await,
+            };
+            let connected_at = Instant::now();
+            tokio::select! {
+                why = self.relay(stream) => tracing::info!(%server, %why, "subscriptions lost their connection"),
+                connected = self.connect(Some(&server)) => next = Some(connected),
+            }
+            self.outgoing.take();
+            if next.is_none() && connected_at.elapsed() < PAUSE_MAX {
+                sleep(PAUSE_MAX).await;
+            }
+        }
+    }
+
+    /// Connects as soon as the route names a server other than `current`. Returns the connection and the server's address.
+    async fn connect(&self, current: Option<&str>) -> (RedisStream, String) {
+        let (mut route, mut pause) = (self.servers.route.clone(), PAUSE_MIN);
+        loop {
+            let to = route.borrow_and_update().clone();
+            let mut retry = Duration::MAX;
+            if let Route::To { server, .. } = to
+                && current != Some(&server.to_string())
+            {
+                if let Ok(mut stream) = server.connect().await {
+                    let greeting = handshake(&mut stream, &server, 0, Protocol::Resp2, false);
+                    if timeout(self.servers.options.get().response_timeout, greeting).await == Ok(Ok(())) {
+                        return (stream, server.to_string());
+                    }
+                }
+                (retry, pause) = (pause, (2 * pause).min(PAUSE_MAX));
+            }
+            tokio::select! {
+                Ok(()) = route.changed() => {}
+                () = sleep(retry) => {}
+            }
+        }
+    }
+
+    /// Restores the subscriptions, and relays messages until the connection fails.
+    async fn relay(&self, mut stream: RedisStream) -> StoreDownReason {
+        let restored = self.pending.borrow().back().map_or(0, |pending| pending.number + 1);
+        self.outgoing.replace(Some([self.subscriptions.borrow().restore(), ping(restored)].concat()));
+        let (mut input, mut scanner) = (BytesMut::new(), Scanner::of_answers());
+        let (mut ticks, mut heard, mut is_restored) = (interval(TICK), Instant::now(), false);
+        loop {
+            let response_timeout = self.servers.options.get().response_timeout;
+            let commands = self.outgoing.replace(Some(Vec::new())).unwrap_or_default();
+            let write = async {
+                stream.write_all(&commands).await?;
+                stream.flush().await
+            };
+            if !commands.is_empty() && !matches!(timeout(response_timeout, write).await, Ok(Ok(()))) {
+                return StoreDownReason::Closed;
+            }
+            let has_room =
+                self.outbox.waiting() < BACKLOG_BYTES_MAX && self.outbox.open() < BACKLOG_MESSAGES_MAX;
+            input.reserve(READ_BYTES);
+            tokio::select! {
+                read = stream.read_buf(&mut input), if has_room => {
+                    if !matches!(read, Ok(1..)) {
+                        return StoreDownReason::Closed;
+                    }
+                    heard = Instant::now();
+                    let relayed = self.relay_all(&mut input, &mut scanner, &mut is_restored);
+                    self.outbox.flush();
+                    if let Err(why) = relayed {
+                        return why;
+                    }
+                }
+                () = self.has_outgoing.notified() => {}
+                _ = ticks.tick() => match heard.elapsed() {
+                    _ if !has_room => heard = Instant::now(),
+                    silence if silence > PING_AFTER + TICK + response_timeout => return StoreDownReason::ResponseTimeout,
+                    silence if silence > PING_AFTER => self.send(&ping(0)),
+                    _ => {}
+                },
+            }
+        }
+    }
+
+    fn relay_all(
+        &self,
+        input: &mut BytesMut,
+        scanner: &mut Scanner,
+        is_restored: &mut bool,
+    ) -> Result<(), StoreDownReason> {
+        while let Some(length) = scanner.scan(input).map_err(|_| StoreDownReason::Protocol)? {
+            let reply = &mut input[..length];
+            match parse(reply) {
+                ServerReply::Message(kind, name) if self.subscriptions.borrow().contains(kind, name) => {
+                    reply[0] = self.protocol.get().push();
+                    self.outbox.answer(self.outbox.number(1), reply, 1, true);
+                }
+                ServerReply::Pong(number) => {
+                    *is_restored = true;
+                    self.confirm_while(|pending| pending.number < number);
+                }
+                ServerReply::Error if is_temporary_refusal(reply) => return Err(StoreDownReason::Refusing),
+                ServerReply::Error => self.reject(reply, *is_restored),
+                ServerReply::Message(..) | ServerReply::Confirmation => {}
+            }
+            input.advance(length);
+        }
+        if input.len() > ANSWER_BYTES_MAX { Err(StoreDownReason::Protocol) } else { Ok(()) }
+    }
+
+    /// Passes the server's rejection of a subscription to the client. During a restore, the rejected name is unknown.
+    fn reject(&self, error: &[u8], is_restored: bool) {
+        let Some(rejected) = self.pending.borrow_mut().pop_front_if(|_| is_restored) else {
+            return tracing::warn!(error = %error.escape_ascii(), "Redis rejected a subscription");
+        };
+        for name in &rejected.added {
+            self.subscriptions.borrow_mut().remove(rejected.kind, &[name], Protocol::Resp2);
+        }
+        self.outbox.answer(rejected.number, error, 1, false);
+    }
+}
+
+/// A reply on a subscribed connection.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ServerReply<'a> {
+    /// A published message, with the channel or pattern that it matches.
+    Message(ChannelKind, &'a [u8]),
+    /// The reply to [`ping`].
+    Pong(u64),
+    Error,
+    Confirmation,
+}
+
+pub(crate) fn parse(reply: &[u8]) -> ServerReply<'_> {
+    let pong = |text: &[u8]| {
+        ServerReply::Pong(str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or(0))
+    };
+    match reply.first() {
+        Some(b'-') => ServerReply::Error,
+        // Without a subscription, `PING` returns only its argument.
+        Some(b'$') => pong(CommandArguments::of_values(reply).next().unwrap_or_default()),
+        _ => {
+            let mut words = CommandArguments::of(reply);
+            match (words.next().unwrap_or_default(), words.next()) {
+                (b"message", Some(name)) => ServerReply::Message(ChannelKind::Channel, name),
+                (b"pmessage", Some(name)) => ServerReply::Message(ChannelKind::Pattern, name),
+                (b"smessage", Some(name)) => ServerReply::Message(ChannelKind::Shard, name),
+                (b"pong", Some(number)) => pong(number),
+                _ => ServerReply::Confirmation,
+            }
+        }
+    }
+}
