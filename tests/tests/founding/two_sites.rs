@@ -4,7 +4,7 @@
 
 use super::SOON;
 use super::hosts::{DESK, Hosts};
-use crate::exec_provider::ExecProvider;
+use crate::address::exec_provider::ExecProvider;
 use serde_json::Value;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

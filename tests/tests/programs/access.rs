@@ -1,7 +1,7 @@
 //! The limits of a valid certificate, and the end of a withdrawn one.
 
 use super::{JsonClient, SOON, WAITING_DRILL, cluster, leader_and_followers};
-use crate::api::channel;
+use crate::cluster::api::channel;
 use serde_json::{Value, json};
 use std::fs;
 use std::io::Write;

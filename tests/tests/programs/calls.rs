@@ -1,7 +1,7 @@
 //! Changes and reads at any node, with their safeguards.
 
 use super::{JsonClient, SOON, WAITING_DRILL, cluster, leader_and_followers};
-use crate::api::channel;
+use crate::cluster::api::channel;
 use serde_json::{Value, json};
 use tonic::metadata::MetadataValue;
 use twinsite_api::v1::{self, maintenance_service_client::MaintenanceServiceClient};

@@ -2,7 +2,7 @@
 #![allow(clippy::print_stdout, reason = "a test prints what it measured")]
 
 use super::{JsonClient, SOON, cluster, json_lines, leader_and_followers};
-use crate::api::{channel, endpoint};
+use crate::cluster::api::{channel, endpoint};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;

@@ -1,10 +1,10 @@
 //! Reconciles the running node with the replicated state, revision by revision.
 
-use crate::floating_ip_driver::{FloatingIpDeps, FloatingIpHandle};
-use crate::floating_ip_supervisor::{FloatingIpSupervisor, NodeContext};
-use crate::machine::NodeRuntime;
-use crate::peers::PeerRpc;
-use crate::quorum::QuorumWatch;
+use crate::address::floating_ip_driver::{FloatingIpDeps, FloatingIpHandle};
+use crate::address::floating_ip_supervisor::{FloatingIpSupervisor, NodeContext};
+use crate::peer::peers::PeerRpc;
+use crate::peer::quorum::QuorumWatch;
+use crate::runtime::NodeRuntime;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Single-node cluster for testing the tasks that run on top of Raft.
 
-use crate::peers::{PeerRpc, ReleaseAck, ReportAck};
+use crate::peer::peers::{PeerRpc, ReleaseAck, ReportAck};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

@@ -1,6 +1,6 @@
 //! Access to the current timing.
 
-use crate::machine::NodeRuntime;
+use crate::runtime::NodeRuntime;
 use twinsite_consensus::Consensus;
 use twinsite_model::{Profile, Timing};
 

@@ -2,7 +2,7 @@
 
 use crate::changes::{StateBroadcast, StateSubscription};
 use crate::disk::{Disk, DiskError};
-use crate::election_schedule::ElectionSchedule;
+use crate::elections::schedule::ElectionSchedule;
 use crate::error::{ProposeError, RaftStartError, RaftStopReason, ReadError, WaitError};
 use crate::identity::LocalIdentity;
 use crate::inbound::InboundHandler;

@@ -1,5 +1,7 @@
 //! Starts elections at the times of the schedule.
 
+pub(crate) mod schedule;
+
 use crate::consensus::Consensus;
 use openraft::async_runtime::Select2;
 use openraft::async_runtime::watch::WatchReceiver;

@@ -2,7 +2,7 @@
 
 use crate::changes::StateBroadcast;
 use crate::disk::{self, Disk};
-use crate::election_schedule::ElectionSchedule;
+use crate::elections::schedule::ElectionSchedule;
 use crate::history::LogHistory;
 use crate::identity::{LocalIdentity, MessageRejection};
 use crate::pb::{self, exchange_request::Body as Ask, exchange_response::Body as Answer};

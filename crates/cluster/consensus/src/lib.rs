@@ -11,7 +11,6 @@
 mod changes;
 mod consensus;
 mod disk;
-mod election_schedule;
 mod elections;
 mod error;
 mod founding;

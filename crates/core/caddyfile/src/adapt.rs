@@ -9,42 +9,25 @@
 //! supported setting with surprising behaviour is a [`AdaptWarning`].
 
 mod acme;
-mod address;
-mod balancing;
-mod basic_auth;
 mod branch;
 mod check;
 mod condition;
 mod diagnostics;
 mod directive;
-mod duration;
-mod error_pages;
-mod files;
-mod headers;
-mod health;
-mod host;
-mod line;
+mod directives;
 mod matcher;
 mod merge;
 mod names;
 mod options;
 mod order;
-mod path;
-mod probe;
 mod proxy;
-mod ranges;
-mod response;
-mod rewrite;
-mod rooms;
 mod route;
 mod site;
-mod template;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod transport;
 mod unsupported;
-mod upstream;
+mod values;
 mod walk;
 
 pub use diagnostics::{AdaptError, AdaptWarning};
@@ -89,12 +72,12 @@ pub fn adapt(document: &Document, adapt_options: &AdaptOptions) -> Result<Adapte
     let sites = Sites::read(document, &options, &mut backends, &mut notes);
     let mut health = backends.health.spec();
     let idle_per_upstream_max = backends.idle.map(|(idle, _)| idle);
-    let upstreams = upstream::named(&backends.pool, adapt_options, &mut notes);
+    let upstreams = proxy::upstream::named(&backends.pool, adapt_options, &mut notes);
     let mut routes = walk::routes(&sites, &upstreams, adapt_options, &mut notes);
-    rooms::keep_polls_with_websockets(&mut routes, &mut notes);
-    rooms::keep_together_on_whole_sites(&mut routes, adapt_options, &mut notes);
-    rooms::keep_logins_with_rooms(&mut routes);
-    let socket_io = rooms::socket_io_upstreams(&routes);
+    proxy::rooms::keep_polls_with_websockets(&mut routes, &mut notes);
+    proxy::rooms::keep_together_on_whole_sites(&mut routes, adapt_options, &mut notes);
+    proxy::rooms::keep_logins_with_rooms(&mut routes);
+    let socket_io = proxy::rooms::socket_io_upstreams(&routes);
     if upstreams.iter().any(|upstream| upstream.probe.is_active()) {
         health.get_or_insert_default();
     }
@@ -104,7 +87,7 @@ pub fn adapt(document: &Document, adapt_options: &AdaptOptions) -> Result<Adapte
     });
     let mut upstreams: Vec<_> = with_probes.collect();
     if let Some(health) = &mut health {
-        probe::hoist(&mut upstreams, health);
+        proxy::probe::hoist(&mut upstreams, health);
     }
     let mut adapted = AdaptedConfig {
         upstreams,

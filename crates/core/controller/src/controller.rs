@@ -4,24 +4,26 @@
 //! of the addresses ([`crate::decide`]), verdicts, records, alarms and leader placement. The logic is
 //! level-triggered, so a lost input delays a decision but never loses it.
 
-use crate::clock::ClusterClock;
-use crate::explanation::Explanation;
-use crate::grade::Outside;
-use crate::headline::{self, Summary};
-use crate::index::Index;
+use crate::duties::drills;
+use crate::duties::leadership::TransferPlanner;
+use crate::evidence::clock::ClusterClock;
+use crate::evidence::grade::Outside;
+use crate::evidence::index::Index;
+use crate::evidence::leader_term::{LeaderTerm, ReportChange};
+use crate::evidence::verdicts::ProbeEvidence;
+use crate::evidence::view::View;
+use crate::feedback::explain;
+use crate::feedback::explanation::Explanation;
+use crate::feedback::headline::{self, Summary};
+use crate::feedback::notice::Alarm;
+use crate::feedback::notice::Notice;
+use crate::feedback::plan::{self, Plan};
 use crate::input::{CallId, ControllerEffect, Input, ProposalId, QuorumRoundError, RoundId};
-use crate::leader_term::{LeaderTerm, ReportChange};
-use crate::leadership::TransferPlanner;
-use crate::lease_manager::{GrantOutcome, LeaseManager, NearFailover};
-use crate::lease_messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
-use crate::notice::Alarm;
-use crate::notice::Notice;
+use crate::lease::manager::{GrantOutcome, LeaseManager, NearFailover};
+use crate::lease::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
+use crate::moves::{difference, provider_calls};
 use crate::operator::OperatorRefusal;
-use crate::plan::{self, Plan};
 use crate::report::{HealthDigest, NodeReport};
-use crate::verdicts::ProbeEvidence;
-use crate::view::View;
-use crate::{difference, drills, explain, provider_calls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::{

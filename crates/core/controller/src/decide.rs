@@ -2,16 +2,17 @@
 //! wake-up for decisions that are not due yet.
 
 use crate::controller::{Controller, EvaluationScope};
+use crate::duties::{drills, format, pause, rooms};
+use crate::evidence::leader_term::Subject;
+use crate::evidence::view::View;
+use crate::evidence::{grade, site_health};
+use crate::feedback::notice::Notice;
+use crate::feedback::{alarms, certificates};
 use crate::input::ControllerEffect;
-use crate::leader_term::Subject;
-use crate::notice::Notice;
-use crate::placement::{self, PlacementDecision};
+use crate::moves::placement::{self, PlacementDecision};
+use crate::moves::{journal, provider_calls, withdrawal};
+use crate::redis;
 use crate::report::report_freshness;
-use crate::view::View;
-use crate::{
-    alarms, certificates, drills, format, grade, journal, pause, provider_calls, redis, rooms, site_health,
-    withdrawal,
-};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
@@ -364,7 +365,7 @@ impl EvaluationPass<'_> {
 /// Interval at which a blocked move is re-evaluated without new input.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-fn failing(rules: &[crate::rule_result::RuleResult]) -> Vec<twinsite_model::SafetyRule> {
+fn failing(rules: &[crate::moves::rule_result::RuleResult]) -> Vec<twinsite_model::SafetyRule> {
     rules.iter().filter(|rule| !rule.holds()).map(|rule| rule.rule).collect()
 }
 

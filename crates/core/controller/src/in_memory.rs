@@ -3,7 +3,7 @@
 
 use crate::controller::Controller;
 use crate::input::{CallId, ControllerEffect, Input};
-use crate::lease_messages::{Release, ReleaseSource, Renewal};
+use crate::lease::messages::{Release, ReleaseSource, Renewal};
 use crate::report::{FloatingIpView, NodeReport, ProviderView, RoutingView};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Inputs and effects of the controller.
 
-use crate::lease_messages::{Release, Renewal, RenewalAnswer};
-use crate::notice::Notice;
+use crate::feedback::notice::Notice;
+use crate::lease::messages::{Release, Renewal, RenewalAnswer};
 use crate::operator::{OperatorAnswer, OperatorRefusal, OperatorRequest};
 use crate::report::NodeReport;
 use twinsite_model::{ApplyResult, NodeId, Proposal};

@@ -1,7 +1,10 @@
 //! The owner's side of the lease protocol: a pure state machine that decides when a node may serve a floating
 //! IP and when it must stop. See `docs/how-it-works.md`.
 
-use crate::lease_messages::{Release, ReleaseSource, Renewal, RenewalRefusal};
+pub(crate) mod manager;
+pub(crate) mod messages;
+
+use messages::{Release, ReleaseSource, Renewal, RenewalRefusal};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::{

@@ -1,6 +1,6 @@
 //! Operator requests to the controller, and their responses.
 
-use crate::rule_result::RuleResult;
+use crate::moves::rule_result::RuleResult;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::acme::AcmeCommand;

@@ -1,11 +1,13 @@
 //! Tracks proposals from submission to outcome. An operator request is a proposal with a waiting caller.
 
 use crate::controller::Controller;
+use crate::duties::{drills, records};
+use crate::evidence::leader_term::{PendingProposal, Subject};
+use crate::evidence::view::View;
 use crate::input::{CallId, ControllerEffect, ProposalFailure, ProposalId};
-use crate::leader_term::{PendingProposal, Subject};
+use crate::moves::{journal, manual_moves};
 use crate::operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
-use crate::view::View;
-use crate::{drills, journal, manual_moves, records, redis};
+use crate::redis;
 use twinsite_model::{
     ApplyResult, BootTime, Command, Format, MoveKind, NodeId, OperationKind, Proposal, Reason, Refusal,
     State, WallTime, apply,

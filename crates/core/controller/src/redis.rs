@@ -11,11 +11,11 @@ mod servers;
 
 pub(crate) use forecast::obstacle_after_loss_of;
 
-use crate::next::NextAction;
-use crate::notice::Alarm;
+use crate::evidence::view::View;
+use crate::feedback::notice::Alarm;
+use crate::moves::next::NextAction;
 use crate::operator::OperatorRefusal;
 use crate::report::{EndpointView, RedisRole, RedisServerView};
-use crate::view::View;
 use copies::best;
 use servers::{COUNTS_WITHIN, follows_closely, is_at_owner, server, servers};
 use std::time::Duration;

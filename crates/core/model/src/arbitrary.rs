@@ -6,7 +6,6 @@ mod values;
 
 use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
-use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{
     DrillId, Epoch, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision,
@@ -15,18 +14,19 @@ use crate::ids::{
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
 };
-use crate::owner::Owner;
-use crate::provider_call::{ProviderCall, ProviderCallOutcome};
 use crate::redis::RedisState;
 use crate::request::RequestId;
 use crate::samples;
-use crate::shared_map::change_all;
 use crate::spec::{ClusterSpec, HumanDuration, NodeSpec};
+use crate::state::failures::{FailedOwners, LostIncarnation};
+use crate::state::owner::Owner;
+use crate::state::provider_call::{ProviderCall, ProviderCallOutcome};
+use crate::state::shared_map::change_all;
+use crate::state::ticket_keys::{TicketKey, TicketSecret};
 use crate::state::{
     AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,
     State, Verdict, VerdictRecord,
 };
-use crate::ticket_keys::{TicketKey, TicketSecret};
 use crate::time::WallTime;
 use crate::timing::{LeaseBound, Profile};
 use proptest::collection::{btree_map, btree_set, vec, vec_deque};

@@ -9,12 +9,12 @@ use crate::ids::{
     Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
-use crate::provider_call::ProviderCallOutcome;
 use crate::redis::RedisCommand;
 use crate::request::{Precondition, RequestId};
 use crate::spec::{ClusterSpec, NodeSpec};
 use crate::state::Verdict;
-use crate::ticket_keys::TicketSecret;
+use crate::state::provider_call::ProviderCallOutcome;
+use crate::state::ticket_keys::TicketSecret;
 use crate::time::WallTime;
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -9,10 +9,10 @@ use crate::ids::{
     UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
-use crate::owner::Owner;
-use crate::provider_call::{ProviderCall, ProviderCallOutcome};
 use crate::redis::{RedisLoss, RedisMode};
 use crate::state::Verdict;
+use crate::state::owner::Owner;
+use crate::state::provider_call::{ProviderCall, ProviderCallOutcome};
 use crate::time::WallTime;
 use std::net::IpAddr;
 

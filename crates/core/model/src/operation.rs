@@ -2,7 +2,7 @@
 //! start and result, so that a new leader resumes where the old one stopped.
 
 use crate::ids::{FloatingIpName, Incarnation, NodeId, OperationId, Token};
-use crate::owner::Owner;
+use crate::state::owner::Owner;
 use crate::time::WallTime;
 use std::fmt;
 

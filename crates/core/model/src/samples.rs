@@ -20,14 +20,14 @@ use crate::ids::{
     Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
-use crate::provider_call::ProviderCallOutcome;
 use crate::redis::{RedisCommand, RedisIncarnation, RedisLoss, RedisMode};
 use crate::request::RequestId;
 use crate::spec::{
     ClusterSpec, HumanDuration, OnQuorumUnknown, ProviderKind, RedisServerSpec, ServerName, from_toml,
 };
 use crate::state::Verdict;
-use crate::ticket_keys::TicketSecret;
+use crate::state::provider_call::ProviderCallOutcome;
+use crate::state::ticket_keys::TicketSecret;
 use crate::time::WallTime;
 use std::net::SocketAddr;
 use std::sync::Arc;

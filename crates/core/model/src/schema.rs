@@ -1,6 +1,8 @@
 //! JSON Schemas of the configuration values that are written as strings. All other schemas derive from the
 //! types and their comments.
 
+pub(crate) mod former_key;
+
 use crate::ids::{
     CertificateName, ClusterName, FloatingIpName, InterfaceName, NodeName, PersonName, RouteName, SiteName,
     UpstreamName,

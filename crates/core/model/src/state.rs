@@ -1,29 +1,38 @@
 //! The replicated state. Every node holds the same value at the same revision.
 
+pub mod failover_stats;
+pub mod failures;
+pub(crate) mod owner;
+pub mod provider_call;
+pub(crate) mod request_log;
+pub mod shared_map;
+pub mod ticket_keys;
+pub(crate) mod upstream_index;
+
 use crate::acme::AcmeState;
 use crate::certificates::{CertificateSerial, Withdrawal};
 use crate::drill::{DrillRecord, RunningDrill};
-use crate::failures::{FailedOwners, LostIncarnation, SUCCESS_AFTER};
 use crate::format::Format;
 use crate::ids::{
     ClusterName, Epoch, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId,
     Revision, RoomKey, SiteName, Token, UpstreamName,
 };
 use crate::operation::{Operation, Outcome, Reason};
-use crate::owner::Owner;
-use crate::provider_call::ProviderCall;
 use crate::redis::RedisState;
 use crate::request::{RequestId, StateObject};
-use crate::shared_map::SharedMap;
 use crate::spec::{AnnounceMode, ClusterSpec, FloatingIpSpec, ResolvedAddresses, UpstreamSpec};
-use crate::ticket_keys::TicketKey;
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
-use crate::upstream_index::UpstreamIndex;
+use failures::{FailedOwners, LostIncarnation, SUCCESS_AFTER};
+use owner::Owner;
+use provider_call::ProviderCall;
+use shared_map::SharedMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use ticket_keys::TicketKey;
+use upstream_index::UpstreamIndex;
 
 /// Number of finished operations that the state retains, unless [`HISTORY_PER_ADDRESS`] needs more.
 pub const HISTORY_MAX: usize = 64;

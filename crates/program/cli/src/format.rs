@@ -31,7 +31,7 @@ pub(crate) fn step(wire: v1::Step) -> &'static str {
 
 /// Returns the name of a move's trigger.
 pub(crate) fn trigger(wire: v1::MoveWay) -> &'static str {
-    twinsite_api::convert::way(wire).map_or("?", twinsite_model::failover_stats::MoveTrigger::as_str)
+    twinsite_api::convert::way(wire).map_or("?", twinsite_model::state::failover_stats::MoveTrigger::as_str)
 }
 
 /// Describes the basis of a prediction: the configured timings, or past moves.

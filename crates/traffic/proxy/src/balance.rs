@@ -1,6 +1,14 @@
 //! Load balancing: chooses the upstream for a request.
 
-use crate::table::{Route, RoutingTable, Upstream};
+pub(crate) mod live_rooms;
+pub(crate) mod loss;
+pub(crate) mod outlier_detection;
+pub(crate) mod placement;
+pub(crate) mod room_name;
+pub(crate) mod rooms;
+pub(crate) mod sticky;
+
+use crate::route::table::{Route, RoutingTable, Upstream};
 use http::HeaderValue;
 use std::cell::Cell;
 use std::sync::atomic::Ordering;

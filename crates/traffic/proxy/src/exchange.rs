@@ -1,29 +1,34 @@
 //! The exchange with upstreams: chooses an upstream and a connection, retries, and handles the response.
 
+pub(crate) mod headers;
+pub(crate) mod http1;
+pub(crate) mod pool;
+pub(crate) mod retries;
 mod sending;
+pub(crate) mod streams;
+pub(crate) mod upload;
+pub(crate) mod upstream_headers;
 mod waiting;
 
+use crate::accept::fair_share::ClientKey;
 use crate::balance::choose;
-use crate::body::{ResponseBody, ResponseGuards, UpstreamBody};
-use crate::direct_response::RequestError;
-use crate::fair_share::ClientKey;
-use crate::finish::ResponseFinalizer;
-use crate::http1::{ProtocolViolation, UpstreamError};
-use crate::outcomes::{Outcome, OutcomeScope};
-use crate::placement::RoomLookup;
-use crate::pool::{Connection, Sender};
-use crate::request_stats::RequestSample;
-use crate::route_options::UpstreamChoice;
-use crate::sticky::Affinity;
-use crate::table::{Route, RoutingTable, Upstream};
+use crate::balance::placement::RoomLookup;
+use crate::balance::sticky::Affinity;
+use crate::observe::outcomes::{Outcome, OutcomeScope};
+use crate::observe::request_stats::RequestSample;
+use crate::respond::body::{ResponseBody, ResponseGuards, UpstreamBody};
+use crate::respond::direct_response::RequestError;
+use crate::respond::error_page;
+use crate::respond::finish::ResponseFinalizer;
+use crate::route::route_options::UpstreamChoice;
+use crate::route::table::{Route, RoutingTable, Upstream};
 use crate::tunnel::Tunnel;
-use crate::upgrade::UpgradeKind;
-use crate::upload::RequestBody;
-use crate::upstream_headers::UpstreamHeaders;
-use crate::{error_page, headers, streams};
+use crate::tunnel::upgrade::UpgradeKind;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Response, StatusCode, header};
+use http1::{ProtocolViolation, UpstreamError};
 use hyper::upgrade::OnUpgrade;
+use pool::{Connection, Sender};
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
@@ -34,6 +39,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use twinsite_connector::{ClientEndpoints, LocalShortage, Purpose};
 use twinsite_model::{RoomKey, UpstreamName};
+use upload::RequestBody;
+use upstream_headers::UpstreamHeaders;
 use waiting::AbandonGuard;
 
 /// Maximum number of upstreams that one request tries.

@@ -1,22 +1,24 @@
 //! Tunnels for WebSockets and other upgrades. A tunnel copies bytes in both directions until one side closes,
 //! both are idle, or this node must close it.
 
-use crate::client_stream::ClientStream;
-use crate::context::ConnectionGuard;
-use crate::finish::ResponseFinalizer;
-use crate::frames::{FrameBoundary, GOING_AWAY, SERVICE_RESTART};
-use crate::group::{CloseMode, CountGuard, CounterKind, Phase, cut_off};
-use crate::http1::Http1Connection;
-use crate::http1_client_io::Http1ClientIo;
-use crate::live_rooms::{CloseReason, CloseSignal, LiveRoom};
-use crate::memory::{Charge, MemoryAccount};
-use crate::outcomes::TunnelClient;
-use crate::poll_on_wake::poll_on_wake;
-use crate::read_ahead::{READ_BYTES, read_and};
-use crate::table::{Upstream, UpstreamGuard, UpstreamLoad};
-use crate::timers::coarse_now;
-use crate::upgrade::UpgradeKind;
+mod frames;
+pub(crate) mod upgrade;
+
+use crate::accept::client_stream::ClientStream;
+use crate::accept::group::{CloseMode, CountGuard, CounterKind, Phase, cut_off};
+use crate::accept::http1_client_io::Http1ClientIo;
+use crate::accept::read_ahead::{READ_BYTES, read_and};
+use crate::balance::live_rooms::{CloseReason, CloseSignal, LiveRoom};
+use crate::exchange::http1::Http1Connection;
+use crate::observe::outcomes::TunnelClient;
+use crate::respond::finish::ResponseFinalizer;
+use crate::route::table::{Upstream, UpstreamGuard, UpstreamLoad};
+use crate::runtime::context::ConnectionGuard;
+use crate::runtime::memory::{Charge, MemoryAccount};
+use crate::runtime::poll_on_wake::poll_on_wake;
+use crate::runtime::timers::coarse_now;
 use bytes::Bytes;
+use frames::{FrameBoundary, GOING_AWAY, SERVICE_RESTART};
 use hyper::upgrade::{OnUpgrade, Parts};
 use hyper_util::rt::TokioIo;
 use std::future::poll_fn;
@@ -32,6 +34,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use twinsite_connector::Stream;
 use twinsite_model::RoomKey;
+use upgrade::UpgradeKind;
 
 /// Number of reads and writes in one direction before the other gets its turn. Both together stay well below
 /// tokio's task budget, so that a busy stream cannot starve timers or close signals.
@@ -474,7 +477,7 @@ fn write(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::read_ahead::READ_BYTES;
+    use crate::accept::read_ahead::READ_BYTES;
     use tokio::io::ReadBuf;
 
     /// A stream that is always readable and always writable.

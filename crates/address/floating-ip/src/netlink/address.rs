@@ -1,9 +1,9 @@
 //! Adds and removes an address on an interface.
 
-use super::route_message::{Link, RouteMessage};
-use super::routing_message::Selector;
-use super::routing_message::{family, host_prefix};
-use super::socket::{NetlinkSocket, is_errno};
+use super::kernel::route_message::{Link, RouteMessage};
+use super::kernel::routing_message::Selector;
+use super::kernel::routing_message::{family, host_prefix};
+use super::kernel::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{

@@ -1,8 +1,8 @@
 //! Forwards media from a floating IP to the instance that owns the port, in a separate nftables table.
 
 use super::forwarding_rules::{CHAINS, Chain, ChainHook, Rule, of_address, to_instance};
-use super::nftables::{self, Change, comment, commit, is_dormant};
-use super::socket::{NetlinkSocket, is_errno};
+use super::kernel::nftables::{self, Change, comment, commit, is_dormant};
+use super::kernel::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{

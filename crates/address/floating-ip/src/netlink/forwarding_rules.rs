@@ -4,7 +4,7 @@
 //! and from the address only while it is on an interface of this host. That keeps other nodes silent, because
 //! the kernel expires the address's lifetime.
 
-use super::rules::{
+use super::fence::rules::{
     DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP, NFPROTO_IPV4,
     NFPROTO_IPV6, PacketField, REGISTER, compare, equals, jump, load, meta, verdict,
 };

@@ -1,8 +1,8 @@
 //! Keeps the address on its interface only while the rules that can block it are in place.
 
 use super::address::{AddressHandle, Interface};
-use super::announce::LinkWatch;
-use super::layers::{Layers, remaining};
+use super::fence::layers::{Layers, remaining};
+use super::neighbours::announce::LinkWatch;
 use crate::clock::Lease;
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -4,14 +4,14 @@
 //! filtering looks up the same table, so it accepts the clients' packets.
 
 use super::address::{list_addresses, read_link};
-use super::client_path::DISTANT_CLIENTS;
-use super::route_lookup::{kernel_route, list_routes, list_rules};
-use super::route_message::Link;
-use super::routing_message::{
+use super::inspect::client_path::DISTANT_CLIENTS;
+use super::inspect::route_lookup::{kernel_route, list_routes, list_rules};
+use super::kernel::route_message::Link;
+use super::kernel::routing_message::{
     FRA_PRIORITY, FRA_SRC, FRA_TABLE, NextHop, RTA_DST, RTA_GATEWAY, RTA_OIF, RTA_TABLE, RTM_DELROUTE,
     RTM_DELRULE, RTM_NEWROUTE, RTM_NEWRULE, RawMessage, Selector, family, host_prefix,
 };
-use super::socket::NetlinkSocket;
+use super::kernel::socket::NetlinkSocket;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{RouteFlags, RouteHeader, RouteProtocol, RouteScope, RouteType};

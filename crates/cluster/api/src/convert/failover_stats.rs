@@ -4,7 +4,7 @@ use super::names::{step_to_pb, way_to_pb};
 use crate::v1;
 use std::time::Duration;
 use twinsite_model::FailoverStats;
-use twinsite_model::failover_stats::DurationPercentiles;
+use twinsite_model::state::failover_stats::DurationPercentiles;
 
 /// Returns the wire rows of the failover statistics.
 pub fn failover_stats_to_pb(failover_stats: &FailoverStats) -> Vec<v1::LedgerRow> {

@@ -2,7 +2,7 @@
 
 use super::UnknownWireValue;
 use crate::v1;
-use twinsite_model::failover_stats::MoveTrigger;
+use twinsite_model::state::failover_stats::MoveTrigger;
 use twinsite_model::{
     DrillOutcome, Fence, OperationKind, Outcome, ProviderCallOutcome, Reason, Step, StepResult, Verdict,
 };

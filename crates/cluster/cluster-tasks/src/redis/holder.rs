@@ -4,7 +4,7 @@
 //! own request. That node starts its quorum round after the request has arrived.
 
 use super::permits::{RENEWALS, RedisRouteUpdate};
-use crate::machine::NodeRuntime;
+use crate::runtime::NodeRuntime;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::future::Future;
 use std::net::SocketAddr;

@@ -3,9 +3,9 @@
 //! stalled.
 
 use super::holder::PermitGrant;
-use crate::machine::NodeRuntime;
-use crate::peers::PeerRpc;
-use crate::quorum::{confirmed_state, wait_for_change};
+use crate::peer::peers::PeerRpc;
+use crate::peer::quorum::{confirmed_state, wait_for_change};
+use crate::runtime::NodeRuntime;
 use crate::timing::timing;
 use parking_lot::{Mutex, MutexGuard};
 use std::net::SocketAddr;

@@ -3,7 +3,7 @@
 
 use super::control::{RedisControl, RedisEndpointStatus};
 use super::status::LocalRedisStatus;
-use crate::machine::NodeRuntime;
+use crate::runtime::NodeRuntime;
 use crate::timing::timing;
 use futures_util::future::join_all;
 use std::net::SocketAddr;

@@ -3,8 +3,8 @@
 use super::control::{RedisControl, RedisObservation, RedisRoleChange};
 use super::probes;
 use super::status::LocalRedisStatus;
-use crate::machine::NodeRuntime;
-use crate::quorum::wait_for_change;
+use crate::peer::quorum::wait_for_change;
+use crate::runtime::NodeRuntime;
 use crate::timing::timing;
 use std::net::SocketAddr;
 use std::sync::Arc;

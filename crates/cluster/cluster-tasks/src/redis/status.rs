@@ -2,7 +2,7 @@
 
 use super::condition::ConditionTracker;
 use super::control::{RedisEndpointStatus, RedisObservation};
-use crate::machine::NodeRuntime;
+use crate::runtime::NodeRuntime;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;

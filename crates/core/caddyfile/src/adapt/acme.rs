@@ -1,7 +1,7 @@
 //! Caddy's automatic HTTPS, which becomes `[acme]`. No message quotes a credential.
 
 use super::diagnostics::{Diagnostics, shown};
-use super::{duration, line, template};
+use super::values::{duration, line, template};
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
 use std::collections::BTreeSet;

@@ -3,10 +3,10 @@
 use super::condition::{Condition, Intersection};
 use super::diagnostics::Diagnostics;
 use super::directive::Change;
-use super::error_pages::ErrorPages;
-use super::files::{inherit_root, missing_root};
-use super::headers::HeaderChanges;
-use super::rewrite;
+use super::directives::error_pages::ErrorPages;
+use super::directives::files::{inherit_root, missing_root};
+use super::directives::headers::HeaderChanges;
+use super::directives::rewrite;
 use crate::location::SourceLocation;
 use std::borrow::Cow;
 use std::path::Path;

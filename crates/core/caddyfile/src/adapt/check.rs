@@ -2,10 +2,10 @@
 
 use super::AdaptedConfig;
 use super::diagnostics::Diagnostics;
-use super::health::Health;
+use super::proxy::health::Health;
+use super::proxy::upstream::Pool;
 use super::route::Route;
 use super::site::Sites;
-use super::upstream::Pool;
 use crate::location::SourceLocation;
 use twinsite_model::spec::validate::{self, Finding};
 

@@ -1,8 +1,8 @@
 //! Request conditions that a single route can match on.
 
-use super::files::inherit_root;
-use super::host;
-use super::path::Paths;
+use super::directives::files::inherit_root;
+use super::values::host;
+use super::values::path::Paths;
 use std::collections::BTreeMap;
 use std::path::Path;
 use twinsite_model::spec::{FileCondition, MatchSpec, PathGlob, Pattern, Scheme};

@@ -2,13 +2,15 @@
 
 use super::condition::Condition;
 use super::diagnostics::Diagnostics;
-use super::error_pages::{self, ErrorPages};
-use super::files::{self, FileServer};
-use super::headers::{HeaderChanges, HeaderSide};
+use super::directives::error_pages::{self, ErrorPages};
+use super::directives::files::{self, FileServer};
+use super::directives::headers::{HeaderChanges, HeaderSide};
+use super::directives::{basic_auth, response, rewrite};
 use super::matcher::{self, MatcherScope, NamedMatchers};
+use super::order;
 use super::proxy::{self, Backends, Rule};
 use super::unsupported::{self, ORDER};
-use super::{basic_auth, line, order, response, rewrite};
+use super::values::line;
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
 use std::path::PathBuf;

@@ -2,7 +2,8 @@
 
 use super::acme::IssuerSettings;
 use super::diagnostics::{Diagnostics, shown};
-use super::{line, ranges, response};
+use super::directives::response;
+use super::values::{line, ranges};
 use crate::adapt_options::AdaptOptions;
 use crate::document::{Directive, Word};
 use twinsite_model::spec::Cidr;

@@ -1,18 +1,25 @@
 //! `reverse_proxy`: upstreams, load balancing and transport.
 
-use super::balancing::Policy;
+mod balancing;
+pub(crate) mod health;
+pub(crate) mod probe;
+pub(crate) mod rooms;
+mod transport;
+pub(crate) mod upstream;
+
 use super::diagnostics::{Diagnostics, shown};
-use super::headers::{HeaderChanges, HeaderSide};
-use super::health::{Health, ParsedHealth};
-use super::probe::Probe;
-use super::transport::Transport;
-use super::upstream::{self, BackendProtocol, Pool};
-use super::{duration, line};
+use super::directives::headers::{HeaderChanges, HeaderSide};
+use super::values::{duration, line};
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
+use balancing::Policy;
+use health::{Health, ParsedHealth};
+use probe::Probe;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use transport::Transport;
 use twinsite_model::spec::{Balance, HumanDuration, StatusPattern};
+use upstream::{BackendProtocol, Pool};
 
 /// The combined settings of all `reverse_proxy` directives of a file.
 #[derive(Debug, Default)]

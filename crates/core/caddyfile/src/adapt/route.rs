@@ -3,11 +3,12 @@
 use super::branch::Branch;
 use super::diagnostics::Diagnostics;
 use super::directive::Handler;
-use super::files::missing_root;
+use super::directives::files::missing_root;
+use super::directives::{error_pages, headers};
 use super::names::Names;
 use super::proxy::Rule;
-use super::upstream::Upstream;
-use super::{error_pages, headers, rooms};
+use super::proxy::rooms;
+use super::proxy::upstream::Upstream;
 use crate::adapt_options::AdaptOptions;
 use crate::location::SourceLocation;
 use twinsite_model::RouteName;

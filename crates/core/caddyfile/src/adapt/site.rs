@@ -1,12 +1,12 @@
 //! Site blocks: their addresses and directives.
 
-use super::address::{self, Address};
 use super::diagnostics::{Diagnostics, shown};
 use super::directive::{self, Item, Level};
 use super::matcher::NamedMatchers;
 use super::options::Options;
 use super::proxy::Backends;
 use super::tls::Certificates;
+use super::values::address::{self, Address};
 use crate::document::{Document, Site as Written};
 use crate::location::SourceLocation;
 use std::collections::BTreeMap;

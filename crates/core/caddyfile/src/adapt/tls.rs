@@ -2,9 +2,9 @@
 
 use super::acme::Orders;
 use super::diagnostics::Diagnostics;
-use super::line;
 use super::names::Names;
 use super::options::Options;
+use super::values::line;
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
 use twinsite_model::CertificateName;

@@ -5,8 +5,8 @@
 //! in favour of an empty or stale copy.
 
 use super::servers::{COUNTS_WITHIN, has_followed, is_at_owner, last_primary_contact, server, servers};
+use crate::evidence::view::View;
 use crate::report::{RedisRole, RedisServerView};
-use crate::view::View;
 use std::cmp::Reverse;
 use std::time::Duration;
 use twinsite_model::{DisabledRule, DisabledRules, NodeId, NodeName, RedisMode, RedisPrimary};

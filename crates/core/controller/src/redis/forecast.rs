@@ -1,8 +1,8 @@
 //! Predicts whether the managed Redis would survive the loss of a host.
 
+use crate::evidence::view::View;
 use crate::report::redis_faults::{DISK_FAILS, access_fault};
 use crate::report::{RedisAccess, RedisServerView, RedisView};
-use crate::view::View;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, NodeId};
 

@@ -5,9 +5,9 @@
 
 use super::copies;
 use super::servers::{follows_closely, server, servers};
-use crate::notice::Alarm;
+use crate::evidence::view::View;
+use crate::feedback::notice::Alarm;
 use crate::report::{NodeReport, RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments};
-use crate::view::View;
 use std::time::Duration;
 use twinsite_model::{DisabledRule, DisabledRules, NodeId, RedisPrimary, RedisSwitch};
 

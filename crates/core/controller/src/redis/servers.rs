@@ -1,7 +1,7 @@
 //! Compares the servers of the managed Redis, as their nodes report them.
 
+use crate::evidence::view::View;
 use crate::report::{RedisRole, RedisServerView};
-use crate::view::View;
 use std::time::Duration;
 use twinsite_model::{BootTime, NodeId, RedisPrimary};
 

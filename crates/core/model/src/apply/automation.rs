@@ -2,7 +2,7 @@
 
 use super::Effect;
 use crate::event::Event;
-use crate::failures::FailedOwners;
+use crate::state::failures::FailedOwners;
 use crate::state::{FloatingIpState, Pause, State};
 
 impl State {

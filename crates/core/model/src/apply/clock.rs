@@ -2,10 +2,10 @@
 
 use super::Effect;
 use crate::event::Event;
-use crate::failures::FailedOwners;
 use crate::operation::Operation;
-use crate::shared_map::change_all;
 use crate::state::State;
+use crate::state::failures::FailedOwners;
+use crate::state::shared_map::change_all;
 use crate::time::WallTime;
 use std::sync::Arc;
 

@@ -5,11 +5,11 @@ use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
 use crate::command::{Command, Proposal};
 use crate::event::Event;
-use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{Epoch, FloatingIpName, Incarnation, NodeId, OperationId, Revision, Token};
 use crate::operation::{Fence, Operation, OperationKind, Outcome, Reason, Step, StepRecord, StepResult};
-use crate::owner::Owner;
+use crate::state::failures::{FailedOwners, LostIncarnation};
+use crate::state::owner::Owner;
 use crate::state::{EVIDENCE_MAX, FloatingIpState, State};
 use crate::time::WallTime;
 

@@ -6,7 +6,7 @@ use super::{Effect, HandlerResult};
 use crate::command::Command;
 use crate::event::Event;
 use crate::ids::{FloatingIpName, ProviderCallId};
-use crate::provider_call::{ProviderCall, ProviderCallOutcome};
+use crate::state::provider_call::{ProviderCall, ProviderCallOutcome};
 use crate::state::{FloatingIpState, State};
 
 impl State {

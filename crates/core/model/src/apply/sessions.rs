@@ -6,7 +6,7 @@ use crate::disabled_rules::{DisabledRule, DisabledRules};
 use crate::event::Event;
 use crate::format::Format;
 use crate::ids::{Revision, RoomKey, Token, UpstreamName};
-use crate::shared_map::retain;
+use crate::state::shared_map::retain;
 use crate::state::{EMBEDDED_PINS_MAX, Pin, State};
 use crate::time::WallTime;
 

@@ -13,8 +13,8 @@ use crate::ids::{
     DrillId, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
-use crate::provider_call::ProviderCallOutcome;
 use crate::state::Verdict;
+use crate::state::provider_call::ProviderCallOutcome;
 use crate::time::WallTime;
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -4,10 +4,10 @@ use super::{DecodeError, wire};
 use crate::drill::DrillOutcome;
 use crate::ids::{NameError, RoomKey, Token};
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
-use crate::provider_call::ProviderCallOutcome;
 use crate::redis::RedisMode;
 use crate::state::Verdict;
-use crate::ticket_keys::TicketSecret;
+use crate::state::provider_call::ProviderCallOutcome;
+use crate::state::ticket_keys::TicketSecret;
 use std::net::IpAddr;
 use std::time::Duration;
 

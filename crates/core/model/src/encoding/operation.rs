@@ -6,7 +6,7 @@ use super::fields::{
 use super::{DecodeError, wire};
 use crate::ids::{Incarnation, NodeId, OperationId};
 use crate::operation::{Fence, Operation, OperationKind, Outcome, Reason, Step, StepRecord, StepResult};
-use crate::owner::Owner;
+use crate::state::owner::Owner;
 use crate::time::WallTime;
 
 pub(super) fn write_owner(owner: &Owner) -> wire::SnapshotOwner {

@@ -3,7 +3,7 @@
 use super::fields::{read_nanos, required_token, write_nanos, write_token};
 use super::{DecodeError, wire};
 use crate::ids::{Incarnation, NodeId, ProviderCallId};
-use crate::provider_call::ProviderCall;
+use crate::state::provider_call::ProviderCall;
 use crate::time::WallTime;
 
 pub(super) fn write(call: &ProviderCall) -> wire::SnapshotErrand {

@@ -6,19 +6,19 @@ use super::fields::{
     write_address, write_name, write_nanos, write_room, write_token,
 };
 use super::{DecodeError, acme, certificate, drill, operation, provider_call, redis, request, spec, wire};
-use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{
     Epoch, FloatingIpName, Generation, Incarnation, NodeId, ProviderCallId, Revision, RoomKey, UpstreamName,
 };
+use crate::state::failures::{FailedOwners, LostIncarnation};
+use crate::state::ticket_keys::TicketKey;
+use crate::state::upstream_index::UpstreamIndex;
 use crate::state::{
     AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,
     State, Verdict, VerdictRecord,
 };
-use crate::ticket_keys::TicketKey;
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
-use crate::upstream_index::UpstreamIndex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 

@@ -3,7 +3,6 @@
 use super::{spec, spec_with_edge, spec_with_media, spec_with_redis, spec_with_windows, upstream};
 use crate::certificates::Withdrawal;
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
-use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::FloatingIpName;
 use crate::ids::{
@@ -12,19 +11,20 @@ use crate::ids::{
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
 };
-use crate::owner::Owner;
-use crate::provider_call::ProviderCall;
 use crate::redis::{
     RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
 };
 use crate::request::RequestId;
-use crate::shared_map::{SharedMap, change_all};
 use crate::spec::ProviderKind;
+use crate::state::failures::{FailedOwners, LostIncarnation};
+use crate::state::owner::Owner;
+use crate::state::provider_call::ProviderCall;
+use crate::state::shared_map::{SharedMap, change_all};
+use crate::state::ticket_keys::{TicketKey, TicketSecret};
 use crate::state::{
     AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,
     State, Verdict, VerdictRecord,
 };
-use crate::ticket_keys::{TicketKey, TicketSecret};
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

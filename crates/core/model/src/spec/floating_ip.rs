@@ -1,7 +1,7 @@
 //! Floating IPs in the specification.
 
-use super::cidr::Cidr;
-use super::duration::HumanDuration;
+use super::values::cidr::Cidr;
+use super::values::duration::HumanDuration;
 use crate::ids::{FloatingIpName, InterfaceName, SiteName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! Media ports. Each instance has its own range, so that all instances can be reached at one address.
 
 use super::ClusterSpec;
-use super::port_range::PortRange;
+use super::values::port_range::PortRange;
 use crate::ids::UpstreamName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

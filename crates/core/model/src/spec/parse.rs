@@ -1,6 +1,7 @@
 //! Reading and writing the specification.
 
-use super::{ClusterSpec, SPEC_VERSION, sizes, to_json, validate};
+use super::values::sizes;
+use super::{ClusterSpec, SPEC_VERSION, to_json, validate};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::fmt;

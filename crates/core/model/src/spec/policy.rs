@@ -1,6 +1,6 @@
 //! The `[policy]` section.
 
-use super::duration::HumanDuration;
+use super::values::duration::HumanDuration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The `[proxy]` section.
 
-use super::cidr::Cidr;
-use super::duration::HumanDuration;
+use super::values::cidr::Cidr;
+use super::values::duration::HumanDuration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

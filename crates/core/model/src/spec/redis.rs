@@ -1,8 +1,8 @@
 //! The Redis that meeting servers share.
 
 use super::{ClusterSpec, HumanDuration};
-use crate::former_key::FormerKey;
 use crate::ids::{NodeId, NodeName};
+use crate::schema::former_key::FormerKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;

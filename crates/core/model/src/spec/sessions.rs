@@ -1,6 +1,6 @@
 //! The `[sessions]` section.
 
-use super::duration::HumanDuration;
+use super::values::duration::HumanDuration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

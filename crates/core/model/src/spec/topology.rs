@@ -2,8 +2,8 @@
 
 use super::server::ServerName;
 use crate::format::Format;
-use crate::former_key::FormerKey;
 use crate::ids::{NodeId, NodeName, SiteName};
+use crate::schema::former_key::FormerKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};

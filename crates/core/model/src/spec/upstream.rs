@@ -2,8 +2,8 @@
 
 use super::{HumanDuration, PortRange, ProbeOverrides};
 use crate::format::Format;
-use crate::former_key::FormerKey;
 use crate::ids::{SiteName, UpstreamName};
+use crate::schema::former_key::FormerKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -19,7 +19,7 @@ pub(crate) mod syntax;
 mod timing;
 mod upstreams;
 
-pub use super::host_name::is_host_name;
+pub use super::values::host_name::is_host_name;
 pub use acme::is_email_address;
 pub use findings::{
     FLOATING_IPS_MAX, Finding, NODES, ROUTE_HOSTS_MAX, ROUTES_MAX, SITES, SPEC_BYTES_MAX, UPSTREAMS_MAX,

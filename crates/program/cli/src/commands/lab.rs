@@ -1,9 +1,17 @@
 //! `twinsite lab`: manages a persistent lab.
 
-use super::lab_arguments::{
+pub(super) mod arguments;
+pub(crate) mod demo;
+pub(crate) mod simulate_provider;
+pub(super) mod simulate_provider_arguments;
+mod status;
+mod supervisor;
+mod up;
+
+use arguments::{
     CutArguments, DownArguments, LabCommand, LinkArguments, ProcessArguments, ShellArguments, UpArguments,
 };
-use super::{lab_status, lab_up};
+
 use crate::error::{CliError, Exit};
 use crate::{client_file, output};
 use rustix::process::Signal;
@@ -35,7 +43,7 @@ pub(super) fn run(command: &LabCommand) -> Result<Exit, CliError> {
     lab::require_root()?;
     match command {
         LabCommand::Up(arguments) => up(arguments),
-        LabCommand::Status(arguments) => lab_status::run(arguments),
+        LabCommand::Status(arguments) => status::run(arguments),
         LabCommand::Shell(arguments) => shell(arguments),
         LabCommand::Link(arguments) => link(arguments),
         LabCommand::Cut(arguments) => cut(arguments),
@@ -50,9 +58,9 @@ pub(super) fn run(command: &LabCommand) -> Result<Exit, CliError> {
 fn up(arguments: &UpArguments) -> Result<Exit, CliError> {
     lab::require()?;
     if arguments.foreground || arguments.detached {
-        crate::commands::lab_supervisor::supervise(arguments)
+        supervisor::supervise(arguments)
     } else {
-        lab_up::run(arguments)
+        up::run(arguments)
     }
 }
 

@@ -1,8 +1,8 @@
 //! Manual pages, one for each command. Examples stay commands that can be copied: `clap_mangen` fills them as prose, which
 //! joins lines and hyphenates addresses.
 
-use super::key_reference::manual_page;
-use super::schema::configuration_files;
+use super::configure::key_reference::manual_page;
+use super::configure::schema::configuration_files;
 use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};

@@ -1,7 +1,8 @@
 //! Whole screens of output, from fixed data. `INSTA_UPDATE=always` rewrites the files in `snapshots/`.
 
+use super::inspect::explain;
+use super::operate::{moves, redis};
 use super::tree::CliArguments;
-use super::{explain, moves, redis};
 use crate::format::NOW_MS;
 use clap::CommandFactory;
 use twinsite_api::v1;

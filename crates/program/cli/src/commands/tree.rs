@@ -1,28 +1,30 @@
 //! The tree of all commands.
 
-use super::adapt::AdaptArguments;
+use super::administer::bootstrap::{
+    BackupArguments, InitArguments, InviteArguments, JoinArguments, RestoreArguments,
+};
+use super::administer::certificates_arguments::{CertificatesCommand, CertifyArguments};
+use super::administer::server_certificates::ServerCertificateCommand;
 use super::arguments::{
     AbortArguments, BreakerCommand, CheckArguments, ClientArguments, CompareArguments, DemoArguments,
     ExplainArguments, MeetingArguments, MoveArguments, NodeArguments, PauseArguments, QueryArguments,
     RecoverArguments, SimArguments, StatusArguments, WatchArguments,
 };
-use super::bootstrap::{BackupArguments, InitArguments, InviteArguments, JoinArguments, RestoreArguments};
-use super::bundle::BundleArguments;
-use super::certificates_arguments::{CertificatesCommand, CertifyArguments};
-use super::cleanup::CleanupArguments;
-use super::console::ConsoleArguments;
-use super::drill_arguments::DrillCommand;
-use super::lab_arguments::LabCommand;
-use super::maintenance_arguments::{MembersCommand, UpstreamCommand};
-use super::notify::NotifyCommand;
-use super::redis_arguments::RedisSubcommand;
+use super::configure::adapt::AdaptArguments;
+use super::configure::schema::SchemaArguments;
+use super::configure::spec_arguments::{ApplyArguments, SpecCommand};
+use super::drill::arguments::DrillCommand;
+use super::drill::cleanup::CleanupArguments;
+use super::inspect::bundle::BundleArguments;
+use super::inspect::console::ConsoleArguments;
+use super::lab::arguments::LabCommand;
+use super::lab::simulate_provider_arguments::SimulateProviderArguments;
+use super::operate::maintenance_arguments::{MembersCommand, UpstreamCommand};
+use super::operate::notify::NotifyCommand;
+use super::operate::redis_arguments::RedisSubcommand;
+use super::operate::sessions_arguments::SessionsArguments;
 use super::render::RenderCommand;
-use super::schema::SchemaArguments;
-use super::server_certificates::ServerCertificateCommand;
-use super::sessions_arguments::SessionsArguments;
 use super::shadow::ShadowArguments;
-use super::simulate_provider_arguments::SimulateProviderArguments;
-use super::spec_arguments::{ApplyArguments, SpecCommand};
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use std::path::PathBuf;

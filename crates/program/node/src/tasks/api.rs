@@ -1,9 +1,17 @@
 //! This node's implementation of the public API, backed by its state, its controller and its consensus.
 
-use super::drill_runner::{ClusterAccess, DrillRunner, live_scenarios, reject_repetition};
+pub(crate) mod callers;
+mod certificates;
+pub(crate) mod convert;
+pub(crate) mod headline;
+pub(crate) mod health;
+mod members;
+mod reported;
+mod voters;
+
+use super::drills::follower;
+use super::drills::runner::{ClusterAccess, DrillRunner, live_scenarios, reject_repetition};
 use super::shared::NodeShared;
-use super::voters::Voters;
-use super::{api_convert, drill_follower, reported};
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +29,7 @@ use twinsite_model::{
     CertificateSerial, ClusterSpec, DrillId, FloatingIpName, Format, MoveRequest, NodeId, NodeName,
     OperationId, Refusal, Revision, RoomKey, State, UpstreamName, Verdict,
 };
+use voters::Voters;
 
 /// Maximum wait for this node's state to catch up with a quorum.
 const APPLY_MAX: Duration = Duration::from_secs(2);
@@ -147,7 +156,7 @@ impl NodeBackend {
         if *refusal == OperatorRefusal::NotLeader {
             return self.not_leader(self.leader().filter(|leader| *leader != self.shared.me));
         }
-        api_convert::refusal(refusal)
+        convert::refusal(refusal)
     }
 
     pub(super) async fn reports(&self) -> Vec<NodeReport> {
@@ -252,11 +261,11 @@ impl ApiBackend for NodeBackend {
         let explained = explained.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
         let unknown =
             || ApiError::new(ErrorReason::UnknownFloatingIp, format!("there is no floating IP `{ip}`"));
-        let explanation = api_convert::explanation(&state, &explained.ok_or_else(unknown)?);
+        let explanation = convert::explanation(&state, &explained.ok_or_else(unknown)?);
         if !is_local || self.quorum().0 {
             return Ok(explanation);
         }
-        Ok(api_convert::without_quorum(explanation, self.no_quorum().message))
+        Ok(convert::without_quorum(explanation, self.no_quorum().message))
     }
 
     async fn move_ip(
@@ -278,7 +287,7 @@ impl ApiBackend for NodeBackend {
             let planned = self.shared.controller_task.inspect(look).await;
             let planned = planned.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
             let plan = planned.map_err(|refusal| self.refused(&refusal))?;
-            let plan = Some(api_convert::plan(&state, &plan));
+            let plan = Some(convert::plan(&state, &plan));
             return Ok(MoveResponse { operation: None, revision: state.revision, plan });
         }
         let answer = self.operate(caller, mutation, OperatorAction::Move(request)).await?;
@@ -452,7 +461,7 @@ impl ApiBackend for NodeBackend {
     }
 
     fn follow_drill(&self, drill: DrillId) -> DrillUpdates {
-        drill_follower::follow(Arc::clone(&self.drills), drill)
+        follower::follow(Arc::clone(&self.drills), drill)
     }
 
     fn scenarios(&self) -> Vec<v1::Scenario> {
@@ -523,7 +532,7 @@ impl ApiBackend for NodeBackend {
         let nodes =
             self.shared.sessions.connections().into_iter().map(|(node, counts)| v1::NodeConnections {
                 node: node.0,
-                node_name: api_convert::node_name(&state, node),
+                node_name: convert::node_name(&state, node),
                 rooms: u32::try_from(counts.rooms.len()).unwrap_or(u32::MAX),
                 upstreams: counts
                     .upstreams

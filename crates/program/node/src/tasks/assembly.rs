@@ -1,22 +1,24 @@
 //! Starts the tasks of a node, and waits for the first reason to shut down.
 
-use super::announcing::{AnnouncementHandle, ExternalProbeReceiver};
-use super::guardian_handle::GuardianTimeouts;
-use super::health_votes::VoteSource;
-use super::host_network::NetworkReconciler;
-use super::media::{MediaForwarder, RoomReconnector};
-use super::observe::ObservationSources;
-use super::paths::PathMonitor;
-use super::preflight::Preflight;
-use super::providers::ProviderCallRunners;
-use super::readiness::{Readiness, ReadinessMonitor};
+use super::address::connections;
+use super::address::guardian_handle::GuardianTimeouts;
+use super::address::host_network::NetworkReconciler;
+use super::address::paths::PathMonitor;
+use super::address::preflight::Preflight;
+use super::address::providers::ProviderCallRunners;
+use super::monitor::health_votes::VoteSource;
+use super::monitor::notifications;
+use super::monitor::observe::ObservationSources;
+use super::monitor::readiness::{Readiness, ReadinessMonitor};
 use super::reconcile::NodeComponents;
-use super::redis::{HostRedisStatus, LocalRedisDriver, publish_settings, serve_endpoint};
-use super::restarting::InstanceRestarter;
 use super::servers::NodeListeners;
 use super::shared::NodeShared;
 use super::shutdown::shut_down;
-use super::{connections, founding, notifications, servers};
+use super::traffic::announcing::{AnnouncementHandle, ExternalProbeReceiver};
+use super::traffic::media::{MediaForwarder, RoomReconnector};
+use super::traffic::redis::{HostRedisStatus, LocalRedisDriver, publish_settings, serve_endpoint};
+use super::traffic::restarting::InstanceRestarter;
+use super::{founding, servers};
 use crate::error::NodeError;
 use crate::incident::{IncidentSender, LocalIncarnation};
 use futures_util::FutureExt;
@@ -181,25 +183,32 @@ pub(super) async fn run_until_stopped(
         bootstrap_input: BootstrapInput { spec: loaded.spec.clone(), recovery },
     };
     tasks.spawn(supervisor.permanent("the membership reconciler", reconciler.run(stop.clone())));
-    let rotating =
-        super::ticket_keys::rotate(shared.raft.clone(), shared.controller_task.clone(), stop.clone());
+    let rotating = super::traffic::ticket_keys::rotate(
+        shared.raft.clone(),
+        shared.controller_task.clone(),
+        stop.clone(),
+    );
     tasks.spawn(supervisor.permanent("the rotation of session ticket keys", rotating));
     let conflicts = founding::report_conflicts(Arc::clone(&shared), stop.clone());
     tasks.spawn(supervisor.permanent("the report of other histories", conflicts));
-    super::acme::start(&shared, &mut tasks, &stop);
+    super::traffic::acme::start(&shared, &mut tasks, &stop);
     if let Some(proxy) = shared.proxy.clone() {
-        let resolving = super::dynamic_upstreams::run(Arc::clone(&shared), stop.clone());
+        let resolving = super::traffic::dynamic_upstreams::run(Arc::clone(&shared), stop.clone());
         tasks.spawn(supervisor.permanent("the resolver of dynamic upstreams", resolving));
         let spreading = connections::replicator(&shared, proxy).run::<TokioRuntime>(stop.clone());
         tasks.spawn(supervisor.permanent("the replication of connections", spreading));
     }
     if let Some(proxy) = shared.proxy.clone() {
-        let reviewing = super::traffic_faults::run(Arc::clone(&shared), proxy.clone(), stop.clone());
+        let reviewing = super::monitor::traffic_faults::run(Arc::clone(&shared), proxy.clone(), stop.clone());
         tasks.spawn(supervisor.permanent("the review of real traffic", reviewing));
-        let checking = super::file_roots::run(Arc::clone(&shared), stop.clone());
+        let checking = super::traffic::file_roots::run(Arc::clone(&shared), stop.clone());
         tasks.spawn(supervisor.permanent("the check of file roots", checking));
-        let passive =
-            super::passive::run(proxy, Arc::clone(&shared.probes), shared.sessions.clone(), stop.clone());
+        let passive = super::traffic::passive::run(
+            proxy,
+            Arc::clone(&shared.probes),
+            shared.sessions.clone(),
+            stop.clone(),
+        );
         tasks.spawn(supervisor.permanent("the passive health check", passive));
     }
     let (unguarded, ending) = (CancellationToken::new(), CancellationToken::new());

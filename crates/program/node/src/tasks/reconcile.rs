@@ -1,13 +1,13 @@
 //! Applies the committed state to this process: peer connections, probes, routing, rooms and the public API.
 //! The reconcile loop itself is in `twinsite-cluster-tasks`.
 
-use super::announcing::AnnouncementHandle;
-use super::connections::inherited_connections;
-use super::drain::drain_address;
-use super::floating_ip_deps;
-use super::media::{MediaForwarder, RoomReconnector};
-use super::providers::ProviderCallRunners;
+use super::address::connections::inherited_connections;
+use super::address::drain::drain_address;
+use super::address::floating_ip_deps;
+use super::address::providers::ProviderCallRunners;
 use super::shared::NodeShared;
+use super::traffic::announcing::AnnouncementHandle;
+use super::traffic::media::{MediaForwarder, RoomReconnector};
 use crate::incident::IncidentSender;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -209,7 +209,7 @@ impl NodeHooks for NodeComponents {
             proxy.publish(state);
             self.shared.published.store(state.revision.0, Ordering::Release);
         }
-        super::acme::report(events);
+        super::traffic::acme::report(events);
         self.rejoining.follow_moves(state);
         for event in events {
             match event {

@@ -1,13 +1,15 @@
 //! Starts a node: data directory, guardian, consensus and proxy.
 
+use super::address::floating_ip_deps;
+use super::address::provider_clients::ProviderClients;
 use super::assembly::{GUARDIAN_TIMEOUT, run_until_stopped};
-use super::faults::Faults;
-use super::provider_clients::ProviderClients;
-use super::redis::HostRedisStatus;
-use super::rooms::{self, GrpcPeerGossip, ProxyRooms};
+use super::monitor::faults::Faults;
 use super::servers::NodeListeners;
+use super::servers::renewal;
 use super::shared::NodeShared;
-use super::{floating_ip_deps, incarnation, renewal, urgent};
+use super::traffic::redis::HostRedisStatus;
+use super::traffic::rooms::{self, GrpcPeerGossip, ProxyRooms};
+use super::{incarnation, urgent};
 use crate::error::NodeError;
 use crate::exit::{cancel_on_signal, exit_with_stdin};
 use futures_util::FutureExt;

@@ -1,21 +1,26 @@
 //! A node's listeners other than the proxy's: for peers, the public API, Prometheus and local meeting instances.
 
+pub(crate) mod incoming;
+pub(crate) mod renewal;
+mod tls_acceptor;
+
+use super::DrillCoordinator;
 use super::api::NodeBackend;
-use super::api_health::report_serving_status;
-use super::callers::{CallerAuthoriser, Port};
-use super::drill_runner::ClusterAccess;
-use super::incoming::incoming;
-use super::readiness::Readiness;
+use super::api::callers::{CallerAuthoriser, Port};
+use super::api::health::report_serving_status;
+use super::drills::runner::ClusterAccess;
+use super::monitor::metrics;
+use super::monitor::readiness::Readiness;
 use super::shared::NodeShared;
-use super::tls_acceptor::secured;
-use super::{DrillCoordinator, metrics};
 use crate::error::NodeError;
 use crate::peer::{self, PeerServerDeps};
 use futures_util::FutureExt;
+use incoming::incoming;
 use metrics_exporter_prometheus::PrometheusHandle;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tls_acceptor::secured;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -100,7 +105,7 @@ pub(super) fn start(
         connections: shared.connections.clone(),
         certificates: shared.certificate_deps(),
         alarm_tracker: shared.alarm_tracker.clone(),
-        targets: super::notifications::local_targets(&loaded.node.notify),
+        targets: super::monitor::notifications::local_targets(&loaded.node.notify),
         drills: DrillCoordinator::new(shared.me, shared.controller_task.clone(), shared.raft.clone()),
     };
     let callers = CallerAuthoriser::new(cluster.clone(), shared.raft.clone());

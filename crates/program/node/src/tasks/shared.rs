@@ -1,11 +1,11 @@
 //! State that the tasks of a node share.
 
 use super::Raft;
-use super::faults::Faults;
-use super::guardian_handle::GuardianHandle;
-use super::notifications::SharedAlarmTracker;
-use super::provider_clients::ProviderClients;
-use super::redis::HostRedisStatus;
+use super::address::guardian_handle::GuardianHandle;
+use super::address::provider_clients::ProviderClients;
+use super::monitor::faults::Faults;
+use super::monitor::notifications::SharedAlarmTracker;
+use super::traffic::redis::HostRedisStatus;
 use crate::peer::CertificateDeps;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;

@@ -1,10 +1,11 @@
 //! Graceful shutdown of a node.
 
-use super::drain::drain_address;
+use super::address::drain::drain_address;
 use super::shared::NodeShared;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::{transfer_leadership, wait_for_redis_handover};
+use twinsite_cluster_tasks::transfer_leadership;
+use twinsite_cluster_tasks::wait_for_redis_handover;
 use twinsite_proxy::CloseMode;
 
 /// Grace period for requests in flight at shutdown.

@@ -2,8 +2,8 @@
 //! over the host's others, so that no probe, report, specification or request delays a renewal.
 
 use super::Raft;
-use super::guardian_handle::GuardianHandle;
-use super::renewal::RenewableTransport;
+use super::address::guardian_handle::GuardianHandle;
+use super::servers::renewal::RenewableTransport;
 use crate::error::NodeError;
 use futures_util::FutureExt;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! Runs without random faults, for measurements.
 
-use super::node::Node;
+use super::checks::watch::Watches;
 use super::plan::Plan;
 use super::report::Run;
 use super::run_seed::SimulationRun;
-use super::watch::Watches;
+use super::world::node::Node;
 use crate::clock::{MS, TrueTime};
 use crate::runtime::Executor;
 use std::sync::Arc;

@@ -39,8 +39,9 @@ pub fn simulate_edges(edges: u16, idle: Duration, mut observe: impl FnMut()) -> 
         let mut cluster = SimulationRun::calm(&run, spec);
         let all_know_the_owner = |cluster: &SimulationRun| {
             let ip = &cluster.plan.spec.floating_ips[0].name;
-            let knows =
-                |node: &super::node::Node| node.peek(|raft| raft.state().owner(ip).is_some()) == Some(true);
+            let knows = |node: &super::world::node::Node| {
+                node.peek(|raft| raft.state().owner(ip).is_some()) == Some(true)
+            };
             cluster.answering().is_some() && cluster.nodes.iter().all(knows)
         };
         wait(&mut cluster, "the start", all_know_the_owner)?;

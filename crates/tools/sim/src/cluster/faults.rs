@@ -1,14 +1,20 @@
 //! Injection and repair of faults.
 
-use super::disk::SimDisk;
-use super::fault_kinds::ClusterFault;
-use super::node::Node;
-use super::obstacles::Obstacle;
+mod disaster;
+pub(crate) mod founding;
+pub(crate) mod kinds;
+pub(crate) mod obstacles;
+mod partial_failures;
+
 use super::pending::{FaultRepair, RESTART_MAX, Replacement};
 use super::run_seed::SimulationRun;
 use super::seeded_bug::SeededBug;
+use super::world::disk::SimDisk;
+use super::world::node::Node;
 use crate::clock::{MS, TrueTime, nanos};
 use crate::runtime::Executor;
+use kinds::ClusterFault;
+use obstacles::Obstacle;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,16 +1,22 @@
 //! The simulated managed Redis: servers on some hosts, an endpoint on every serving host, and their faults.
 
-use super::fault_kinds::ManagedRedisFault;
-use super::managed_check::DurabilityChecker;
-use super::managed_endpoints::{Endpoint, EndpointEvents};
-use super::managed_servers::{HostRedis, Server, Servers};
-use super::net::{Net, NetHandle};
-use super::node::Node;
-use super::oracle::Oracle;
+mod check;
+mod endpoints;
+mod faults;
+mod impairments;
+pub(crate) mod servers;
+
+use super::checks::oracle::Oracle;
+use super::faults::kinds::ManagedRedisFault;
+use super::world::net::{Net, NetHandle};
+use super::world::node::Node;
 use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, MachineId, ProcessId, Raft};
 use crate::violation::Rule;
+use check::DurabilityChecker;
+use endpoints::{Endpoint, EndpointEvents};
 use parking_lot::Mutex;
+use servers::{HostRedis, Server, Servers};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;

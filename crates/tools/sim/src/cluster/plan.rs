@@ -1,16 +1,16 @@
 //! The plan of one seed: the cluster, the faults and their rate, and the network conditions.
 
-use super::disk::DiskBehaviour;
-use super::driver::KernelLatency;
-use super::fault_kinds::{
+use super::faults::kinds::{
     ClusterFault, ManagedRedisFault, PARTIAL_FAILURES, PartialFailure, RedisImpairment,
 };
+use super::faults::obstacles::Obstacle;
 use super::managed::{ManagedPlan, specify};
-use super::net::NetworkConditions;
-use super::obstacles::Obstacle;
-use super::paths::HostProbes;
-use super::provider::ProviderBehaviour;
 use super::seeded_bug::SeededBug;
+use super::world::disk::DiskBehaviour;
+use super::world::driver::KernelLatency;
+use super::world::net::NetworkConditions;
+use super::world::paths::HostProbes;
+use super::world::provider::ProviderBehaviour;
 use crate::clock::{TrueTime, nanos};
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};

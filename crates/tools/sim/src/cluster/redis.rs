@@ -1,10 +1,13 @@
 //! A simulated Redis with an asynchronous replica: its faults, and the delivery of commands.
 
-use super::net::Net;
-use super::redis_data::{Answer, Call, Data, DisabledScriptRules, ScriptCommand};
+pub(crate) mod data;
+pub(crate) mod store;
+
 use super::seeded_bug::SeededBug;
+use super::world::net::Net;
 use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
+use data::{Answer, Call, Data, DisabledScriptRules, ScriptCommand};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::Arc;

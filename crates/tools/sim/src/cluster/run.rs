@@ -38,7 +38,7 @@ impl Run {
         } else {
             None
         });
-        let incarnation = || match self.inside(|| super::founding::execute(self)) {
+        let incarnation = || match self.inside(|| super::faults::founding::execute(self)) {
             // A seeded bug that has a founding run can appear only there.
             Some(founding) if founding.violation.is_some() || self.mistake.is_some() => founding,
             founding => {

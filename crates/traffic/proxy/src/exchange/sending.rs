@@ -1,13 +1,13 @@
 //! Sends a request on a connection to an upstream, and waits for the response head.
 
+use super::headers;
+use super::http1::{self, HeadLimits, Http1Connection, ProtocolViolation, UpstreamError};
+use super::pool::Http2Sender;
+use super::streams::{DEFAULT_TIMEOUT, is_grpc};
+use super::upload::RequestBody;
 use super::{Exchange, UpstreamRequest, UpstreamResponse};
-use crate::body::UpstreamBody;
-use crate::headers;
-use crate::http1::{self, HeadLimits, Http1Connection, ProtocolViolation, UpstreamError};
-use crate::pool::Http2Sender;
-use crate::streams::{DEFAULT_TIMEOUT, is_grpc};
-use crate::table::{Route, Upstream};
-use crate::upload::RequestBody;
+use crate::respond::body::UpstreamBody;
+use crate::route::table::{Route, Upstream};
 use http::uri::{Authority, Parts, Scheme};
 use http::{Request, Response, Uri, Version, header};
 use std::error::Error;
@@ -70,7 +70,7 @@ impl Exchange {
                     self.record_overdue(route, upstream);
                 }
                 loop {
-                    tokio::time::sleep(crate::streams::CHECK_AFTER).await;
+                    tokio::time::sleep(super::streams::CHECK_AFTER).await;
                     if upstream.load.is_lost() {
                         return;
                     }

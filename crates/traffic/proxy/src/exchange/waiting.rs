@@ -1,9 +1,9 @@
 //! Counts the requests that wait too long for a response head, and those that their clients abandon.
 
 use super::{Exchange, UpstreamRequest};
-use crate::outcomes::{ABANDONED_AFTER, Outcome};
-use crate::room_name::parameter;
-use crate::table::{Route, Upstream, stretched};
+use crate::balance::room_name::parameter;
+use crate::observe::outcomes::{ABANDONED_AFTER, Outcome};
+use crate::route::table::{Route, Upstream, stretched};
 use http::header;
 use std::time::Duration;
 use tokio::time::Instant;

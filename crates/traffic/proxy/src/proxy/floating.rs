@@ -1,9 +1,9 @@
 //! Accepts, drains and closes the connections of floating IPs.
 
 use super::Proxy;
-use crate::cores::AcceptedConnection;
-use crate::group::{CloseMode, ConnectionCounts, CounterKind, Group, Phase};
-use crate::lease_check::LeaseCheck;
+use crate::accept::group::{CloseMode, ConnectionCounts, CounterKind, Group, Phase};
+use crate::accept::lease_check::LeaseCheck;
+use crate::runtime::cores::AcceptedConnection;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;

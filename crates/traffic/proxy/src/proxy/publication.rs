@@ -1,8 +1,8 @@
 //! Activates routing tables, and gives up lost upstreams.
 
 use super::Proxy;
-use crate::loss::Reachability;
-use crate::table::TableUpdate;
+use crate::balance::loss::Reachability;
+use crate::route::table::TableUpdate;
 use parking_lot::MutexGuard;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use super::Proxy;
 use super::floating::CLOSE_TIMEOUT;
-use crate::group::{CloseMode, Phase};
+use crate::accept::group::{CloseMode, Phase};
 use socket2::SockRef;
 use std::num::NonZeroU32;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Load figures and Prometheus text.
 
 use super::Proxy;
-use crate::group::ConnectionCounts;
+use crate::accept::group::ConnectionCounts;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use twinsite_model::UpstreamName;

@@ -1,6 +1,6 @@
 //! Rooms stay with their tunnels, and sticky clients stay with their upstreams.
 
-use crate::bench::{
+use crate::fixture::{
     Client, SOON, TestProxy, ask, get, name, read_until, reserved_address, scripted, until, upstream,
     websocket,
 };
@@ -116,7 +116,7 @@ async fn a_request_that_waits_at_a_hung_upstream_follows_its_room() {
                 receiver.notify_one();
                 std::future::pending::<()>().await;
             }
-            crate::bench::serve("one", stream).await;
+            crate::fixture::serve("one", stream).await;
         }
     });
     let mut bench = node(&[("one", hung.await), ("two", upstream("two").await)], None).await;

@@ -1,6 +1,6 @@
 //! The PROXY protocol from load balancers in front of the proxy.
 
-use crate::bench::{TestProxy, ask, get, upstream};
+use crate::fixture::{TestProxy, ask, get, upstream};
 
 fn from_here(spec: &mut twinsite_model::ClusterSpec) {
     spec.proxy.proxy_protocol_from = vec!["127.0.0.0/8".parse().unwrap()];

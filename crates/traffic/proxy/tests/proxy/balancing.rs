@@ -1,6 +1,6 @@
 //! Balancing of requests over upstreams, and of connections over cores.
 
-use crate::bench::{Client, SOON, TestProxy, ask, get, name, read_until, until, upstream, websocket};
+use crate::fixture::{Client, SOON, TestProxy, ask, get, name, read_until, until, upstream, websocket};
 use futures_util::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

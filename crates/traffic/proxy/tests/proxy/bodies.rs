@@ -1,6 +1,6 @@
 //! Streaming of bodies in both directions, and their timeouts.
 
-use crate::bench::{SOON, TestProxy, ask, name, public, read_until, scripted, until, upstream};
+use crate::fixture::{SOON, TestProxy, ask, name, public, read_until, scripted, until, upstream};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Configuration changes under up to 2,000 busy `WebSockets`. Only those to a removed upstream close, and no
 //! message is lost or reordered.
 
-use crate::bench::{SOON, TestProxy, name, until, upstream};
-use crate::tls::{Certificate, HOST, tls_handshake};
+use crate::clients::tls::{Certificate, HOST, tls_handshake};
+use crate::fixture::{SOON, TestProxy, name, until, upstream};
 use futures_util::{SinkExt, StreamExt};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::sync::Arc;

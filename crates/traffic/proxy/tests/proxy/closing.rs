@@ -1,6 +1,6 @@
 //! Closing of connections when an upstream is given up, or an address is drained or closed.
 
-use crate::bench::{
+use crate::fixture::{
     Client, SOON, TestProxy, ask, get, name, public, read_until, scripted, until, upstream, websocket,
 };
 use futures_util::{SinkExt, StreamExt};

@@ -1,9 +1,9 @@
 //! An upstream that dies within a response: the client gets all that was sent, and sees that it is incomplete.
 
-use crate::bench::{SOON, TestProxy, get, read_until, scripted};
-use crate::http2::{client, request};
+use crate::clients::http2::{client, request};
+use crate::clients::tls::{Certificate, HOST};
+use crate::fixture::{SOON, TestProxy, get, read_until, scripted};
 use crate::programs::curl;
-use crate::tls::{Certificate, HOST};
 use bytes::Bytes;
 use http::{Method, Response};
 use http_body_util::{BodyExt, Empty};
@@ -116,7 +116,7 @@ async fn curl_sees_the_status_100_of_100_times() {
 #[tokio::test]
 async fn the_access_log_reports_an_incomplete_response() {
     let bench = proxy_for(CRASH).await;
-    assert!(crate::bench::ask(bench.own, &get("/web/")).await.ends_with("\r\n\r\nstack trace"));
+    assert!(crate::fixture::ask(bench.own, &get("/web/")).await.ends_with("\r\n\r\nstack trace"));
     let line = &bench.access_log(1).await[0];
     assert_eq!((&line["status"], &line["bytes_out"]), (&500.into(), &11.into()));
     assert_eq!(line["error"], "the response was cut off before its end");

@@ -1,6 +1,6 @@
 //! Forwarding and rejection of requests, and the life cycle of tunnels.
 
-use crate::bench::{
+use crate::fixture::{
     FakeRoomStore, SOON, TestProxy, ask, get, name, options, public, read_until, reserved_address, scripted,
     serve, until, upstream, websocket,
 };

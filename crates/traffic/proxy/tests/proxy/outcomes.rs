@@ -1,8 +1,8 @@
 //! The faults that real traffic shows, and the ejection of an upstream that never responds.
 
-use crate::bench::{SOON, TestProxy, ask, get, name, read_until, scripted, until, upstream};
-use crate::routes::with_routes;
-use crate::tls::{Certificate, HOST};
+use crate::clients::tls::{Certificate, HOST};
+use crate::fixture::{SOON, TestProxy, ask, get, name, read_until, scripted, until, upstream};
+use crate::routing::routes::with_routes;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::ClientConnection;

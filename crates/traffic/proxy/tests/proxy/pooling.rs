@@ -1,6 +1,6 @@
 //! Reuse of idle upstream connections.
 
-use crate::bench::{TestProxy, ask, get, scripted, until};
+use crate::fixture::{TestProxy, ask, get, scripted, until};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

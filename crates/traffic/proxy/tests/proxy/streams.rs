@@ -1,7 +1,7 @@
 //! Quiet streams, and uploads that are refused early.
 
-use crate::bench::{SOON, TestProxy, ask, get, read_until, scripted};
-use crate::http2::{HEADERS, PREFACE, SETTINGS, request};
+use crate::clients::http2::{HEADERS, PREFACE, SETTINGS, request};
+use crate::fixture::{SOON, TestProxy, ask, get, read_until, scripted};
 use bytes::Bytes;
 use http::Method;
 use http_body_util::Full;

@@ -1,7 +1,7 @@
 //! Upgrades to other protocols than WebSocket.
 
-use crate::bench::{SOON, TestProxy, ask, public, read_until, scripted, until};
 use crate::dying_upstreams::proxy_for;
+use crate::fixture::{SOON, TestProxy, ask, public, read_until, scripted, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

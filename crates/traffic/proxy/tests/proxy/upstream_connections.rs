@@ -1,6 +1,8 @@
 //! The connection settings of an upstream: its socket, its limit, reuse and the PROXY header.
 
-use crate::bench::{TestProxy, ask, get, read_until, reserved_address, scripted, until, upstream, websocket};
+use crate::fixture::{
+    TestProxy, ask, get, read_until, reserved_address, scripted, until, upstream, websocket,
+};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpStream, UnixListener};
@@ -57,7 +59,7 @@ async fn each_client_gets_its_own_proxy_header_on_a_unix_socket() {
         let mut client = TcpStream::connect(proxy.own).await.unwrap();
         client.write_all(get("/web/").as_bytes()).await.unwrap();
         let mut server =
-            tokio::time::timeout(crate::bench::SOON, listener.accept()).await.unwrap().unwrap().0;
+            tokio::time::timeout(crate::fixture::SOON, listener.accept()).await.unwrap().unwrap().0;
         let wanted = format!(
             "PROXY TCP4 127.0.0.1 127.0.0.1 {} {}\r\nGET /web/",
             client.local_addr().unwrap().port(),

@@ -1,6 +1,8 @@
 //! Upstream protocols, weights, ejection and retries.
 
-use crate::bench::{SOON, TestProxy, ask, get, name, reserved_address, scripted, serve, upstream, websocket};
+use crate::fixture::{
+    SOON, TestProxy, ask, get, name, reserved_address, scripted, serve, upstream, websocket,
+};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use http::{Request, Response};

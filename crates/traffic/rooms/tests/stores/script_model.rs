@@ -1,7 +1,7 @@
 //! Compares the Lua scripts with the simulation's model of them (`sim/src/cluster/redis_data.rs`). Both get
 //! the same commands, and must give the same responses and store the same data, to the millisecond.
 
-#[path = "../../../../tools/sim/src/cluster/redis_data.rs"]
+#[path = "../../../../tools/sim/src/cluster/redis/data.rs"]
 mod redis_data;
 #[path = "../../src/redis/scripts.rs"]
 mod scripts;

@@ -3,8 +3,9 @@
 use super::Matcher;
 use crate::adapt::condition::Condition;
 use crate::adapt::diagnostics::{Diagnostics, shown};
-use crate::adapt::path::Paths;
-use crate::adapt::{files, host, line, ranges};
+use crate::adapt::directives::files;
+use crate::adapt::values::path::Paths;
+use crate::adapt::values::{host, line, ranges};
 use crate::document::{Directive, Word};
 use std::collections::BTreeMap;
 use twinsite_model::spec::{MatchSpec, PathGlob, Pattern, Scheme};

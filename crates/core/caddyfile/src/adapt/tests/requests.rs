@@ -5,7 +5,7 @@ use crate::adapt::adapt;
 use crate::adapt::condition::Condition;
 use crate::adapt::diagnostics::Diagnostics;
 use crate::adapt::directive::{self, Change, DirectiveAction, Handler, Item, Level};
-use crate::adapt::headers::{self, HeaderChanges};
+use crate::adapt::directives::headers::{self, HeaderChanges};
 use crate::adapt::matcher::{MatcherScope, NamedMatchers};
 use crate::adapt::proxy::Backends;
 use proptest::prelude::*;

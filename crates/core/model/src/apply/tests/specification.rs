@@ -6,8 +6,8 @@ use super::{
 };
 use crate::encoding::{decode_state, encode_state};
 use crate::spec::{ClusterSpec, HumanDuration, NodeKind};
+use crate::state::ticket_keys::{ROTATE_EVERY, TicketSecret};
 use crate::state::{AHEAD_MAX, EARLIER_SPECS_BYTES_MAX, EARLIER_SPECS_MAX};
-use crate::ticket_keys::{ROTATE_EVERY, TicketSecret};
 use crate::timing::LeaseBound;
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::findings::{Findings, key};
 use crate::spec::media::{MEDIA_PORTS_MIN, MediaPlan};
-use crate::spec::port_range::PortRange;
+use crate::spec::values::port_range::PortRange;
 use crate::spec::{AnnounceMode, ClusterSpec, ProviderKind};
 use std::net::SocketAddr;
 

@@ -2,7 +2,7 @@
 
 use super::findings::Findings;
 use super::syntax::{host_and_port, path_pattern};
-use crate::spec::host_name::is_host_name;
+use crate::spec::values::host_name::is_host_name;
 use crate::spec::{ProbeKind, ProbeOverrides};
 
 /// Maximum number of expected status codes.

@@ -1,8 +1,8 @@
 //! The syntax of hosts, header names and path patterns.
 
 use super::findings::{Findings, ROUTE_HOSTS_MAX, unusable};
-use crate::spec::host_name::is_host_name;
-use crate::spec::template::is_token_byte;
+use crate::spec::routes::template::is_token_byte;
+use crate::spec::values::host_name::is_host_name;
 use std::net::{IpAddr, Ipv6Addr};
 
 /// Maximum number of match conditions, or of header changes, in a route.

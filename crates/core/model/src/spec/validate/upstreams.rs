@@ -2,8 +2,8 @@
 
 use super::findings::{Findings, HOUR, MS, UPSTREAMS_MAX, key, unique};
 use super::syntax::host_and_port;
-use crate::spec::host_name::is_host_name;
 use crate::spec::upstream::{address_holders, unix_socket};
+use crate::spec::values::host_name::is_host_name;
 use crate::spec::{
     AnnounceMode, ClusterSpec, HumanDuration, PROBES_PER_SECOND_MAX, UpstreamProtocol, UpstreamSpec,
 };

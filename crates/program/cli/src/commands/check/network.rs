@@ -2,7 +2,7 @@
 
 mod link_quality;
 
-use crate::commands::status::SEGMENT_ONLY;
+use crate::commands::inspect::status::SEGMENT_ONLY;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,0 +1,463 @@
+//! Floating IPs on an interface of this host, in a network that several hosts share.
+//!
+//! Any host could add the address to its interface. So each host's kernel blocks the address when the lease
+//! expires, regardless of the state of the process. Three layers enforce this:
+//!
+//! 1. An element in a packet filter set, with a sub-second timeout. It is refreshed many times a second
+//!    during the lease (milliseconds).
+//! 2. A wall-clock deadline in the next rule, extended before it would end a window. It covers a stall
+//!    between checking the lease and writing the element (milliseconds).
+//! 3. The lifetime of the address (one or two seconds, or longer on an idle processor). It covers a flush of the
+//!    packet filter, if at least 2.1 s of the lease remain.
+//!
+//! A blocked ("dark") address is not on the interface. The rules drop packets from and to it, ARP with it as
+//! the sender, advertisements, and duplicate address detection.
+//!
+//! Assumption: the monotonic clocks of all hosts run at the same rate, within the drift bound. A hypervisor
+//! that pauses a guest stops that clock too.
+
+mod address;
+mod fence;
+mod forwarding;
+mod forwarding_rules;
+pub(crate) mod inspect;
+mod interface_address;
+mod kernel;
+mod neighbours;
+mod reply_routes;
+
+pub use fence::firewall::{installed_rules, remove_rules};
+pub use fence::layers::Layer;
+pub use fence::layers::UNBLOCK_WINDOW_MAX;
+pub use fence::placement::TableSharing;
+pub use forwarding::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
+pub(crate) use inspect::client_path::DISTANT_CLIENTS;
+pub use inspect::client_path::{ClientPath, NetworkReading, client_path, is_beyond_router};
+pub use inspect::listeners::{HostListener, HostListeners, Program};
+pub use inspect::open_connections::{
+    OpenConnection, abort_connections, open_connections, sending_connections,
+};
+pub use inspect::preflight::{HostFinding, obstacle, preflight_check};
+pub use neighbours::tickle::tickle_clients;
+pub use reply_routes::{ReplyRoute, route_replies};
+
+use crate::clock::Lease;
+use crate::connection::ConnectionTuple;
+use crate::listen::InactiveListener;
+use crate::ports::{self, PortListeners};
+use crate::provider::{
+    AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
+};
+use address::AddressHandle;
+use fence::firewall::Firewall;
+use fence::firewall_refresher::{EarlierConnections, FirewallRefresher, InterfaceBinding};
+use fence::layers::Layers;
+use fence::rule_set::RuleSet;
+use parking_lot::{Mutex, MutexGuard};
+use rustix::io::Errno;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
+
+/// One floating IP on an interface, with its ports.
+pub struct Netlink {
+    place: InterfaceBinding,
+    layers: Layers,
+    accepted: Arc<dyn Fn(Lease) -> Arc<dyn ConnectionAcceptor> + Send + Sync>,
+    /// The runtime that accepts connections.
+    runtime: Handle,
+    earlier: EarlierConnections,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Socket addresses to serve.
+    addresses: Vec<SocketAddr>,
+    /// `None` until the takeover succeeds. Every grant retries it.
+    context: Option<Arc<FirewallRefresher>>,
+    /// Why the takeover failed.
+    not_taken: Option<String>,
+    lease: Option<Lease>,
+    listening: PortListeners,
+    /// Former listeners, kept until the address is blocked or held again.
+    deaf: Vec<InactiveListener>,
+}
+
+impl Netlink {
+    /// Creates an address that is not held yet. The host is not changed before the first hold, because
+    /// another holder in this process may still be releasing it. The first hold blocks and removes any
+    /// leftovers of an earlier incarnation.
+    ///
+    /// `accepted` creates the connection handler for a lease. `earlier` returns the connections that were
+    /// open under tokens older than the given one. Their clients get tickle ACKs once the address is
+    /// unblocked (`tickle.rs`). Connections are accepted on the caller's runtime.
+    ///
+    /// Needs `CAP_NET_ADMIN` for the rules and the address, `CAP_NET_RAW` for announcements, and
+    /// `CAP_NET_BIND_SERVICE` for ports below 1024.
+    pub fn new(
+        name: &FloatingIpName,
+        ip: IpAddr,
+        interface: &InterfaceName,
+        ports: &[u16],
+        accepted: impl Fn(Lease) -> Arc<dyn ConnectionAcceptor> + Send + Sync + 'static,
+        earlier: impl Fn(Token) -> Vec<ConnectionTuple> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            place: binding(name, ip, interface),
+            layers: Layers::ALL,
+            accepted: Arc::new(accepted),
+            runtime: Handle::current(),
+            earlier: Arc::new(earlier),
+            state: Mutex::new(State { addresses: ports::at(ip, ports), ..State::default() }),
+        }
+    }
+
+    /// Enables only some layers, for the tests that prove each one necessary and sufficient. clippy.toml
+    /// forbids any other use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_layers_only(mut self, layers: &[Layer]) -> Self {
+        self.layers = Layers::only(layers);
+        self
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// Returns the firewall refresher, and starts it if needed.
+    fn refresher(&self) -> Result<Arc<FirewallRefresher>, AddressProviderError> {
+        let mut state = self.state();
+        if let Some(context) = state.context.as_ref().filter(|context| !context.has_ended()) {
+            return Ok(Arc::clone(context));
+        }
+        let started = FirewallRefresher::start(self.place.clone(), self.layers, Arc::clone(&self.earlier))
+            .map_err(|error| self.refused(&error));
+        state.not_taken = started.as_ref().err().map(ToString::to_string);
+        let context = Arc::new(started?);
+        state.context = Some(Arc::clone(&context));
+        Ok(context)
+    }
+
+    fn started(&self) -> Option<Arc<FirewallRefresher>> {
+        self.state().context.clone()
+    }
+
+    fn refused(&self, error: &io::Error) -> AddressProviderError {
+        refused(&self.place, error)
+    }
+
+    /// Extends the lease if the token matches. Returns whether the address is already being served.
+    fn extend(&self, token: Token, until: BootTime) -> bool {
+        let state = self.state();
+        // An expired lease is not revived: its resources are gone, so the address is set up again.
+        let running = |lease: &&Lease| lease.token() == token && lease.holds();
+        let Some(lease) = state.lease.as_ref().filter(running) else { return false };
+        lease.extend(until);
+        !state.listening.is_empty()
+    }
+
+    async fn attach(&self, token: Token, until: BootTime) -> Result<(), AddressProviderError> {
+        let context = self.refresher()?;
+        if self.extend(token, until) {
+            self.follow_ports().await?;
+            return context.error().map_or(Ok(()), |why| Err(self.refused(&io::Error::other(why))));
+        }
+        // Listeners of another lease would keep serving under that lease.
+        self.stop_listening().await;
+        self.state().deaf.clear();
+        let lease = Lease::new(token, until);
+        // Store the lease first, so that `end` can end it during the setup.
+        self.state().lease = Some(lease.clone());
+        let result = self.activate(&context, lease).await;
+        if result.is_err() {
+            // The next grant starts over.
+            context.block_in_background();
+            self.stop_listening().await;
+            if let Some(lease) = self.state().lease.take() {
+                lease.end();
+            }
+        }
+        result
+    }
+
+    /// Opens missing ports and closes unwanted ones, while the others keep serving.
+    async fn follow_ports(&self) -> Result<(), AddressProviderError> {
+        let unwanted = {
+            let mut state = self.state();
+            if state.listening.are_at(&state.addresses) {
+                state.listening.note(None);
+                return Ok(());
+            }
+            let State { addresses, lease: Some(lease), listening, .. } = &mut *state else { return Ok(()) };
+            listening.open(addresses, &(self.accepted)(lease.clone()), &self.runtime)?;
+            listening.take_others(addresses)
+        };
+        for listening in unwanted {
+            listening.stop().await;
+        }
+        Ok(())
+    }
+
+    async fn activate(&self, context: &FirewallRefresher, lease: Lease) -> Result<(), AddressProviderError> {
+        context.prepare(lease.clone()).await.map_err(|error| self.refused(&error))?;
+        // Listen before unblocking, so that the first client is not refused.
+        let acceptor = (self.accepted)(lease.clone());
+        {
+            let mut state = self.state();
+            let State { addresses, listening, .. } = &mut *state;
+            listening.open(addresses, &acceptor, &self.runtime)?;
+        }
+        context.unblock(lease).await.map_err(|error| self.refused(&error))
+    }
+
+    async fn stop_listening(&self) {
+        let listening = self.state().listening.take_all();
+        for listening in listening {
+            let deaf = listening.deactivate().await;
+            self.state().deaf.push(deaf);
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        self.state().lease.as_ref().is_none_or(|lease| !lease.holds())
+    }
+}
+
+impl AddressProvider for Netlink {
+    fn fencing(&self) -> Fencing {
+        Fencing::KernelDeadline
+    }
+
+    fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
+        Box::pin(self.attach(token, until))
+    }
+
+    fn set_ports(&self, ports: &[u16]) {
+        self.state().addresses = ports::at(self.place.address, ports);
+    }
+
+    fn end(&self, token: Token) {
+        let state = self.state();
+        if let Some(lease) = state.lease.as_ref().filter(|lease| lease.token() == token) {
+            lease.end();
+            if let Some(context) = &state.context {
+                context.block_in_background();
+            }
+        }
+    }
+
+    fn until(&self, token: Token) -> Option<BootTime> {
+        let state = self.state();
+        let lease = state.lease.as_ref().filter(|lease| lease.token() == token && lease.holds());
+        lease.map(Lease::until)
+    }
+
+    fn announce_again(&self) {
+        if let Some(context) = self.started() {
+            context.announce_again();
+        }
+    }
+
+    fn close(&self) -> ProviderFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(context) = self.started().filter(|_| self.is_over()) {
+                // Connections that close now must not send packets, because another host may already answer.
+                if let Err(error) = context.block().await {
+                    tracing::error!(ip = %self.place.address, %error, "blocking a floating IP failed; waiting for its window to expire");
+                    tokio::time::sleep(UNBLOCK_WINDOW_MAX).await; // the kernel blocks the address after this time
+                }
+            }
+            self.stop_listening().await;
+        })
+    }
+
+    fn release(&self) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
+        Box::pin(async move {
+            self.close().await;
+            if let Some(lease) = self.state().lease.take() {
+                lease.end();
+            }
+            let removed = match self.started() {
+                Some(context) if context.has_ended() => fence::firewall_refresher::clear(&self.place),
+                Some(context) => context.remove().await,
+                None => Ok(()), // the address was never held
+            };
+            removed.map_err(|error| self.refused(&error))?;
+            self.state().deaf.clear();
+            Ok(())
+        })
+    }
+
+    fn observe(&self) -> Observation {
+        let state = self.state();
+        let is_unblocked = state.context.as_ref().is_some_and(|context| context.is_unblocked());
+        let answers = state.listening.are_listening() && is_unblocked;
+        let error =
+            state.context.as_ref().and_then(|context| context.error()).or_else(|| state.not_taken.clone());
+        let is_held = |lease: &&Lease| answers && error.is_none() && lease.holds();
+        let attached = state.lease.as_ref().filter(is_held).map(Lease::token);
+        let foreign_host = state.context.as_ref().and_then(|context| context.conflicting_host());
+        let error = error.or_else(|| state.listening.error());
+        Observation { attached, error, foreign_host }
+    }
+}
+
+impl Drop for Netlink {
+    fn drop(&mut self) {
+        // The threads that refresh the firewall and the address stop when the lease ends.
+        if let Some(lease) = self.state().lease.take() {
+            lease.end();
+        }
+    }
+}
+
+/// Prepares this host to hold the address: installs the blocking rules and removes leftovers of an earlier
+/// incarnation. The error names the missing interface, capability or nftables support.
+///
+/// Leaves the rules to [`install_rules`] if the address may have to share its tables.
+pub fn take_over(
+    name: &FloatingIpName,
+    ip: IpAddr,
+    interface: &InterfaceName,
+) -> Result<(), AddressProviderError> {
+    let place = binding(name, ip, interface);
+    let prepare = || {
+        // Check this first, because without announcements clients would stay with the earlier owner.
+        neighbours::announce::check_permission(ip)?;
+        if RuleSet::of_this_namespace()?.lock().has_room_for_own_tables() {
+            return fence::firewall_refresher::take_over(&place).map(drop);
+        }
+        AddressHandle::open(ip, &place.interface)?.interface()?;
+        fence::firewall_refresher::clear(&place)
+    };
+    prepare().map_err(|error| refused(&place, &error))
+}
+
+/// Installs the blocking rules ahead of the first hold, which then takes less time. Skips a name under which this
+/// process has installed rules, and an address that the host has.
+pub fn install_rules(
+    name: &FloatingIpName,
+    ip: IpAddr,
+    interface: &InterfaceName,
+    sharing: TableSharing,
+) -> Result<(), AddressProviderError> {
+    let place = binding(name, ip, interface);
+    let install = || {
+        if is_local(ip)? {
+            Ok(())
+        } else {
+            Firewall::install_once(&place.name, ip, &place.interface, sharing)
+        }
+    };
+    install().map_err(|error| refused(&place, &error))
+}
+
+/// Cleans up after an exited process: blocks the address, removes it, and verifies the removal.
+pub fn clear(
+    name: &FloatingIpName,
+    ip: IpAddr,
+    interface: &InterfaceName,
+) -> Result<(), AddressProviderError> {
+    let place = binding(name, ip, interface);
+    fence::firewall_refresher::clear(&place).map_err(|error| refused(&place, &error))
+}
+
+/// Adds an address to an interface permanently, unless this host already has it.
+pub(crate) fn ensure_assigned(ip: IpAddr, interface: &InterfaceName) -> Result<(), AddressProviderError> {
+    if_missing(ip, interface, |address| address.interface().and_then(|on| address.put(on.index, None)))
+}
+
+/// Checks that this host has the address, or that the interface for it exists. Read-only.
+pub(crate) fn check_assignable(ip: IpAddr, interface: &InterfaceName) -> Result<(), AddressProviderError> {
+    if_missing(ip, interface, |address| address.interface().map(drop))
+}
+
+fn if_missing(
+    ip: IpAddr,
+    interface: &InterfaceName,
+    then: impl FnOnce(&mut AddressHandle) -> io::Result<()>,
+) -> Result<(), AddressProviderError> {
+    let look = || {
+        let mut address = AddressHandle::open(ip, interface.as_str())?;
+        if address.is_assigned()? { Ok(()) } else { then(&mut address) }
+    };
+    look().map_err(|error: io::Error| {
+        let why = match error.raw_os_error().map(Errno::from_raw_os_error) {
+            Some(Errno::PERM | Errno::ACCESS) => {
+                "not allowed: give this program CAP_NET_ADMIN, or add the address to the host's network configuration"
+                    .to_owned()
+            }
+            Some(Errno::NODEV) => {
+                format!("this host has no interface `{interface}`; `ip link` lists what it has")
+            }
+            _ => error.to_string(),
+        };
+        AddressProviderError::Interface { ip, interface: interface.to_string(), why }
+    })
+}
+
+/// Checks that an interface of this host has the address. The error gives the remedy.
+pub(crate) fn check_assigned(ip: IpAddr) -> Result<(), AddressProviderError> {
+    match AddressHandle::open(ip, "lo").and_then(|mut address| address.is_assigned()) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(AddressProviderError::Absent(ip)),
+        Err(error) => {
+            Err(AddressProviderError::Refused { address: SocketAddr::new(ip, 0), why: error.to_string() })
+        }
+    }
+}
+
+/// Whether the address is local to this host, so that a program can listen on it.
+pub fn is_local(ip: IpAddr) -> io::Result<bool> {
+    AddressHandle::open(ip, "lo")?.is_delivered_here()
+}
+
+fn binding(name: &FloatingIpName, address: IpAddr, interface: &InterfaceName) -> InterfaceBinding {
+    InterfaceBinding { name: name.to_string(), address, interface: interface.to_string() }
+}
+
+fn refused(place: &InterfaceBinding, error: &io::Error) -> AddressProviderError {
+    let InterfaceBinding { address, interface, .. } = place;
+    let why = match error.raw_os_error().map(Errno::from_raw_os_error) {
+        Some(Errno::PERM | Errno::ACCESS) => {
+            "not allowed: give this program CAP_NET_ADMIN and CAP_NET_RAW".to_owned()
+        }
+        Some(Errno::NODEV) => {
+            format!("this host has no interface `{interface}`; `ip link` lists what it has")
+        }
+        Some(Errno::OPNOTSUPP | Errno::AFNOSUPPORT | Errno::PROTONOSUPPORT) => {
+            format!(
+                "this kernel has no nftables ({error}), which is needed to block the address: load the module `nf_tables` (CONFIG_NF_TABLES, CONFIG_NF_TABLES_INET); the program `nft` is not needed"
+            )
+        }
+        _ => error.to_string(),
+    };
+    AddressProviderError::Interface { ip: *address, interface: interface.clone(), why }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kernel_errors_include_a_remedy() {
+        let place = InterfaceBinding {
+            name: "public".to_owned(),
+            address: "192.0.2.7".parse().unwrap(),
+            interface: "eth0".to_owned(),
+        };
+        let describe = |errno: Errno| refused(&place, &errno.into()).to_string();
+        // Without `nfnetlink` the socket cannot be opened, and without `nf_tables` the batch is rejected.
+        for errno in [Errno::PROTONOSUPPORT, Errno::OPNOTSUPP, Errno::AFNOSUPPORT] {
+            let message = describe(errno);
+            assert!(message.starts_with("192.0.2.7 on `eth0`: this kernel has no nftables ("), "{message}");
+            assert!(message.contains("load the module `nf_tables`"), "{message}");
+        }
+        assert!(describe(Errno::PERM).contains("CAP_NET_ADMIN and CAP_NET_RAW"), "{}", describe(Errno::PERM));
+        assert!(describe(Errno::NODEV).contains("no interface `eth0`"), "{}", describe(Errno::NODEV));
+    }
+}

@@ -1,0 +1,12 @@
+//! The packet filter rules that block an address when its lease ends.
+
+pub(crate) mod firewall;
+pub(crate) mod firewall_refresher;
+pub(crate) mod layers;
+mod leftover_tables;
+pub(crate) mod placement;
+mod refresh_group;
+pub(crate) mod rule_label;
+pub(crate) mod rule_set;
+pub(crate) mod rules;
+mod stale_sockets;

@@ -1,0 +1,496 @@
+//! The thread that keeps an address unblocked, one short window at a time, while its lease is valid.
+//!
+//! The windows are short, so this is a dedicated thread that other work cannot delay. The address is blocked
+//! as soon as the thread stops running. Calls that may wait long in the kernel run on two other threads, for
+//! the address's lifetime and for announcements. They wait for the lock over all interfaces, or for a grace
+//! period when a raw socket closes. That took seconds on a busy machine.
+//!
+//! Between two commands, the thread leaves the refreshes to the group of all addresses (`refresh_group.rs`).
+
+use super::firewall::{Firewall, UnblockError};
+use super::layers::Layers;
+use super::refresh_group::{self, Member, Membership, REFRESH_EVERY};
+use super::stale_sockets;
+use crate::clock::Lease;
+use crate::connection::ConnectionTuple;
+use crate::netlink::address::AddressHandle;
+use crate::netlink::interface_address::InterfaceAddress;
+use crate::netlink::neighbours::announce::{AddressAnnouncer, LinkWatch};
+use parking_lot::{Mutex, MutexGuard};
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Weak};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+use twinsite_model::{HardwareAddress, Token};
+use twinsite_scheduling::raise_thread_priority;
+
+/// Interval between refreshes of the address's lifetime, which may be as short as a second.
+const ADDRESS_EVERY: Duration = Duration::from_millis(250);
+
+/// The name, address and interface of a floating IP.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct InterfaceBinding {
+    pub(crate) name: String,
+    pub(crate) address: IpAddr,
+    pub(crate) interface: String,
+}
+
+/// Returns the connections that were open under tokens older than the given one.
+pub(crate) type EarlierConnections = Arc<dyn Fn(Token) -> Vec<ConnectionTuple> + Send + Sync>;
+
+type ResultSender = oneshot::Sender<io::Result<()>>;
+
+enum WorkerCommand {
+    /// Installs the rules in the blocked state, then adds the address for the duration of this lease.
+    Prepare(Lease, ResultSender),
+    /// Unblocks the address for the duration of this lease.
+    Unblock(Lease, ResultSender),
+    /// Blocks the address, and takes it off the interface.
+    Block(ResultSender),
+    /// Does the same, and verifies that no interface has the address.
+    Remove(ResultSender),
+    /// Refreshes the window, because the group has returned the address.
+    Refresh,
+}
+
+/// Handle of the thread. Dropping it releases the address; the rules remain in the blocked state.
+pub(crate) struct FirewallRefresher {
+    orders: Arc<Sender<WorkerCommand>>,
+    link: LinkWatch,
+    shared: Arc<RefresherState>,
+}
+
+/// State shared between the handle and the threads.
+#[derive(Default)]
+struct RefresherState {
+    unblocked: AtomicBool,
+    /// Whether the rules are in place.
+    guarded: Arc<AtomicBool>,
+    /// Whether the thread has exited, for any reason.
+    ended: AtomicBool,
+    /// The current firewall error and the current address error. Each is cleared on recovery.
+    errors: Mutex<[Option<String>; 2]>,
+    /// Conflict state of the current holding period.
+    conflict: Mutex<AddressConflict>,
+}
+
+/// Another host that answers for the address, as detected during one holding period.
+#[derive(Default)]
+struct AddressConflict {
+    /// Number of the holding period. Reports from an earlier one are ignored: its thread may still be in the
+    /// kernel, closing a socket.
+    holding: u64,
+    known: Option<HardwareAddress>,
+}
+
+#[derive(Clone, Copy)]
+enum ErrorSource {
+    Unblock,
+    Address,
+}
+
+/// Installs the blocking rules and removes the address, replacing any state of an earlier incarnation.
+pub(crate) fn take_over(place: &InterfaceBinding) -> io::Result<(AddressHandle, Firewall)> {
+    let mut address = AddressHandle::open(place.address, &place.interface)?;
+    address.interface()?;
+    let firewall = Firewall::establish(&place.name, place.address, &place.interface)?;
+    address.clear()?;
+    Ok((address, firewall))
+}
+
+/// Cleans up after an exited process: blocks the address, removes it, and verifies the removal.
+pub(crate) fn clear(place: &InterfaceBinding) -> io::Result<()> {
+    let blocked = Firewall::block_existing(&place.name, place.address, &place.interface);
+    // Remove the address even if blocking failed.
+    AddressHandle::open(place.address, &place.interface)?.clear()?;
+    blocked
+}
+
+impl FirewallRefresher {
+    /// Takes over the address and starts the thread.
+    pub(crate) fn start(
+        place: InterfaceBinding,
+        layers: Layers,
+        earlier: EarlierConnections,
+    ) -> io::Result<Self> {
+        let (address, firewall) = take_over(&place)?;
+        let (orders, given) = channel();
+        let shared = Arc::new(RefresherState::default());
+        let presence = InterfaceAddress::new(address, layers, Arc::clone(&shared.guarded))?;
+        let link = presence.link_watch();
+        let presence = Arc::new(Mutex::new(presence));
+        let orders = Arc::new(orders);
+        let worker = Worker {
+            place,
+            layers,
+            earlier,
+            presence,
+            firewall,
+            shared: Arc::clone(&shared),
+            orders: Arc::downgrade(&orders),
+            holding: None,
+            membership: None,
+            announcing: None,
+            is_removed: true,
+        };
+        thread::Builder::new().name("floating-ip".to_owned()).spawn(move || worker.run(&given))?;
+        Ok(Self { orders, link, shared })
+    }
+
+    pub(crate) async fn prepare(&self, lease: Lease) -> io::Result<()> {
+        self.order(|done| WorkerCommand::Prepare(lease, done)).await
+    }
+
+    pub(crate) async fn unblock(&self, lease: Lease) -> io::Result<()> {
+        self.order(|done| WorkerCommand::Unblock(lease, done)).await
+    }
+
+    pub(crate) async fn block(&self) -> io::Result<()> {
+        self.order(WorkerCommand::Block).await
+    }
+
+    /// Blocks the address without waiting for the result.
+    pub(crate) fn block_in_background(&self) {
+        let (done, _) = oneshot::channel();
+        drop(self.orders.send(WorkerCommand::Block(done)));
+    }
+
+    pub(crate) async fn remove(&self) -> io::Result<()> {
+        self.order(WorkerCommand::Remove).await
+    }
+
+    pub(crate) fn announce_again(&self) {
+        self.link.request_announcement();
+    }
+
+    /// Whether the last attempt to unblock succeeded.
+    pub(crate) fn is_unblocked(&self) -> bool {
+        self.shared.unblocked.load(Ordering::Acquire)
+    }
+
+    /// Whether the thread has exited because of a bug, leaving the address unmanaged.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.shared.ended.load(Ordering::Acquire)
+    }
+
+    /// Another host that answers for the address too.
+    pub(crate) fn conflicting_host(&self) -> Option<HardwareAddress> {
+        self.shared.conflict().known
+    }
+
+    /// The current error, if any.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.shared.errors().iter().flatten().next().cloned()
+    }
+
+    async fn order(&self, order: impl FnOnce(ResultSender) -> WorkerCommand) -> io::Result<()> {
+        let (done, answered) = oneshot::channel();
+        let gone = || io::Error::other("the thread that maintains the address has exited");
+        self.orders.send(order(done)).map_err(|_| gone())?;
+        answered.await.map_err(|_| gone())?
+    }
+}
+
+struct Worker {
+    place: InterfaceBinding,
+    layers: Layers,
+    earlier: EarlierConnections,
+    presence: Arc<Mutex<InterfaceAddress>>,
+    firewall: Firewall,
+    shared: Arc<RefresherState>,
+    /// Weak, so that the thread ends with its handle.
+    orders: Weak<Sender<WorkerCommand>>,
+    holding: Option<ActiveLease>,
+    /// Present while the group refreshes the window.
+    membership: Option<Membership>,
+    announcing: Option<JoinHandle<()>>,
+    /// Whether the address has not been added since its last removal. The node may then have deleted the rules, and
+    /// another program may use the address.
+    is_removed: bool,
+}
+
+/// The current lease, and the time of the last refresh.
+struct ActiveLease {
+    lease: Lease,
+    unblocked_at: Instant,
+}
+
+/// Marks the thread as exited on drop, including after a panic.
+struct ExitGuard(Arc<RefresherState>);
+
+impl Drop for ExitGuard {
+    fn drop(&mut self) {
+        self.0.unblocked.store(false, Ordering::Release);
+        self.0.ended.store(true, Ordering::Release);
+    }
+}
+
+impl Worker {
+    fn run(mut self, orders: &Receiver<WorkerCommand>) {
+        let _ended = ExitGuard(Arc::clone(&self.shared));
+        raise_thread_priority();
+        loop {
+            let own = self.holding.as_ref().filter(|_| self.membership.is_none());
+            let due = own.map(|holding| holding.unblocked_at + REFRESH_EVERY);
+            let order = match due {
+                Some(due) => orders.recv_timeout(due.saturating_duration_since(Instant::now())),
+                None => orders.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            };
+            // The group must not write a window while this thread changes the rules.
+            self.membership = None;
+            match order {
+                Ok(order) => self.execute(order),
+                Err(RecvTimeoutError::Timeout) => self.refresh(),
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        if let Err(error) = self.remove() {
+            tracing::error!(ip = %self.place.address, %error, "removing a floating IP failed");
+        }
+    }
+
+    fn execute(&mut self, order: WorkerCommand) {
+        let (done, result) = match order {
+            WorkerCommand::Prepare(lease, done) => (done, self.prepare(lease)),
+            WorkerCommand::Unblock(lease, done) => (done, self.unblock(lease)),
+            WorkerCommand::Block(done) => (done, self.block()),
+            WorkerCommand::Remove(done) => (done, self.remove()),
+            WorkerCommand::Refresh => return self.refresh(),
+        };
+        if let Err(error) = &result {
+            self.set_error(ErrorSource::Unblock, Some(error.to_string()));
+        }
+        let _gone = done.send(result);
+    }
+
+    /// Installs the rules before it adds the address.
+    fn prepare(&mut self, lease: Lease) -> io::Result<()> {
+        self.is_removed = false;
+        if self.holding.is_some() {
+            stale_sockets::discard_lists();
+        }
+        if !self.firewall.verify()? {
+            self.presence.lock().unguard()?;
+            self.firewall.rebuild()?;
+        }
+        let mut presence = self.presence.lock();
+        presence.guard()?;
+        match stale_sockets::destroy_connections(self.place.address) {
+            Ok(0) => {}
+            Ok(count) => {
+                tracing::info!(ip = %self.place.address, count, "stale connections of an earlier incarnation destroyed");
+            }
+            // An outage would be worse than a late response.
+            Err(error) => tracing::warn!(
+                ip = %self.place.address, %error,
+                "kernel cannot destroy stale connections; they may still send data"
+            ),
+        }
+        presence.begin(lease.clone())?;
+        let (refreshed, shared) = (Arc::clone(&self.presence), Arc::clone(&self.shared));
+        thread::Builder::new()
+            .name("address".to_owned())
+            .spawn(move || refresh_lifetime(&refreshed, &lease, &shared))?;
+        presence.wait_delivered()
+    }
+
+    fn unblock(&mut self, lease: Lease) -> io::Result<()> {
+        if !self.unblock_once(&lease)? {
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the lease expired before the address could be unblocked",
+            ));
+        }
+        let interface = self.presence.lock().guard()?;
+        let link = self.presence.lock().link_watch();
+        self.holding = Some(ActiveLease { lease: lease.clone(), unblocked_at: Instant::now() });
+        self.join_group(&lease);
+        let announcing = AddressAnnouncer::new(self.place.address, &interface, link);
+        let (earlier, token) = (Arc::clone(&self.earlier), lease.token());
+        let orphans = Arc::new(move || earlier(token));
+        let (shared, noted, ip) = (Arc::clone(&self.shared), Arc::clone(&self.shared), self.place.address);
+        let holding = self.shared.reset_conflict();
+        let is_unblocked = move || lease.holds().then(|| shared.unblocked.load(Ordering::Acquire));
+        let announcing = thread::Builder::new().name("announcements".to_owned()).spawn(move || {
+            announcing
+                .run(is_unblocked, orphans, |foreign_host| noted.record_conflict(holding, foreign_host, ip));
+        })?;
+        self.announcing = Some(announcing);
+        Ok(())
+    }
+
+    /// Unblocks the address for another window if the lease is valid. Returns whether it did.
+    fn unblock_once(&mut self, lease: &Lease) -> io::Result<bool> {
+        if !self.shared.guarded.load(Ordering::Acquire) {
+            self.restore_rules()?;
+        }
+        let layers = self.layers;
+        let unblocked = match self.firewall.unblock(|| layers.window(lease)) {
+            Err(UnblockError::Unprotected) => {
+                self.shared.unblocked.store(false, Ordering::Release);
+                self.restore_rules()?;
+                self.firewall.unblock(|| layers.window(lease))
+            }
+            unblocked => unblocked,
+        };
+        self.shared.unblocked.store(matches!(unblocked, Ok(true)), Ordering::Release);
+        let unblocked = unblocked.map_err(io::Error::other)?;
+        self.set_error(ErrorSource::Unblock, None);
+        Ok(unblocked)
+    }
+
+    /// Restores the rules. Removes the address first, because without rules a freeze would leave it unblocked.
+    fn restore_rules(&mut self) -> io::Result<()> {
+        let mut presence = self.presence.lock();
+        presence.unguard()?;
+        tracing::error!(
+            ip = %self.place.address, interface = %self.place.interface,
+            "{}: the address was removed until they were restored; do not flush them (`nft flush ruleset`, a firewall restart)",
+            UnblockError::Unprotected
+        );
+        self.firewall.rebuild()?;
+        presence.guard()?;
+        presence.refresh().map(drop)
+    }
+
+    /// Refreshes the window, or blocks the address permanently once the lease has expired.
+    fn refresh(&mut self) {
+        let Some(holding) = &mut self.holding else { return };
+        holding.unblocked_at = Instant::now();
+        let lease = holding.lease.clone();
+        let unblocked = if lease.holds() { self.unblock_once(&lease) } else { self.block().map(|()| false) };
+        match unblocked {
+            Ok(true) => self.join_group(&lease),
+            Ok(false) => {}
+            Err(error) => self.set_error(ErrorSource::Unblock, Some(error.to_string())),
+        }
+    }
+
+    /// Leaves the next refreshes to the group. This thread keeps them if the group cannot start.
+    fn join_group(&mut self, lease: &Lease) {
+        let (lease, layers, guarded) = (lease.clone(), self.layers, Arc::clone(&self.shared.guarded));
+        let window = Box::new(move || layers.window(&lease).filter(|_| guarded.load(Ordering::Acquire)));
+        let orders = Weak::clone(&self.orders);
+        let on_return =
+            Box::new(move || drop(orders.upgrade().map(|orders| orders.send(WorkerCommand::Refresh))));
+        self.membership =
+            refresh_group::join(Member { firewall: self.firewall.clone(), window, on_return }).ok();
+    }
+
+    /// Blocks the address with the rules, and takes it off the interface. The rules are no longer verified, so a
+    /// flush would let an address on the interface answer again.
+    fn block(&mut self) -> io::Result<()> {
+        if self.is_removed {
+            return Ok(());
+        }
+        let held = self.holding.take();
+        if let Some(holding) = &held {
+            holding.lease.end();
+            self.shared.reset_conflict();
+        }
+        self.shared.unblocked.store(false, Ordering::Release);
+        if let Some(announcing) = &self.announcing {
+            announcing.thread().unpark();
+        }
+        let blocked = self.firewall.block().and_then(|()| self.firewall.is_complete());
+        if held.is_some() {
+            stale_sockets::discard_lists();
+        }
+        self.presence.lock().unguard()?;
+        match blocked {
+            Ok(true) => Ok(()),
+            // Otherwise sockets closed now would send packets: an IPv6 socket does so even without its address.
+            Ok(false) => self.firewall.rebuild(),
+            Err(error) => {
+                tracing::warn!(ip = %self.place.address, %error, "blocking failed; the address was removed instead");
+                Ok(())
+            }
+        }
+    }
+
+    /// Blocks the address, removes it even if blocking failed, and verifies the removal.
+    fn remove(&mut self) -> io::Result<()> {
+        if self.is_removed {
+            return Ok(());
+        }
+        let blocked = self.block();
+        self.presence.lock().clear()?;
+        blocked?;
+        if let Some(announcing) = self.announcing.take().filter(|_| !self.firewall.blocks_raw_frames()) {
+            // Without the egress rule, only the announcer's own lease check stops its next frame.
+            drop(announcing.join());
+        }
+        self.set_error(ErrorSource::Unblock, None);
+        self.set_error(ErrorSource::Address, None);
+        self.is_removed = true;
+        Ok(())
+    }
+
+    fn set_error(&self, about: ErrorSource, error: Option<String>) {
+        self.shared.set_error(about, error, self.place.address);
+    }
+}
+
+impl RefresherState {
+    fn errors(&self) -> MutexGuard<'_, [Option<String>; 2]> {
+        self.errors.lock()
+    }
+
+    fn conflict(&self) -> MutexGuard<'_, AddressConflict> {
+        self.conflict.lock()
+    }
+
+    /// Clears the conflict state when a holding period starts or ends. Returns the new period's number.
+    fn reset_conflict(&self) -> u64 {
+        let mut conflict = self.conflict();
+        *conflict = AddressConflict { holding: conflict.holding + 1, known: None };
+        conflict.holding
+    }
+
+    /// Records the conflicting host, and logs changes.
+    fn record_conflict(&self, holding: u64, foreign_host: Option<HardwareAddress>, ip: IpAddr) {
+        let mut conflict = self.conflict();
+        if conflict.holding != holding || conflict.known == foreign_host {
+            return;
+        }
+        conflict.known = foreign_host;
+        drop(conflict);
+        match foreign_host {
+            Some(hardware) => tracing::error!(
+                %ip, %hardware,
+                "another host answers for a floating IP, so clients may reach either; find it by this hardware address (the switch knows its port) and remove the address from it"
+            ),
+            None => tracing::info!(%ip, "address conflict resolved"),
+        }
+    }
+
+    /// Records an error, and logs it if it is new.
+    fn set_error(&self, about: ErrorSource, error: Option<String>, ip: IpAddr) {
+        let mut errors = self.errors();
+        let known = &mut errors[about as usize];
+        if *known != error {
+            if let Some(error) = &error {
+                tracing::error!(%ip, %error, "maintaining a floating IP failed");
+            }
+            *known = error;
+        }
+    }
+}
+
+/// Refreshes the address's lifetime while the lease is valid.
+fn refresh_lifetime(presence: &Mutex<InterfaceAddress>, lease: &Lease, shared: &RefresherState) {
+    while lease.holds() {
+        thread::sleep(ADDRESS_EVERY);
+        let mut presence = presence.lock();
+        // A later lease has its own thread.
+        if !lease.holds() {
+            return;
+        }
+        let error = presence.refresh().err().map(|error| error.to_string());
+        shared.set_error(ErrorSource::Address, error, presence.ip());
+    }
+}

@@ -1,0 +1,325 @@
+//! The tables, chains and rules that block or unblock a floating IP, as data. `firewall.rs` installs them in the kernel.
+//!
+//! A packet with the address passes only while the address is in the set `lit` *and* the wall clock is before
+//! the time in the chain `deadline`. Elements expire on the kernel's monotonic clock. A missing element, a
+//! missing deadline and an expired deadline all drop the packet. The address is thus blocked if the process
+//! fails, or if any rule other than the jumps to these chains is removed.
+
+use netlink_packet_core::DefaultNla;
+use netlink_packet_netfilter::NetfilterProtoFamily;
+use netlink_packet_netfilter::nftables::{
+    Cmp, DataAttribute, Expressions, Immediate, Lookup, Meta, MetaKey, Operator, Payload, Register, Verdict,
+    VerdictAttribute,
+};
+use std::net::IpAddr;
+
+/// The set that contains the address while it is unblocked.
+pub(crate) const UNBLOCKED_SET: &str = "lit";
+/// The chain that accepts packets until a deadline.
+pub(crate) const DEADLINE: &str = "deadline";
+/// Names of the rules in the base chains, which lead the packets of an address to its gates.
+pub(crate) const ENTRY_RULES: [&str; 5] = [
+    "to the address",
+    "from the address",
+    "ARP from the address",
+    "advertised",
+    "asked whether it is a duplicate",
+];
+
+/// Payload bases (`enum nft_payload_bases`).
+const NETWORK_HEADER: u32 = 1;
+const TRANSPORT_HEADER: u32 = 2;
+/// Verdicts (`include/uapi/linux/netfilter.h`).
+pub(crate) const NF_DROP: u32 = 0;
+const NF_ACCEPT: u32 = 1;
+/// `enum nft_byteorder_ops` and its attributes, which the library does not name.
+const NFTA_BYTEORDER_SREG: u16 = 1;
+const NFTA_BYTEORDER_DREG: u16 = 2;
+const NFTA_BYTEORDER_OP: u16 = 3;
+const NFTA_BYTEORDER_LEN: u16 = 4;
+const NFTA_BYTEORDER_SIZE: u16 = 5;
+const NFT_BYTEORDER_HTON: u32 = 1;
+/// `nft`'s data type numbers, so that `nft list` can display the set.
+const TYPE_IPV4: u32 = 7;
+const TYPE_IPV6: u32 = 8;
+
+pub(crate) const NFPROTO_IPV4: u8 = 2;
+pub(crate) const NFPROTO_IPV6: u8 = 10;
+const IPPROTO_ICMPV6: u8 = 58;
+const NEIGHBOUR_SOLICITATION: u8 = 135;
+const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
+
+/// The register used for all comparisons.
+pub(crate) const REGISTER: Register = Register::Reg1;
+
+/// Position of a field in a packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PacketField {
+    base: u32,
+    offset: u32,
+    length: u32,
+}
+
+pub(crate) const IPV4_SOURCE: PacketField = PacketField { base: NETWORK_HEADER, offset: 12, length: 4 };
+pub(crate) const IPV4_DESTINATION: PacketField = PacketField { base: NETWORK_HEADER, offset: 16, length: 4 };
+pub(crate) const IPV6_SOURCE: PacketField = PacketField { base: NETWORK_HEADER, offset: 8, length: 16 };
+pub(crate) const IPV6_DESTINATION: PacketField = PacketField { base: NETWORK_HEADER, offset: 24, length: 16 };
+/// The same for UDP and TCP.
+pub(crate) const DESTINATION_PORT: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 2, length: 2 };
+/// RFC 826 over Ethernet: after the four numbers of the header and the sender's hardware address.
+const ARP_SENDER: PacketField = PacketField { base: NETWORK_HEADER, offset: 14, length: 4 };
+/// RFC 4861, sections 4.3 and 4.4.
+const ND_TARGET: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 8, length: 16 };
+const ICMPV6_TYPE: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 0, length: 1 };
+
+/// The hook at which a chain sees packets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum HookPoint {
+    /// Packets to this host.
+    Input,
+    /// Packets from this host.
+    Output,
+    /// ARP sent by the kernel. This family has its own hook numbers.
+    ArpOutput,
+    /// All frames that leave this interface, including raw frames from programs.
+    Egress(String),
+}
+
+/// One chain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Chain {
+    pub(crate) name: &'static str,
+    /// `None` for a chain that only receives packets from other chains.
+    pub(crate) seen: Option<HookPoint>,
+}
+
+/// One rule. Its name is stored in the kernel, so that a missing rule can be detected.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Rule {
+    pub(crate) chain: &'static str,
+    pub(crate) name: &'static str,
+    pub(crate) expressions: Vec<Expressions>,
+}
+
+/// One table with its own set, because tables cannot share sets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Table {
+    pub(crate) family: NetfilterProtoFamily,
+    pub(crate) key: Vec<u8>,
+    pub(crate) key_type: u32,
+    pub(crate) chains: Vec<Chain>,
+    pub(crate) rules: Vec<Rule>,
+}
+
+/// Whether the chain with this name has a hook.
+pub(crate) fn is_base_chain(name: &str) -> bool {
+    matches!(name, "in" | "out")
+}
+
+/// Returns all tables for an address on an interface. With `egress` (since Linux 5.16) they also drop raw
+/// frames, such as a gratuitous ARP from a process that froze before sending it.
+pub(crate) fn tables(address: IpAddr, interface: &str, egress: bool) -> Vec<Table> {
+    match address {
+        IpAddr::V4(address) => {
+            let key = address.octets().to_vec();
+            let egress = egress.then(|| HookPoint::Egress(interface.to_owned()));
+            let arp_seen = [Some(HookPoint::ArpOutput), egress].into_iter().flatten();
+            let arp = arp_seen.map(|seen| arp(key.clone(), seen)).collect::<Vec<_>>();
+            std::iter::once(ipv4(key)).chain(arp).collect()
+        }
+        IpAddr::V6(address) => vec![ipv6(address.octets().to_vec())],
+    }
+}
+
+fn ipv4(key: Vec<u8>) -> Table {
+    let version = [meta(MetaKey::Nfproto), equals(&[NFPROTO_IPV4])];
+    let out = [&version[..], &[load(IPV4_SOURCE), equals(&key), jump("gate-out")]].concat();
+    let to_us = [&version[..], &[load(IPV4_DESTINATION), equals(&key), jump("gate-in")]].concat();
+    let mut rules = vec![
+        Rule { chain: "out", name: "from the address", expressions: out },
+        Rule { chain: "in", name: "to the address", expressions: to_us },
+    ];
+    rules.extend(gate("gate-out", IPV4_SOURCE));
+    rules.extend(gate("gate-in", IPV4_DESTINATION));
+    Table {
+        family: NetfilterProtoFamily::Inet,
+        key,
+        key_type: TYPE_IPV4,
+        chains: vec![
+            Chain { name: DEADLINE, seen: None },
+            Chain { name: "gate-out", seen: None },
+            Chain { name: "gate-in", seen: None },
+            Chain { name: "out", seen: Some(HookPoint::Output) },
+            Chain { name: "in", seen: Some(HookPoint::Input) },
+        ],
+        rules,
+    }
+}
+
+/// Gates all ARP with the address as its sender. Otherwise an open socket on a blocked host would announce
+/// the address when it resolves its peer. The kernel's ARP is gated on all interfaces, because it answers on
+/// each for all addresses.
+fn arp(key: Vec<u8>, seen: HookPoint) -> Table {
+    let sender = [load(ARP_SENDER), equals(&key), jump("gate-out")];
+    let (family, expressions) = match seen {
+        HookPoint::Egress(_) => {
+            let is_arp = [meta(MetaKey::EtherTypeProtocol), equals(&ETHERTYPE_ARP)];
+            (NetfilterProtoFamily::NetDev, [&is_arp[..], &sender].concat())
+        }
+        _ => (NetfilterProtoFamily::ARP, sender.to_vec()),
+    };
+    let mut rules = vec![Rule { chain: "out", name: "ARP from the address", expressions }];
+    rules.extend(gate("gate-out", ARP_SENDER));
+    Table {
+        family,
+        key,
+        key_type: TYPE_IPV4,
+        chains: vec![
+            Chain { name: DEADLINE, seen: None },
+            Chain { name: "gate-out", seen: None },
+            Chain { name: "out", seen: Some(seen) },
+        ],
+        rules,
+    }
+}
+
+fn ipv6(key: Vec<u8>) -> Table {
+    let version = [meta(MetaKey::Nfproto), equals(&[NFPROTO_IPV6])];
+    let neighbour = |kind| {
+        let icmp = [meta(MetaKey::L4Proto), equals(&[IPPROTO_ICMPV6]), load(ICMPV6_TYPE), equals(&[kind])];
+        [&version[..], &icmp].concat()
+    };
+    let about_us = [load(ND_TARGET), equals(&key), jump("gate-target")];
+    let advertised = [&neighbour(NEIGHBOUR_ADVERTISEMENT)[..], &about_us].concat();
+    // Duplicate address detection uses the unspecified source address. A solicitation from another address
+    // claims no ownership, and other nodes send those for their external probes.
+    let nobody = [load(IPV6_SOURCE), equals(&[0; 16])];
+    let duplicate = [&neighbour(NEIGHBOUR_SOLICITATION)[..], &nobody, &about_us].concat();
+    let out = [&version[..], &[load(IPV6_SOURCE), equals(&key), jump("gate-out")]].concat();
+    let to_us = [&version[..], &[load(IPV6_DESTINATION), equals(&key), jump("gate-in")]].concat();
+    let mut rules = vec![
+        Rule { chain: "out", name: "advertised", expressions: advertised },
+        Rule { chain: "out", name: "asked whether it is a duplicate", expressions: duplicate },
+        Rule { chain: "out", name: "from the address", expressions: out },
+        Rule { chain: "in", name: "to the address", expressions: to_us },
+    ];
+    rules.extend(gate("gate-target", ND_TARGET));
+    rules.extend(gate("gate-out", IPV6_SOURCE));
+    rules.extend(gate("gate-in", IPV6_DESTINATION));
+    Table {
+        family: NetfilterProtoFamily::Inet,
+        key,
+        key_type: TYPE_IPV6,
+        chains: vec![
+            Chain { name: DEADLINE, seen: None },
+            Chain { name: "gate-target", seen: None },
+            Chain { name: "gate-out", seen: None },
+            Chain { name: "gate-in", seen: None },
+            Chain { name: "out", seen: Some(HookPoint::Output) },
+            Chain { name: "in", seen: Some(HookPoint::Input) },
+        ],
+        rules,
+    }
+}
+
+/// Passes a packet if its address is in the set and the deadline has not passed.
+fn gate(chain: &'static str, place: PacketField) -> [Rule; 2] {
+    let lookup =
+        Expressions::Lookup(vec![Lookup::Set(UNBLOCKED_SET.to_owned()), Lookup::SourceRegister(REGISTER)]);
+    [
+        Rule { chain, name: "light", expressions: vec![load(place), lookup, jump(DEADLINE)] },
+        Rule { chain, name: "dark", expressions: vec![verdict(Verdict::Other(NF_DROP), None)] },
+    ]
+}
+
+/// The rule that accepts packets before a wall-clock time, in nanoseconds since 1970.
+pub(crate) fn before(nanos: u64) -> Rule {
+    // Comparisons are big-endian, but the clock is in host byte order.
+    let byteorder = |kind: u16, value: u32| DefaultNla::new(kind, value.to_be_bytes().to_vec());
+    let in_order = Expressions::Other {
+        expression_type: "byteorder".to_owned(),
+        attributes: vec![
+            byteorder(NFTA_BYTEORDER_SREG, REGISTER.into()),
+            byteorder(NFTA_BYTEORDER_DREG, REGISTER.into()),
+            byteorder(NFTA_BYTEORDER_OP, NFT_BYTEORDER_HTON),
+            byteorder(NFTA_BYTEORDER_LEN, 8),
+            byteorder(NFTA_BYTEORDER_SIZE, 8),
+        ],
+    };
+    let earlier = compare(Operator::LessThan, nanos.to_be_bytes().to_vec());
+    let accept = verdict(Verdict::Other(NF_ACCEPT), None);
+    let expressions = vec![meta(MetaKey::TimeNs), in_order, earlier, accept];
+    Rule { chain: DEADLINE, name: "before the deadline", expressions }
+}
+
+pub(crate) fn load(PacketField { base, offset, length }: PacketField) -> Expressions {
+    Expressions::Payload(vec![
+        Payload::DestinationRegister(REGISTER),
+        Payload::Base(base),
+        Payload::Offset(offset),
+        Payload::Len(length),
+    ])
+}
+
+pub(crate) fn meta(key: MetaKey) -> Expressions {
+    Expressions::Meta(vec![Meta::DestinationRegister(REGISTER), Meta::Key(key)])
+}
+
+pub(crate) fn equals(value: &[u8]) -> Expressions {
+    compare(Operator::Equal, value.to_vec())
+}
+
+pub(crate) fn compare(operator: Operator, value: Vec<u8>) -> Expressions {
+    let value = Cmp::Data(DataAttribute::Value(value));
+    Expressions::Cmp(vec![Cmp::SourceRegister(REGISTER), Cmp::Op(operator), value])
+}
+
+pub(crate) fn jump(chain: &str) -> Expressions {
+    verdict(Verdict::Jump, Some(chain))
+}
+
+pub(crate) fn verdict(verdict: Verdict, chain: Option<&str>) -> Expressions {
+    let mut attributes = vec![VerdictAttribute::Code(verdict)];
+    attributes.extend(chain.map(|chain| VerdictAttribute::Chain(chain.to_owned())));
+    Expressions::Immediate(vec![
+        Immediate::DestinationRegister(Register::Verdict),
+        Immediate::Data(DataAttribute::Verdict(attributes)),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    /// Every chain that a rule is in or jumps to exists, and precedes the base chains that jump to it.
+    #[test]
+    fn rules_refer_only_to_existing_chains() {
+        let addresses: [IpAddr; 2] = ["192.0.2.7".parse().unwrap(), "2001:db8::7".parse().unwrap()];
+        for address in addresses {
+            for by in [true, false] {
+                for table in tables(address, "eth0", by) {
+                    let chains: BTreeSet<_> = table.chains.iter().map(|chain| chain.name).collect();
+                    assert_eq!(chains.len(), table.chains.len());
+                    assert!(table.rules.iter().all(|rule| chains.contains(rule.chain)));
+                    assert!(
+                        table.chains.iter().all(|chain| is_base_chain(chain.name) == chain.seen.is_some())
+                    );
+                    assert!(
+                        table
+                            .rules
+                            .iter()
+                            .all(|rule| is_base_chain(rule.chain) == ENTRY_RULES.contains(&rule.name))
+                    );
+                    let gates: Vec<_> = chains.iter().filter(|name| name.starts_with("gate")).collect();
+                    assert!(!gates.is_empty());
+                    for gate in gates {
+                        let of_gate: Vec<_> = table.rules.iter().filter(|rule| rule.chain == *gate).collect();
+                        assert_eq!(of_gate.last().map(|rule| rule.name), Some("dark"), "{gate} ends dark");
+                    }
+                }
+            }
+        }
+    }
+}

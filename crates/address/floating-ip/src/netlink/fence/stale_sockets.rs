@@ -1,0 +1,92 @@
+//! Destroys the TCP connections that an earlier incarnation left in this kernel.
+//!
+//! After a process is killed, its kernel retransmits unsent data for minutes, with growing delays. The rules
+//! drop that data while the address is blocked. If this host regains the address in that time, a client could
+//! read a response under an old token after responses under newer ones. A drill showed this 27 s after the
+//! write and 8 s after the next token.
+//!
+//! These connections are therefore destroyed before the address is unblocked, while the rules still drop the
+//! resulting resets. See `SOCK_DESTROY` in `sock_diag(7)`; it needs Linux 4.5 with
+//! `CONFIG_INET_DIAG_DESTROY`.
+//!
+//! Listing the connections takes milliseconds, because the kernel scans its whole table. A blocked address gains no
+//! connections, so the addresses of one takeover share a list.
+
+use crate::netlink::kernel::socket::{NetlinkSocket, is_errno, network_namespace};
+use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
+use netlink_packet_sock_diag::{SockDiagDestroy, SockDiagMessage};
+use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+/// The states in which a socket may still send. Excludes listeners and `TIME_WAIT`.
+const MAY_SPEAK: StateFlags = StateFlags::ESTABLISHED
+    .union(StateFlags::SYN_RECV)
+    .union(StateFlags::FIN_WAIT1)
+    .union(StateFlags::FIN_WAIT2)
+    .union(StateFlags::CLOSE_WAIT)
+    .union(StateFlags::LAST_ACK)
+    .union(StateFlags::CLOSING);
+
+/// Time for which a list is used. Another program may use the address before it becomes a floating IP.
+const LIST_LIFETIME: Duration = Duration::from_secs(1);
+
+/// The latest lists, by network namespace and address family.
+static LISTS: Mutex<BTreeMap<(u64, u8), ConnectionList>> = Mutex::new(BTreeMap::new());
+
+/// The local addresses that had connections at one time.
+struct ConnectionList {
+    began: Instant,
+    addresses: BTreeSet<IpAddr>,
+}
+
+/// Discards the lists. Call it after an address was unblocked, because it may have gained connections.
+pub(super) fn discard_lists() {
+    LISTS.lock().clear();
+}
+
+/// Destroys every TCP connection with this local address, and returns their number.
+pub(super) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
+    let (family, anything) = match address {
+        IpAddr::V4(_) => (AF_INET, SocketId::new_v4()),
+        IpAddr::V6(_) => (AF_INET6, SocketId::new_v6()),
+    };
+    let about = |socket_id| {
+        SockDiagMessage::InetRequest(InetRequest {
+            family,
+            protocol: IPPROTO_TCP,
+            extensions: ExtensionFlags::empty(),
+            states: MAY_SPEAK,
+            socket_id,
+        })
+    };
+    let (key, mut lists) = ((network_namespace(), family), LISTS.lock());
+    let list = lists.get(&key).filter(|list| list.began.elapsed() < LIST_LIFETIME);
+    if list.is_some_and(|list| !list.addresses.contains(&address)) {
+        return Ok(0);
+    }
+    let (mut line, began) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, Instant::now());
+    let sockets = line.list(about(anything))?.into_iter().filter_map(|found| match found {
+        SockDiagMessage::InetResponse(found) => Some(found.header.socket_id),
+        _ => None,
+    });
+    let sockets: Vec<_> = sockets.collect();
+    let addresses = sockets.iter().map(|socket| socket.source_address).collect();
+    lists.insert(key, ConnectionList { began, addresses });
+    drop(lists);
+    let mut broken_off = 0;
+    for socket in sockets.into_iter().filter(|socket| socket.source_address == address) {
+        match line.change(SockDiagDestroy::new(about(socket)), 0) {
+            Ok(()) => broken_off += 1,
+            // The connection has closed meanwhile.
+            Err(error) if is_errno(&error, Errno::NOENT) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(broken_off)
+}

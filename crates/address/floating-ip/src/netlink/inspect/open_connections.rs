@@ -1,0 +1,105 @@
+//! The TCP connections of some local addresses, with the data that their peers have acknowledged.
+
+use crate::netlink::kernel::socket::{NetlinkSocket, is_errno};
+use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
+use netlink_packet_sock_diag::inet::nlas::Nla;
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags};
+use netlink_packet_sock_diag::{SockDiagDestroy, SockDiagMessage};
+use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use rustix::io::Errno;
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+// Offsets in `struct tcp_info` (`include/uapi/linux/tcp.h`). The structure only grows at its end.
+const LAST_ACK_RECV_AT: usize = 56;
+const BYTES_ACKED_AT: usize = 120;
+
+/// A TCP connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OpenConnection {
+    /// This host's end.
+    pub local: SocketAddr,
+    /// The other end.
+    pub peer: SocketAddr,
+    /// All bytes that the peer has acknowledged. Only its growth shows that both directions work.
+    pub bytes_acked: u64,
+    /// Bytes in the kernel's buffer that the peer has not acknowledged yet.
+    pub bytes_queued: u32,
+    /// Time since the last segment with an acknowledgement, which may be a repeated one.
+    pub last_ack_age: Duration,
+}
+
+/// Lists the established connections with one of these local addresses. It blocks while the kernel reports all connections of the host.
+pub fn open_connections(addresses: &BTreeSet<IpAddr>) -> io::Result<Vec<OpenConnection>> {
+    list(addresses, StateFlags::ESTABLISHED)
+}
+
+/// Lists the connections of a local address that have unacknowledged data, also those that their program has closed. It blocks too.
+pub fn sending_connections(address: IpAddr) -> io::Result<Vec<OpenConnection>> {
+    let closed = StateFlags::FIN_WAIT1 | StateFlags::CLOSING | StateFlags::LAST_ACK;
+    let mut found =
+        list(&BTreeSet::from([address]), StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT | closed)?;
+    found.retain(|connection| connection.bytes_queued > 0);
+    Ok(found)
+}
+
+fn list(addresses: &BTreeSet<IpAddr>, states: StateFlags) -> io::Result<Vec<OpenConnection>> {
+    let (mut socket, mut found) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, Vec::new());
+    for (family, socket_id) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
+        if addresses.iter().all(|address| address.is_ipv4() != (family == AF_INET)) {
+            continue;
+        }
+        let (extensions, states) = (ExtensionFlags::INFO, states.clone());
+        let request = InetRequest { family, protocol: IPPROTO_TCP, extensions, states, socket_id };
+        for response in socket.list(SockDiagMessage::InetRequest(request))? {
+            if let SockDiagMessage::InetResponse(response) = response {
+                found.extend(connection(&response).filter(|it| addresses.contains(&it.local.ip())));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Aborts the connections from some hosts to local servers, and returns their number. It needs `CAP_NET_ADMIN`.
+pub fn abort_connections(servers: &[SocketAddr], hosts: &[IpAddr]) -> io::Result<usize> {
+    let (mut socket, mut count) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, 0);
+    for (family, anything) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
+        let about = |socket_id| {
+            SockDiagMessage::InetRequest(InetRequest {
+                family,
+                protocol: IPPROTO_TCP,
+                extensions: ExtensionFlags::empty(),
+                states: StateFlags::ESTABLISHED,
+                socket_id,
+            })
+        };
+        for response in socket.list(about(anything))? {
+            let SockDiagMessage::InetResponse(response) = response else { continue };
+            let ends = response.header.socket_id;
+            let server = SocketAddr::new(ends.source_address.to_canonical(), ends.source_port);
+            if servers.contains(&server) && hosts.contains(&ends.destination_address.to_canonical()) {
+                match socket.change(SockDiagDestroy::new(about(ends)), 0) {
+                    Err(error) if !is_errno(&error, Errno::NOENT) => return Err(error),
+                    _ => count += 1,
+                }
+            }
+        }
+    }
+    Ok(count)
+}
+
+fn connection(response: &InetResponse) -> Option<OpenConnection> {
+    let ends = &response.header.socket_id;
+    let info =
+        response.nlas.iter().find_map(|it| if let Nla::TcpInfo(info) = it { Some(info) } else { None })?;
+    let age = u32::from_ne_bytes(*info.get(LAST_ACK_RECV_AT..)?.first_chunk()?);
+    Some(OpenConnection {
+        local: SocketAddr::new(ends.source_address, ends.source_port),
+        peer: SocketAddr::new(ends.destination_address, ends.destination_port),
+        bytes_acked: u64::from_ne_bytes(*info.get(BYTES_ACKED_AT..)?.first_chunk()?),
+        bytes_queued: response.header.send_queue,
+        last_ack_age: Duration::from_millis(age.into()),
+    })
+}

@@ -1,0 +1,167 @@
+//! A netlink socket with one request in flight at a time.
+//!
+//! The kernel handles a request within `sendmsg`, so the whole response is ready when that call returns. No
+//! call here waits for another process.
+
+use netlink_packet_core::{
+    NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
+    NetlinkPayload, NetlinkSerializable,
+};
+use netlink_sys::protocols::NETLINK_ROUTE;
+use netlink_sys::{Socket, SocketAddr};
+use rustix::io::Errno;
+use std::convert::Infallible;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+
+/// Alignment of messages, in bytes (`NLMSG_ALIGNTO` in `include/uapi/linux/netlink.h`).
+const ALIGNMENT: usize = 4;
+
+/// A socket to one kernel subsystem.
+pub(crate) struct NetlinkSocket {
+    socket: Socket,
+}
+
+impl NetlinkSocket {
+    /// Opens the socket; `protocol` is one of `netlink_sys::protocols`.
+    pub(crate) fn open(protocol: isize) -> io::Result<Self> {
+        let mut socket = Socket::new(protocol)?;
+        socket.bind_auto()?;
+        socket.connect(&SocketAddr::new(0, 0))?;
+        socket.set_non_blocking(true)?;
+        Ok(Self { socket })
+    }
+
+    /// Opens a `NETLINK_ROUTE` socket on which the kernel filters dumps, such as by routing table.
+    pub(crate) fn open_strict() -> io::Result<Self> {
+        let open = Self::open(NETLINK_ROUTE)?;
+        drop(open.socket.set_netlink_get_strict_chk(true)); // before Linux 4.20, only the caller filters
+        Ok(open)
+    }
+
+    /// Requests a change and reads the acknowledgement.
+    pub(crate) fn change<M>(&mut self, message: M, flags: u16) -> io::Result<()>
+    where
+        M: NetlinkSerializable + NetlinkDeserializable,
+    {
+        self.send(message, NLM_F_REQUEST | NLM_F_ACK | flags)?;
+        self.responses::<M>().map(drop)
+    }
+
+    /// Requests one object.
+    pub(crate) fn get<M>(&mut self, message: M) -> io::Result<Vec<M>>
+    where
+        M: NetlinkSerializable + NetlinkDeserializable,
+    {
+        self.send(message, NLM_F_REQUEST | NLM_F_ACK)?;
+        self.responses()
+    }
+
+    /// Requests one object, and does not decode it. Fails with `ENOENT` if it is missing.
+    pub(crate) fn look_up(&mut self, message: impl NetlinkSerializable) -> io::Result<()> {
+        self.send(message, NLM_F_REQUEST | NLM_F_ACK)?;
+        self.responses::<UndecodedMessage>().map(drop)
+    }
+
+    /// Requests a dump of all objects of a kind.
+    pub(crate) fn list<M: NetlinkDeserializable>(
+        &mut self,
+        message: impl NetlinkSerializable,
+    ) -> io::Result<Vec<M>> {
+        self.send(message, NLM_F_REQUEST | NLM_F_DUMP)?;
+        self.responses()
+    }
+
+    /// Sends encoded messages that the kernel applies atomically.
+    pub(crate) fn transact<M: NetlinkDeserializable>(&mut self, messages: &[u8]) -> io::Result<()> {
+        self.send_encoded(messages)?;
+        self.responses::<M>().map(drop)
+    }
+
+    fn send<M: NetlinkSerializable>(&mut self, message: M, flags: u16) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        encode(message, flags, &mut bytes);
+        self.send_encoded(&bytes)
+    }
+
+    fn send_encoded(&mut self, bytes: &[u8]) -> io::Result<()> {
+        // Discard unread responses to earlier requests. Responses thus need no sequence numbers.
+        while self.receive()?.is_some() {}
+        let sent = self.socket.send(bytes, 0)?;
+        if sent == bytes.len() { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
+    }
+
+    /// Reads all responses up to the kernel's final message.
+    fn responses<M: NetlinkDeserializable>(&mut self) -> io::Result<Vec<M>> {
+        let mut found = Vec::new();
+        let mut failed = None;
+        let mut over = false;
+        while let Some(datagram) = self.receive()? {
+            let mut rest = &datagram[..];
+            while !rest.is_empty() {
+                let message = NetlinkMessage::<M>::deserialize(rest).map_err(invalid)?;
+                let length = (message.header.length as usize).next_multiple_of(ALIGNMENT);
+                rest = rest.get(length..).unwrap_or_default();
+                match message.payload {
+                    NetlinkPayload::InnerMessage(inner) => found.push(inner),
+                    NetlinkPayload::Done(done) if done.code < 0 => failed = failed.or(Some(done.code)),
+                    NetlinkPayload::Done(_) => over = true,
+                    NetlinkPayload::Error(error) => match error.code {
+                        Some(code) => failed = failed.or(Some(code.get())),
+                        None => over = true,
+                    },
+                    NetlinkPayload::Overrun(_) => {
+                        return Err(io::Error::other("the kernel's response was lost"));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        match failed {
+            Some(code) => Err(io::Error::from_raw_os_error(code.abs())),
+            None if over => Ok(found),
+            None => Err(io::Error::other("the kernel did not confirm that the request is done")),
+        }
+    }
+
+    fn receive(&self) -> io::Result<Option<Vec<u8>>> {
+        match self.socket.recv_from_full() {
+            Ok((datagram, _)) => Ok(Some(datagram)),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+struct UndecodedMessage;
+
+impl NetlinkDeserializable for UndecodedMessage {
+    type Error = Infallible;
+    fn deserialize(_: &NetlinkHeader, _: &[u8]) -> Result<Self, Infallible> {
+        Ok(Self)
+    }
+}
+
+/// Appends a message to `bytes`.
+pub(crate) fn encode<M: NetlinkSerializable>(message: M, flags: u16, bytes: &mut Vec<u8>) {
+    let mut message = NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::InnerMessage(message));
+    message.header.flags = flags;
+    message.finalize();
+    let begin = bytes.len();
+    bytes.resize(begin + message.buffer_len().next_multiple_of(ALIGNMENT), 0);
+    message.serialize(&mut bytes[begin..]);
+}
+
+/// Returns a number that identifies the calling thread's network namespace.
+pub(crate) fn network_namespace() -> u64 {
+    std::fs::metadata("/proc/thread-self/ns/net").map_or(0, |file| file.ino())
+}
+
+/// Whether the error has this errno.
+pub(crate) fn is_errno(error: &io::Error, errno: Errno) -> bool {
+    error.raw_os_error() == Some(errno.raw_os_error())
+}
+
+pub(crate) fn invalid(error: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+}

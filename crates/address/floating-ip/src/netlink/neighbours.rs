@@ -1,0 +1,6 @@
+//! Informs the network and the clients of a new owner, and detects another host with the address.
+
+pub(crate) mod announce;
+mod arp_socket;
+pub(crate) mod conflict;
+pub(crate) mod tickle;

@@ -1,0 +1,269 @@
+//! Announces an address's new location: gratuitous ARP (RFC 5227, section 3) and unsolicited neighbour
+//! advertisements (RFC 4861, section 7.2.6). Also drives tickle ACKs (`tickle.rs`) and conflict detection
+//! (`conflict.rs`).
+//!
+//! The frames are built here. The firewall rules drop them like any other traffic while the address is
+//! blocked. For IPv4 that happens at the interface, since Linux 5.16; IPv6 frames pass through the kernel.
+
+use super::arp_socket::ArpSubscription;
+use super::conflict::ConflictDetector;
+use super::tickle::{StaleConnections, TickleSender};
+use crate::netlink::address::Interface;
+use parking_lot::Mutex;
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+use twinsite_model::HardwareAddress;
+
+/// Times of the first announcements after a takeover. They repeat because a frame may be lost, and switches
+/// that are still learning lose the first ones.
+const BURST: [Duration; 5] = [
+    Duration::ZERO,
+    Duration::from_millis(50),
+    Duration::from_millis(250),
+    Duration::from_secs(1),
+    Duration::from_secs(5),
+];
+/// Time of the first conflict probe after a takeover.
+const FIRST_PROBE: Duration = BURST[2];
+/// Interval between later announcements.
+const AGAIN: Duration = Duration::from_secs(30);
+/// Shortest time from an announcement to a requested one. Two hosts that answer each other thus cause no storm.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between two rounds of work, while tickle ACKs or probes are pending.
+const LOOK_EVERY: Duration = Duration::from_millis(25);
+/// The longest such interval at other times.
+const IDLE_LOOK_EVERY: Duration = Duration::from_millis(250);
+
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+/// The Override flag: the receiver replaces its cached entry.
+const OVERRIDE: u8 = 0x20;
+const TARGET_LINK_LAYER_ADDRESS: u8 = 2;
+/// Hop limit. Receivers discard a lower one, because the packet has crossed a router (RFC 4861, section 7.1.2).
+const HOPS: u32 = 255;
+
+/// Checks in advance that this process may open the socket for announcements.
+pub(crate) fn check_permission(address: IpAddr) -> io::Result<()> {
+    let socket = match address {
+        // Without a protocol the socket receives no packets.
+        IpAddr::V4(_) => Socket::new(Domain::PACKET, Type::RAW, None),
+        IpAddr::V6(_) => Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)),
+    };
+    socket.map(drop)
+}
+
+/// The state of the interface at the last refresh of the address. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct LinkWatch(Arc<Mutex<LinkState>>);
+
+#[derive(Default)]
+struct LinkState {
+    /// `None` while the address is absent.
+    interface: Option<Interface>,
+    has_changed: bool,
+    /// Whether neighbours may have lost the address although the interface is unchanged.
+    is_requested: bool,
+}
+
+impl LinkWatch {
+    pub(crate) fn note(&self, interface: Option<Interface>) {
+        let mut state = self.0.lock();
+        state.has_changed |= state.interface != interface;
+        state.interface = interface;
+    }
+
+    pub(crate) fn request_announcement(&self) {
+        self.0.lock().is_requested = true;
+    }
+
+    fn take_request(&self) -> bool {
+        std::mem::take(&mut self.0.lock().is_requested)
+    }
+
+    /// Returns the interface once after each change, as soon as it has a carrier.
+    fn take_change(&self) -> Option<Interface> {
+        let mut state = self.0.lock();
+        let changed =
+            state.interface.clone().filter(|interface| state.has_changed && interface.has_carrier)?;
+        state.has_changed = false;
+        Some(changed)
+    }
+}
+
+/// Announces one address on one interface.
+pub(crate) struct AddressAnnouncer {
+    address: IpAddr,
+    link: LinkWatch,
+    index: u32,
+    /// `None` on a link without Ethernet, which needs no announcements.
+    hardware: Option<[u8; 6]>,
+}
+
+impl AddressAnnouncer {
+    pub(crate) fn new(address: IpAddr, interface: &Interface, link: LinkWatch) -> Self {
+        let Interface { index, hardware, .. } = link.take_change().unwrap_or_else(|| interface.clone());
+        Self { address, link, index, hardware }
+    }
+
+    /// Announces the address, often at first and then periodically. Starts again when the link returns or changes,
+    /// because switches and neighbours may have lost the address or know an old hardware address. Pauses while `is_unblocked` returns
+    /// `Some(false)`, and stops at `None`. `orphans` lists the connections of earlier owners. `conflicting_host`
+    /// receives the conflicting host, or `None` if there is none.
+    pub(crate) fn run(
+        mut self,
+        is_unblocked: impl Fn() -> Option<bool>,
+        orphans: StaleConnections,
+        foreign_host: impl Fn(Option<HardwareAddress>),
+    ) {
+        let taken_over = Instant::now();
+        let (mut began, mut announced) = (taken_over, taken_over);
+        let may = || is_unblocked() == Some(true);
+        let mut tickling = TickleSender::new(self.address, orphans);
+        let mut listening = self.hardware.and_then(|hardware| self.listen(hardware));
+        let schedule =
+            || BURST.into_iter().chain((1..).map(|times| BURST[BURST.len() - 1] + AGAIN * times)).peekable();
+        let mut due = schedule();
+        while let Some(unblocked) = is_unblocked() {
+            if let Some(Interface { index, hardware, .. }) = self.link.take_change() {
+                (began, due) = (Instant::now(), schedule());
+                if (self.index, self.hardware) != (index, hardware) {
+                    (self.index, self.hardware) = (index, hardware);
+                    listening = hardware.and_then(|hardware| self.listen(hardware));
+                }
+            }
+            let is_due = unblocked && due.next_if(|due| began.elapsed() >= *due).is_some();
+            let may_repeat = is_due || unblocked && announced.elapsed() >= REQUEST_INTERVAL;
+            let announces = may_repeat && self.link.take_request() || is_due;
+            if announces {
+                announced = Instant::now();
+            }
+            if let Some(hardware) = self.hardware.filter(|_| announces)
+                && let Err(error) = self.announce(hardware, &may)
+            {
+                tracing::warn!(ip = %self.address, %error, "floating IP announcement failed");
+            }
+            // After the announcement, so that the clients' responses reach this host.
+            if unblocked && let Err(error) = tickling.send_due(taken_over.elapsed(), &may) {
+                tracing::warn!(ip = %self.address, %error, "sending tickle ACKs failed");
+            }
+            // The first announcements leave the network to the clients, so they carry no probe.
+            if let Some(listening) = listening.as_mut().filter(|_| unblocked)
+                && let Err(error) =
+                    check_for_conflicts(listening, &self.link, is_due && began.elapsed() >= FIRST_PROBE)
+            {
+                tracing::debug!(ip = %self.address, %error, "conflict probe for a floating IP failed");
+            }
+            foreign_host(listening.as_ref().and_then(ConflictDetector::conflicting_host));
+            let is_busy = !unblocked
+                || tickling.is_sending()
+                || listening.as_ref().is_some_and(ConflictDetector::has_suspect);
+            let announcement = due.peek().map(|due| due.saturating_sub(began.elapsed()));
+            let round = tickling.next_round().map(|round| round.saturating_sub(taken_over.elapsed()));
+            let idle = announcement.into_iter().chain(round).min().unwrap_or(IDLE_LOOK_EVERY);
+            thread::park_timeout(if is_busy { LOOK_EVERY } else { idle.min(IDLE_LOOK_EVERY) });
+        }
+        foreign_host(None); // the next holder probes again
+    }
+
+    fn listen(&self, hardware: [u8; 6]) -> Option<ConflictDetector> {
+        let listening = ConflictDetector::open(self.address, self.index, hardware);
+        let failed = |error: &io::Error| {
+            tracing::warn!(ip = %self.address, %error, "conflict detection is not available for a floating IP");
+        };
+        listening.inspect_err(failed).ok()
+    }
+
+    /// Sends one announcement. Preparation may be slow, so `may` is checked immediately before each frame.
+    fn announce(&self, hardware: [u8; 6], may: &dyn Fn() -> bool) -> io::Result<()> {
+        match self.address {
+            IpAddr::V4(address) => gratuitous_arp(address, self.index, hardware, may),
+            IpAddr::V6(address) => advertise(address, self.index, hardware, may),
+        }
+    }
+}
+
+fn check_for_conflicts(listening: &mut ConflictDetector, link: &LinkWatch, is_due: bool) -> io::Result<()> {
+    // One frame is enough to lead the router to the other host.
+    if listening.receive()? {
+        link.request_announcement();
+    }
+    if is_due || listening.is_probe_due() { listening.send_probe() } else { Ok(()) }
+}
+
+fn gratuitous_arp(
+    address: Ipv4Addr,
+    index: u32,
+    hardware: [u8; 6],
+    may: &dyn Fn() -> bool,
+) -> io::Result<()> {
+    let socket = ArpSubscription::new(address, index)?;
+    // Both as a request and as a reply, because some systems accept only one of them.
+    [1, 2]
+        .into_iter()
+        .try_for_each(|operation| socket.broadcast(&arp_message(address, hardware, operation), may))
+}
+
+fn arp_message(address: Ipv4Addr, hardware: [u8; 6], operation: u8) -> Vec<u8> {
+    let target = if operation == 1 { [0; 6] } else { hardware };
+    [
+        &[0, 1, 0x08, 0x00, 6, 4, 0, operation][..], // Ethernet, IPv4, their address lengths
+        &hardware,
+        &address.octets(),
+        &target,
+        &address.octets(),
+    ]
+    .concat()
+}
+
+fn advertise(address: Ipv6Addr, index: u32, hardware: [u8; 6], may: &dyn Fn() -> bool) -> io::Result<()> {
+    let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
+    socket.set_multicast_hops_v6(HOPS)?;
+    socket.set_multicast_if_v6(index)?;
+    socket.set_multicast_loop_v6(false)?;
+    socket.bind(&SockAddr::from(SocketAddr::new(IpAddr::V6(address), 0)))?;
+    let to = SocketAddrV6::new(ALL_NODES, 0, 0, index);
+    if !may() {
+        return Ok(());
+    }
+    // The kernel fills in the checksum (RFC 3542, section 3.1).
+    socket.send_to(&advertisement(address, hardware), &SockAddr::from(to)).map(drop)
+}
+
+fn advertisement(address: Ipv6Addr, hardware: [u8; 6]) -> Vec<u8> {
+    [
+        &[NEIGHBOUR_ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0][..],
+        &address.octets(),
+        &[TARGET_LINK_LAYER_ADDRESS, 1],
+        &hardware,
+    ]
+    .concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HARDWARE: [u8; 6] = [2, 0, 0, 0, 0, 7];
+
+    /// Byte for byte as in RFC 826 and RFC 5227.
+    #[test]
+    fn a_gratuitous_arp_has_the_address_twice() {
+        let frame = arp_message(Ipv4Addr::new(192, 0, 2, 7), HARDWARE, 1);
+        let expected = [&[0, 1, 8, 0, 6, 4, 0, 1][..], &HARDWARE, &[192, 0, 2, 7], &[0; 6], &[192, 0, 2, 7]];
+        assert_eq!(frame, expected.concat());
+        assert_eq!(arp_message(Ipv4Addr::new(192, 0, 2, 7), HARDWARE, 2)[18..24], HARDWARE);
+    }
+
+    #[test]
+    fn an_advertisement_names_target_and_hardware() {
+        let address: Ipv6Addr = "2001:db8::7".parse().unwrap();
+        let message = advertisement(address, HARDWARE);
+        assert_eq!((message[0], message[4], message.len()), (136, 0x20, 32));
+        assert_eq!(message[8..24], address.octets());
+        assert_eq!(message[24..], [&[2, 1][..], &HARDWARE].concat());
+    }
+}

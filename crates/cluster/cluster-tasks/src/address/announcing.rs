@@ -1,0 +1,446 @@
+//! Keeps the `announcedIp` of this site's meeting instances up to date. A site announces a floating IP
+//! only after it has observed the address there. The intention to move it there is not enough.
+
+use super::floating_ip_supervisor::FloatingIpHandles;
+use super::provider_calls::ProviderStatusMap;
+use super::routes::Routes;
+use crate::peer::quorum::QuorumWatch;
+use crate::runtime::NodeRuntime;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use twinsite_announce::{Announcement, FloatingIpObservation, ObservedLocation, ReconcileResult, decide};
+use twinsite_consensus::Consensus;
+use twinsite_controller::{OutsideView, RoutingView};
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{
+    ClusterName, ClusterSpec, DisabledRule, DisabledRules, FloatingIpName, NodeId, SiteName, State, Step,
+    StepResult, Token, UpstreamName,
+};
+
+/// Interval between comparisons of the announced and the desired address when no event triggers one.
+const COMPARE_EVERY: Duration = Duration::from_secs(1);
+
+/// Client for the meeting instances of this node's site.
+pub trait InstanceClient: Send + 'static {
+    /// Compares each instance's announcement with `wanted` and writes the differences. Returns `None` if the
+    /// process is shutting down.
+    fn deliver(&mut self, wanted: Announcement) -> impl Future<Output = Option<Vec<ReconcileResult>>> + Send;
+
+    /// Requests an immediate read-back, because this node or another node of the site has changed the announcement.
+    fn read_soon(&self);
+}
+
+/// Probes of the floating IPs from outside.
+pub trait ExternalProbes: Send + 'static {
+    /// Returns the latest probe result of each address, interpreted for this cluster.
+    fn answers(&mut self, cluster: &ClusterName) -> BTreeMap<FloatingIpName, OutsideView>;
+
+    /// Completes when a probe result changes.
+    fn changed(&mut self) -> impl Future<Output = ()> + Send;
+}
+
+/// Task that delivers the announced address to the meeting instances.
+pub struct AnnouncementTask<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> {
+    pub me: NodeId,
+    pub raft: Consensus<M>,
+    /// Time of the last known quorum.
+    pub quorum: QuorumWatch,
+    /// Drivers of the floating IPs that this node may hold.
+    pub ip_driver: FloatingIpHandles,
+    /// Provider routing as observed by this node.
+    pub provider_statuses: ProviderStatusMap,
+    /// Provider routing as reported by the leader. Used when this node has no observation of its own.
+    pub routes: Routes,
+    /// The instances that receive the announcement.
+    pub instances: I,
+    /// External probes of the addresses.
+    pub outside: O,
+    /// The token of the last announcement, for reports.
+    pub under: Arc<Mutex<Token>>,
+    /// Notified when a change may affect the announcement.
+    pub again: Arc<Notify>,
+}
+
+impl<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> AnnouncementTask<M, I, O> {
+    /// Delivers announcements until cancelled.
+    pub async fn run(mut self, stop: CancellationToken) {
+        let mut route_changes = self.routes.changes();
+        let mut failures = BTreeMap::new();
+        loop {
+            if let Some(wanted) = self.desired_announcement() {
+                let Some(done) = self.instances.deliver(wanted).await else { return };
+                self.record_delivery(&wanted, &done, &mut failures);
+            }
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = self.again.notified() => {}
+                () = self.outside.changed() => {}
+                Ok(()) = route_changes.changed() => {}
+                () = M::sleep(COMPARE_EVERY) => {}
+            }
+        }
+    }
+
+    /// Records and logs the result of a delivery. `failures` holds the current error of each instance, so
+    /// that an error is logged only once.
+    fn record_delivery(
+        &self,
+        wanted: &Announcement,
+        done: &[ReconcileResult],
+        failures: &mut BTreeMap<UpstreamName, String>,
+    ) {
+        let before = std::mem::replace(&mut *self.under.lock(), wanted.token);
+        // Another node of this site may deliver it first.
+        let mut changed = before != wanted.token;
+        for outcome in done {
+            match &outcome.result {
+                Ok(wrote) => {
+                    changed |= *wrote;
+                    failures.remove(&outcome.upstream);
+                }
+                Err(error) => {
+                    let error = error.to_string();
+                    if failures.get(&outcome.upstream) != Some(&error) {
+                        tracing::warn!(upstream = %outcome.upstream, %error, "announcedIp not delivered");
+                        failures.insert(outcome.upstream.clone(), error);
+                    }
+                }
+            }
+        }
+        if changed {
+            tracing::info!(address = %wanted.address, token = %wanted.token, "announcing new media address");
+            self.instances.read_soon();
+        }
+    }
+
+    fn desired_announcement(&mut self) -> Option<Announcement> {
+        let state = self.raft.state();
+        let spec = state.spec.as_ref()?;
+        let seen = AddressObservations {
+            held: |ip: &FloatingIpName| {
+                self.ip_driver.of(ip).and_then(|ip_driver| ip_driver.observe().attached)
+            },
+            outside: self.outside.answers(&spec.cluster),
+            routed_to: |ip: &FloatingIpName| match self
+                .provider_statuses
+                .of::<M>(ip)
+                .routing
+                .filter(RoutingView::is_current)
+            {
+                Some(seen) => seen.to,
+                None => self.routes.of::<M>(ip, spec.timing().lease),
+            },
+            cut_off: self.quorum.age::<M>().is_some_and(|age| age > spec.timing().lease),
+        };
+        desired_announcement(&state, self.me, &seen)
+    }
+}
+
+/// This node's observations of the floating IPs.
+struct AddressObservations<H, R> {
+    /// Returns the token under which this node serves an address.
+    held: H,
+    outside: BTreeMap<FloatingIpName, OutsideView>,
+    /// Returns the node to which the provider routes an address.
+    routed_to: R,
+    /// Whether the last known quorum is more than a lease old.
+    cut_off: bool,
+}
+
+/// Returns the announcement for the instances of a node's site, based on current observations. Returns `None`
+/// if the observations are inconclusive.
+fn desired_announcement(
+    state: &State,
+    me: NodeId,
+    sight: &AddressObservations<
+        impl Fn(&FloatingIpName) -> Option<Token>,
+        impl Fn(&FloatingIpName) -> Option<NodeId>,
+    >,
+) -> Option<Announcement> {
+    let spec = state.spec.as_ref()?;
+    let site = spec.site(&spec.node(me)?.site)?;
+    let observed = spec.floating_ips.iter().map(|ip| {
+        let seen = observed_location(state, spec, &site.name, ip, sight);
+        FloatingIpObservation { address: ip.address, seen }
+    });
+    let address = decide(site.announce, site.announced_ip, &observed.collect::<Vec<_>>())?;
+    Some(Announcement { address, token: state.session_token() })
+}
+
+/// Returns the observed location of an address. Ignores a response under a token older than the committed
+/// one, because that owner is about to stop.
+fn observed_location(
+    state: &State,
+    spec: &ClusterSpec,
+    here: &SiteName,
+    ip: &FloatingIpSpec,
+    sight: &AddressObservations<
+        impl Fn(&FloatingIpName) -> Option<Token>,
+        impl Fn(&FloatingIpName) -> Option<NodeId>,
+    >,
+) -> ObservedLocation {
+    let (is_routed, ip) = (ip.provider.is_routed(), &ip.name);
+    let owner = state.owner(ip);
+    let is_at = |node: NodeId| spec.node(node).is_some_and(|node| node.site == *here);
+    let at = |is_here: bool| if is_here { ObservedLocation::Here } else { ObservedLocation::Elsewhere };
+    let is_newest = |token: Token| {
+        owner.is_none_or(|owner| token >= owner.token)
+            || DisabledRules::for_thread().has(DisabledRule::OldAnswerCounts)
+    };
+    if let Some(owner) =
+        owner.filter(|_| DisabledRules::for_thread().has(DisabledRule::AnnounceFromIntention))
+    {
+        return at(is_at(owner.node));
+    }
+    let nowhere = ObservedLocation::Nowhere { expected_here: owner.is_some_and(|owner| is_at(owner.node)) };
+    if is_routed {
+        // Every candidate has a routed address bound, so holding it or probing it locally proves no location.
+        // Packets go where the provider routes them. A site gives the address up as soon as another site owns it,
+        // because it notices the new route only after its participants have reconnected.
+        let stays = owner.is_none_or(|owner| is_at(owner.node));
+        return (sight.routed_to)(ip).map_or(nowhere, |node| at(is_at(node) && stays));
+    }
+    match ((sight.held)(ip), sight.outside.get(ip)) {
+        (Some(token), _) if is_newest(token) => ObservedLocation::Here,
+        (None, Some(OutsideView::Answered { node, token })) if is_newest(*token) => at(is_at(*node)),
+        // An owner needs a quorum to renew. The probe got no response and no quorum was seen for a whole
+        // lease, so this site is partitioned. It does not hold the address, whether or not another site does.
+        (None, Some(OutsideView::Silent { .. })) if sight.cut_off => ObservedLocation::Elsewhere,
+        // A node whose own public path is broken never reaches the address, so it uses the leader's observation.
+        (None, Some(OutsideView::Silent { .. }))
+            if observed_owner(state, ip).is_some_and(|node| !is_at(node)) =>
+        {
+            ObservedLocation::Elsewhere
+        }
+        _ => nowhere,
+    }
+}
+
+/// Returns the owner of an address, if the leader has seen it hold the address.
+fn observed_owner(state: &State, ip: &FloatingIpName) -> Option<NodeId> {
+    let owner = state.owner(ip)?;
+    let running = state.floating_ips.get(ip)?.operation.as_ref();
+    let made = running.filter(|made| made.token == Some(owner.token)).or_else(|| state.move_to(ip, owner))?;
+    matches!(made.step(Step::Observe)?.finished, Some((_, StepResult::Done))).then_some(owner.node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_announce::{StoredAnnouncement, compare};
+    use twinsite_model::Owner;
+    use twinsite_model::spec::{AnnounceMode, ProviderKind};
+    use twinsite_model::state::FloatingIpState;
+    use twinsite_model::{
+        Epoch, Incarnation, Operation, OperationId, OperationKind, Reason, StepRecord, WallTime,
+    };
+
+    /// Returns a specification with two addresses, `public` and `second`. Each site announces the address that it holds.
+    fn spec() -> ClusterSpec {
+        let text = include_str!("../../../../../deploy/example/cluster.toml");
+        let mut spec = twinsite_model::spec::from_toml(text).unwrap();
+        let mut second = spec.floating_ips[0].clone();
+        (second.name, second.address) = ("second".parse().unwrap(), "203.0.113.99".parse().unwrap());
+        spec.floating_ips.truncate(1);
+        spec.floating_ips.push(second);
+        for site in spec.sites.iter_mut().filter(|site| !site.witness) {
+            site.announce = AnnounceMode::Floating;
+        }
+        spec
+    }
+
+    fn owned(spec: &ClusterSpec, moves: u64, owners: &[(NodeId, u64)]) -> State {
+        let entries = spec.floating_ips.iter().zip(owners).map(|(ip, (node, epoch))| {
+            let owner = Owner {
+                node: *node,
+                incarnation: Incarnation(1),
+                token: Token::new(1, *epoch),
+                since: WallTime::default(),
+                revoked: false,
+            };
+            let entry =
+                FloatingIpState { epoch: Epoch(*epoch), owner: Some(owner), ..FloatingIpState::default() };
+            (ip.name.clone(), entry)
+        });
+        State {
+            spec: Some(Arc::new(spec.clone())),
+            moves: Epoch(moves),
+            floating_ips: entries.collect(),
+            ..State::default()
+        }
+    }
+
+    fn answered(node: NodeId, epoch: u64) -> OutsideView {
+        OutsideView::Answered { node, token: Token::new(1, epoch) }
+    }
+
+    fn silent() -> OutsideView {
+        OutsideView::Silent { port: None, detail: String::new() }
+    }
+
+    /// Returns a local node and a node at another site.
+    fn here_and_far(spec: &ClusterSpec) -> (NodeId, NodeId) {
+        let here = &spec.nodes[0];
+        let may = |far: &&twinsite_model::spec::NodeSpec| far.site != here.site && far.kind.may_own();
+        (here.id, spec.nodes.iter().find(may).unwrap().id)
+    }
+
+    #[test]
+    fn responses_under_stale_tokens_are_ignored() {
+        let spec = spec();
+        let (here, far) = here_and_far(&spec);
+        let (site, ip) = (&spec.node(here).unwrap().site, &spec.floating_ips[0]);
+        let state = owned(&spec, 4, &[(here, 4)]);
+        let at = |site: &SiteName, held: Option<u64>, outside: Option<OutsideView>, cut_off| {
+            let held = |_: &FloatingIpName| held.map(|epoch| Token::new(1, epoch));
+            let outside = outside.map(|outside| (ip.name.clone(), outside)).into_iter().collect();
+            observed_location(
+                &state,
+                &spec,
+                site,
+                ip,
+                &AddressObservations { held, outside, routed_to: |_: &FloatingIpName| None, cut_off },
+            )
+        };
+        let of = |held, outside, cut_off| at(site, held, outside, cut_off);
+        let nowhere = ObservedLocation::Nowhere { expected_here: true };
+        assert_eq!(of(Some(4), None, false), ObservedLocation::Here);
+        assert_eq!(of(Some(3), Some(answered(far, 4)), false), nowhere, "held, and on its way out");
+        assert_eq!(of(None, Some(answered(here, 4)), false), ObservedLocation::Here);
+        assert_eq!(of(None, Some(answered(here, 3)), false), nowhere);
+        assert_eq!(
+            of(None, Some(answered(far, 5)), false),
+            ObservedLocation::Elsewhere,
+            "newer than is known here"
+        );
+        assert_eq!(of(None, Some(answered(far, 3)), false), nowhere);
+        assert_eq!(of(None, Some(silent()), false), nowhere);
+        assert_eq!(
+            of(None, Some(silent()), true),
+            ObservedLocation::Elsewhere,
+            "a site that is cut off holds nothing"
+        );
+        assert_eq!(of(None, None, true), nowhere, "never asked");
+        let elsewhere = &spec.node(far).unwrap().site;
+        assert_eq!(
+            at(elsewhere, None, Some(silent()), false),
+            ObservedLocation::Nowhere { expected_here: false }
+        );
+    }
+
+    #[test]
+    fn a_node_with_a_broken_path_follows_the_leaders_observation() {
+        let spec = spec();
+        let (here, far) = here_and_far(&spec);
+        let (site, ip) = (&spec.node(here).unwrap().site, &spec.floating_ips[0]);
+        let located = |owner, observed: Option<StepResult>, has_ended| {
+            let now = WallTime::default();
+            let finished = observed.map(|result| (now, result));
+            let made = Operation {
+                id: OperationId(1),
+                ip: ip.name.clone(),
+                kind: OperationKind::Failover,
+                reason: Reason::Unreachable,
+                evidence: Vec::new(),
+                from: None,
+                target: owner,
+                target_incarnation: Incarnation(1),
+                by: String::new(),
+                overrides: Vec::new(),
+                fence: None,
+                token: Some(Token::new(1, 4)),
+                steps: vec![StepRecord {
+                    step: Step::Observe,
+                    started: now,
+                    finished,
+                    detail: String::new(),
+                }],
+                ended: None,
+            };
+            let mut state = owned(&spec, 4, &[(owner, 4)]);
+            if has_ended {
+                state.history = [Arc::new(made)].into_iter().collect();
+            } else {
+                let entry = state.floating_ips.get(&ip.name).unwrap().clone();
+                state
+                    .floating_ips
+                    .insert(ip.name.clone(), FloatingIpState { operation: Some(made), ..entry });
+            }
+            let outside = BTreeMap::from([(ip.name.clone(), silent())]);
+            let (held, routed_to) = (|_: &FloatingIpName| None, |_: &FloatingIpName| None);
+            let sight = AddressObservations { held, outside, routed_to, cut_off: false };
+            observed_location(&state, &spec, site, ip, &sight)
+        };
+        let nowhere = |expected_here| ObservedLocation::Nowhere { expected_here };
+        for has_ended in [false, true] {
+            assert_eq!(located(far, Some(StepResult::Done), has_ended), ObservedLocation::Elsewhere);
+            assert_eq!(located(far, Some(StepResult::TimedOut), has_ended), nowhere(false));
+            assert_eq!(located(here, Some(StepResult::Done), has_ended), nowhere(true));
+        }
+        assert_eq!(located(far, None, false), nowhere(false));
+    }
+
+    /// The owner may hold the address long before the provider routes it there.
+    #[test]
+    fn a_routed_address_is_located_by_provider_routing() {
+        let mut spec = spec();
+        spec.floating_ips[0].provider = ProviderKind::Ovh;
+        spec.floating_ips[0].interface = None;
+        let (here, far) = here_and_far(&spec);
+        let (site, ip) = (&spec.node(here).unwrap().site, &spec.floating_ips[0]);
+        let owned_by = |owner: NodeId, to: Option<NodeId>| {
+            let state = owned(&spec, 4, &[(owner, 4)]);
+            let held = |_: &FloatingIpName| Some(Token::new(1, 4));
+            let routed_to = |_: &FloatingIpName| to;
+            let outside = BTreeMap::from([(ip.name.clone(), answered(here, 4))]);
+            observed_location(
+                &state,
+                &spec,
+                site,
+                ip,
+                &AddressObservations { held, outside, routed_to, cut_off: false },
+            )
+        };
+        let of = |to| owned_by(here, to);
+        assert_eq!(owned_by(far, Some(here)), ObservedLocation::Elsewhere, "the provider is moving it");
+        assert_eq!(of(Some(here)), ObservedLocation::Here);
+        assert_eq!(of(Some(far)), ObservedLocation::Elsewhere, "whoever holds it");
+        assert_eq!(of(None), ObservedLocation::Nowhere { expected_here: true });
+    }
+
+    /// Tokens of two addresses are not comparable. An address that rarely moved must not wait for one that moved often.
+    #[test]
+    fn announcements_are_ordered_across_addresses() {
+        let spec = spec();
+        let (here, far) = here_and_far(&spec);
+        let of = |state: &State, public: OutsideView, second: OutsideView| {
+            let names = spec.floating_ips.iter().map(|ip| ip.name.clone());
+            let outside = names.zip([public, second]).collect();
+            let (held, routed_to) = (|_: &FloatingIpName| None, |_: &FloatingIpName| None);
+            desired_announcement(
+                state,
+                here,
+                &AddressObservations { held, outside, routed_to, cut_off: false },
+            )
+        };
+        let before =
+            of(&owned(&spec, 11, &[(far, 9), (far, 2)]), answered(far, 9), answered(far, 2)).unwrap();
+        assert_eq!(Some(before.address), spec.site(&spec.nodes[0].site).unwrap().announced_ip);
+        let there = StoredAnnouncement { address: Some(before.address), token: Some(before.token) };
+
+        let moved = owned(&spec, 12, &[(far, 9), (here, 3)]);
+        let after = of(&moved, silent(), answered(here, 3)).unwrap();
+        assert_eq!(after.address, spec.floating_ips[1].address);
+        assert!(compare(there, &after).unwrap().address, "and the other one's silence does not keep it back");
+        assert!(
+            compare(StoredAnnouncement { address: Some(after.address), token: Some(after.token) }, &before)
+                .is_err()
+        );
+    }
+}

@@ -1,0 +1,433 @@
+//! Driver that holds a floating IP on this node. It first notifies the guardian, then has the provider
+//! listen, and the proxy serves the connections. A release runs in reverse order.
+//!
+//! One task performs all operations on an address in sequence, so that a late grant can never overtake a stop.
+
+use super::lease_task::FloatingIpDriver;
+use crate::runtime::NodeRuntime;
+use crate::supervise::Supervisor;
+use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot, watch};
+use twinsite_controller::LeaseStopReason;
+use twinsite_floating_ip::guardian::{GuardianError, HeldAddress};
+use twinsite_floating_ip::{AddressProvider, AddressProviderError, Observation, ProviderFuture};
+use twinsite_model::{BootTime, DisabledRule, DisabledRules, FloatingIpName, InterfaceName, Timing, Token};
+
+/// Retry delay after an incomplete release.
+const RELEASE_AGAIN: Duration = Duration::from_millis(20);
+
+/// Client for the guardian, which kills this process if it hangs while holding an address.
+pub trait GuardianApi: Send + Sync {
+    /// Registers that an address is held until `until`. An address must not be held without this registration.
+    fn holding(&self, holding: HeldAddress, until: BootTime, slack: Duration) -> Result<(), GuardianError>;
+
+    /// Registers that an address was released.
+    fn released(&self, ip: &FloatingIpName, token: Token) -> Result<(), GuardianError>;
+}
+
+/// Serves the connections that arrive at an address.
+pub trait DataPlane: Send + Sync {
+    /// Closes all connections of an address. Aborts those that do not end gracefully within `timeout`.
+    /// Completes when no socket is left.
+    fn close<'a>(
+        &'a self,
+        ip: &'a FloatingIpName,
+        why: LeaseStopReason,
+        timeout: Duration,
+    ) -> ProviderFuture<'a, ()>;
+}
+
+/// Dependencies of the driver of one address.
+#[derive(Clone)]
+pub struct FloatingIpDeps {
+    /// Acquires and releases the address itself.
+    pub provider: Arc<dyn AddressProvider>,
+    /// Serves the connections to the address.
+    pub data_plane: Arc<dyn DataPlane>,
+    /// Client for the guardian.
+    pub guard: Arc<dyn GuardianApi>,
+    /// Interface that the address is assigned to, if any. The guardian removes it from there.
+    pub interface: Option<InterfaceName>,
+}
+
+/// Handle to the driver task of one address.
+pub struct FloatingIpHandle {
+    orders: Arc<CommandQueue>,
+    provider: Arc<dyn AddressProvider>,
+    drained: Mutex<Option<Token>>,
+    timing: watch::Sender<Timing>,
+    failed: watch::Receiver<Option<Token>>,
+}
+
+/// Ports at which an address is served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServedPorts {
+    /// All served ports.
+    pub ports: Vec<u16>,
+    /// Socket addresses that must be free before a guardian reports the address as free.
+    pub to_be_free: Vec<SocketAddr>,
+}
+
+/// Pending commands for the worker. Only the latest grant is kept, and a stop cancels earlier grants. The
+/// queue therefore stays bounded however busy the worker is.
+#[derive(Default)]
+struct CommandQueue {
+    waiting: Mutex<PendingCommands>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct PendingCommands {
+    stop: Option<StopRequest>,
+    ports: Option<ServedPorts>,
+    /// The latest grant, received after any pending stop.
+    hold: Option<(Token, BootTime)>,
+    /// Number of involuntary stops so far. A grant in progress is void if this has increased since it was taken.
+    void: u64,
+    over: bool,
+}
+
+struct StopRequest {
+    token: Token,
+    why: LeaseStopReason,
+    done: Vec<oneshot::Sender<()>>,
+}
+
+enum DriverCommand {
+    Hold { token: Token, until: BootTime, void: u64 },
+    Serve { ports: ServedPorts, void: u64 },
+    Stop(StopRequest),
+    End,
+}
+
+impl CommandQueue {
+    fn pending(&self) -> MutexGuard<'_, PendingCommands> {
+        self.waiting.lock()
+    }
+
+    fn hold(&self, token: Token, until: BootTime) {
+        self.pending().hold = Some((token, until));
+        self.changed.notify_one();
+    }
+
+    fn serve(&self, ports: ServedPorts) {
+        self.pending().ports = Some(ports);
+        self.changed.notify_one();
+    }
+
+    fn stop(&self, token: Token, why: LeaseStopReason, done: oneshot::Sender<()>) {
+        let mut waiting = self.pending();
+        waiting.hold = None;
+        if why == LeaseStopReason::Involuntary {
+            waiting.void += 1;
+        }
+        let stop = waiting.stop.get_or_insert_with(|| StopRequest { token, why, done: Vec::new() });
+        stop.token = stop.token.max(token);
+        if why == LeaseStopReason::Involuntary {
+            stop.why = why;
+        }
+        stop.done.push(done);
+        drop(waiting);
+        self.changed.notify_one();
+    }
+
+    fn take(&self) -> Option<DriverCommand> {
+        let mut waiting = self.pending();
+        if let Some(stop) = waiting.stop.take() {
+            return Some(DriverCommand::Stop(stop));
+        }
+        if let Some(ports) = waiting.ports.take() {
+            return Some(DriverCommand::Serve { ports, void: waiting.void });
+        }
+        if let Some((token, until)) = waiting.hold.take() {
+            return Some(DriverCommand::Hold { token, until, void: waiting.void });
+        }
+        waiting.over.then_some(DriverCommand::End)
+    }
+
+    async fn next(&self) -> DriverCommand {
+        loop {
+            if let Some(order) = self.take() {
+                return order;
+            }
+            self.changed.notified().await;
+        }
+    }
+}
+
+impl FloatingIpHandle {
+    /// Starts the driver without holding the address. `changed` is notified whenever the held state may have changed.
+    pub fn start<M: NodeRuntime>(
+        ip: FloatingIpName,
+        ports: ServedPorts,
+        timing: Timing,
+        tools: FloatingIpDeps,
+        changed: Arc<Notify>,
+        supervisor: &Supervisor,
+    ) -> Arc<Self> {
+        let orders = Arc::new(CommandQueue::default());
+        let timing = watch::Sender::new(timing);
+        let (failing, failed) = watch::channel(None);
+        let provider = Arc::clone(&tools.provider);
+        let worker = Worker {
+            ip,
+            ports,
+            timing: timing.subscribe(),
+            tools,
+            changed,
+            held: None,
+            orders: Arc::clone(&orders),
+            failing_since: None,
+            failing,
+        };
+        drop(M::spawn_urgent(supervisor.transient("a floating IP's worker", worker.run::<M>())));
+        Arc::new(Self { orders, provider, drained: Mutex::default(), timing, failed })
+    }
+
+    /// Sets the timing, effective from the next grant.
+    pub fn set_timing(&self, timing: Timing) {
+        self.timing.send_replace(timing);
+    }
+
+    /// Changes the served ports. A held address stays held, and unchanged ports are not interrupted.
+    pub fn serve(&self, ports: ServedPorts) {
+        self.orders.serve(ports);
+    }
+
+    /// See [`AddressProvider::announce_again`].
+    pub fn announce_again(&self) {
+        self.provider.announce_again();
+    }
+
+    /// Reads the actual state back from the provider.
+    pub fn observe(&self) -> Observation {
+        self.provider.observe()
+    }
+
+    /// Returns the token for which the drain has completed.
+    pub fn drained(&self) -> Option<Token> {
+        *self.drained.lock()
+    }
+
+    /// Marks the drain of a token as complete, or clears the mark.
+    pub fn set_drained(&self, token: Option<Token>) {
+        *self.drained.lock() = token;
+    }
+}
+
+impl Drop for FloatingIpHandle {
+    fn drop(&mut self) {
+        self.orders.pending().over = true;
+        self.orders.changed.notify_one();
+    }
+}
+
+impl FloatingIpDriver for FloatingIpHandle {
+    fn hold(&self, token: Token, until: BootTime) {
+        self.orders.hold(token, until);
+    }
+
+    fn stop(&self, token: Token, why: LeaseStopReason) -> BoxFuture<'static, ()> {
+        let (done, stopped) = oneshot::channel();
+        self.orders.stop(token, why, done);
+        if why == LeaseStopReason::Involuntary {
+            // Stop responding immediately, even if the worker is busy.
+            self.provider.end(token);
+        }
+        if DisabledRules::for_thread().has(DisabledRule::StopNotWaitedFor) {
+            return Box::pin(std::future::ready(()));
+        }
+        Box::pin(async move {
+            if stopped.await.is_err() {
+                std::future::pending::<()>().await; // Never report a release that may not have happened.
+            }
+        })
+    }
+
+    fn failed(&self) -> watch::Receiver<Option<Token>> {
+        self.failed.clone()
+    }
+}
+
+struct Worker {
+    ip: FloatingIpName,
+    ports: ServedPorts,
+    timing: watch::Receiver<Timing>,
+    tools: FloatingIpDeps,
+    changed: Arc<Notify>,
+    held: Option<Token>,
+    orders: Arc<CommandQueue>,
+    /// The granted token that cannot be held, and the time of the first failure.
+    failing_since: Option<(Token, BootTime)>,
+    failing: watch::Sender<Option<Token>>,
+}
+
+impl Worker {
+    async fn run<M: NodeRuntime>(mut self) {
+        loop {
+            match self.orders.next().await {
+                DriverCommand::Hold { token, until, void } => {
+                    let held = self.hold(token, until, void).await;
+                    self.handle_hold_result(M::boot_now(), token, held);
+                }
+                DriverCommand::Serve { ports, void } => {
+                    tracing::info!(ip = %self.ip, ports = ?ports.ports, "floating IP ports changed");
+                    self.tools.provider.set_ports(&ports.ports);
+                    self.ports = ports;
+                    // Repeats the current hold, as a grant does, so that the guardian learns the ports before they open.
+                    let held = self.held.and_then(|token| Some((token, self.tools.provider.until(token)?)));
+                    if let Some((token, until)) = held {
+                        let held = self.hold(token, until, void).await;
+                        self.handle_hold_result(M::boot_now(), token, held);
+                    }
+                }
+                DriverCommand::Stop(StopRequest { token, why, done }) => {
+                    self.stop::<M>(token, why).await;
+                    for done in done {
+                        let _gone = done.send(());
+                    }
+                    self.changed.notify_one();
+                }
+                DriverCommand::End => return,
+            }
+        }
+    }
+
+    /// Holds the address. The guardian is notified first, because an unwatched owner that hangs could keep
+    /// responding indefinitely.
+    async fn hold(&mut self, token: Token, until: BootTime, void: u64) -> Result<(), HoldError> {
+        let overtaken = || self.orders.pending().void > void;
+        if overtaken() {
+            return Ok(());
+        }
+        let too_late = DisabledRules::for_thread().has(DisabledRule::HoldBeforeGuardian);
+        if !too_late {
+            self.notify_guardian(token, until)?;
+        }
+        let held = self.tools.provider.hold(token, until).await;
+        if overtaken() {
+            self.tools.provider.end(token);
+        }
+        held?;
+        if too_late {
+            self.notify_guardian(token, until)?;
+        }
+        if self.held != Some(token) {
+            tracing::info!(ip = %self.ip, %token, "holding a floating IP");
+            self.held = Some(token);
+            self.changed.notify_one();
+        }
+        Ok(())
+    }
+
+    fn notify_guardian(&self, token: Token, until: BootTime) -> Result<(), GuardianError> {
+        let (addresses, interface) = (self.ports.to_be_free.clone(), self.tools.interface.clone());
+        let holding = HeldAddress { ip: self.ip.clone(), addresses, interface, token };
+        let slack = self.timing.borrow().slack;
+        self.tools.guard.holding(holding, until, slack)
+    }
+
+    /// Handles the result of a hold. After a failure the address is or will be unreachable, and no other node
+    /// may take it. Brief failures are tolerated, such as a restarting guardian or a previous holder being
+    /// killed. After that the token is given up while part of the lease remains.
+    fn handle_hold_result(&mut self, now: BootTime, token: Token, held: Result<(), HoldError>) {
+        let Err(error) = held else {
+            self.failing_since = None;
+            return;
+        };
+        let since = match self.failing_since {
+            Some((failing, since)) if failing == token => since,
+            _ => {
+                // Log only once, because every renewal retries, many times a second.
+                tracing::warn!(
+                    ip = %self.ip, %token, %error,
+                    "cannot hold a floating IP: end whatever else listens there; the node retries automatically"
+                );
+                now
+            }
+        };
+        self.failing_since = Some((token, since));
+        if now.since(since) >= self.timing.borrow().lease / 2 {
+            tracing::error!(ip = %self.ip, %token, %error, "giving up a floating IP that cannot be held");
+            self.failing_since = None;
+            self.failing.send_replace(Some(token));
+        }
+    }
+
+    async fn stop<M: NodeRuntime>(&mut self, token: Token, why: LeaseStopReason) {
+        self.tools.provider.close().await;
+        tracing::debug!(ip = %self.ip, ?why, "closing connections");
+        self.tools.data_plane.close(&self.ip, why, self.grace_period(M::boot_now(), token)).await;
+        tracing::debug!(ip = %self.ip, "connections are closed");
+        while let Err(error) = self.tools.provider.release().await {
+            tracing::error!(ip = %self.ip, %token, %error, "floating IP release failed; retrying");
+            M::sleep(RELEASE_AGAIN).await;
+        }
+        self.held = None;
+        if let Err(error) = self.tools.guard.released(&self.ip, token) {
+            // Harmless: the guardian checks the kernel's list when this process exits and reaches the same result.
+            tracing::debug!(%error, "guardian release notification failed");
+        }
+    }
+
+    /// Returns the grace period for closing connections. It is half of the time left before the guardian
+    /// would act, which leaves time to abort the rest and release the address.
+    fn grace_period(&self, now: BootTime, token: Token) -> Duration {
+        let rest = self.tools.provider.until(token).map_or(Duration::ZERO, |until| until.since(now));
+        rest.saturating_sub(self.timing.borrow().slack) / 2
+    }
+}
+
+/// Reason why a granted address is not held.
+#[derive(Debug, thiserror::Error)]
+enum HoldError {
+    #[error("the guardian is unavailable: {0}")]
+    Unguarded(#[from] GuardianError),
+    #[error(transparent)]
+    Provider(#[from] AddressProviderError),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(epoch: u64) -> Token {
+        Token::new(1, epoch)
+    }
+
+    fn until(millis: u64) -> BootTime {
+        BootTime(Duration::from_millis(millis))
+    }
+
+    /// Only the latest grant is queued while the worker is busy, and a stop cancels it.
+    #[test]
+    fn only_the_latest_grant_is_queued() {
+        let orders = CommandQueue::default();
+        for number in 1..=1_000 {
+            orders.hold(token(1), until(number));
+        }
+        let Some(DriverCommand::Hold { until: end, void, .. }) = orders.take() else {
+            panic!("no grant waits")
+        };
+        assert_eq!((end, void), (until(1_000), 0));
+        assert!(orders.take().is_none());
+
+        orders.hold(token(1), until(2_000));
+        let (first, second) = (oneshot::channel(), oneshot::channel());
+        orders.stop(token(1), LeaseStopReason::Involuntary, first.0);
+        orders.stop(token(2), LeaseStopReason::Planned, second.0);
+        orders.hold(token(3), until(3_000));
+        let Some(DriverCommand::Stop(stop)) = orders.take() else { panic!("the stop comes first") };
+        assert_eq!((stop.token, stop.why, stop.done.len()), (token(2), LeaseStopReason::Involuntary, 2));
+        let Some(DriverCommand::Hold { token: granted, void, .. }) = orders.take() else {
+            panic!("no grant waits")
+        };
+        assert_eq!((granted, void), (token(3), 1), "a grant before the stop must not come after it");
+        orders.pending().over = true;
+        assert!(matches!(orders.take(), Some(DriverCommand::End)));
+    }
+}

@@ -1,0 +1,259 @@
+//! Starts a lease task for each floating IP that this node may own, and withdraws its driver when the node no longer may.
+
+use super::floating_ip_driver::{FloatingIpDeps, FloatingIpHandle, ServedPorts};
+use super::lease_task::{AssignedDriver, FloatingIpDriver, LeaseIdentity, LeaseTask};
+use super::owner_watches::OwnerWatches;
+use crate::leader::controller_task::ControllerHandle;
+use crate::peer::peers::PeerRpc;
+use crate::runtime::NodeRuntime;
+use crate::supervise::Supervisor;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::Instrument;
+use twinsite_consensus::Consensus;
+use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
+use twinsite_model::{ClusterSpec, FloatingIpName, Incarnation, InterfaceName, NodeId};
+
+/// Driver handles of all floating IPs that this node may hold. Clones share the map.
+#[derive(Clone, Default)]
+pub struct FloatingIpHandles(Arc<Mutex<BTreeMap<FloatingIpName, Arc<FloatingIpHandle>>>>);
+
+impl FloatingIpHandles {
+    /// Locks and returns the current map.
+    pub fn lock(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, Arc<FloatingIpHandle>>> {
+        self.0.lock()
+    }
+
+    /// Returns the handle for one address.
+    pub fn of(&self, ip: &FloatingIpName) -> Option<Arc<FloatingIpHandle>> {
+        self.lock().get(ip).cloned()
+    }
+}
+
+/// Node-wide dependencies of the per-address tasks.
+pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
+    pub me: NodeId,
+    pub incarnation: Incarnation,
+    pub raft: Consensus<M>,
+    /// The local controller, used while this node is the leader.
+    pub controller_task: ControllerHandle,
+    /// Peer client, used while another node is the leader.
+    pub peers: P,
+    /// Supervisor of the tasks.
+    pub supervisor: Supervisor,
+    /// Driver handles, shared with the tasks that read which addresses are held.
+    pub ip_driver: FloatingIpHandles,
+    /// Notified to trigger an immediate report.
+    pub report_soon: Arc<Notify>,
+}
+
+/// Manages the lease tasks of the floating IPs. A started task runs until this incarnation ends.
+pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
+    appointed: BTreeMap<FloatingIpName, FloatingIpTask>,
+    /// Started with the first lease task.
+    owners: Option<OwnerWatches>,
+    /// Join handles of the lease tasks.
+    holding: Vec<M::JoinHandle<()>>,
+    /// Aborts the lease tasks, without a release, when this supervisor is dropped.
+    orphaned: CancellationToken,
+    _orphans: DropGuard,
+}
+
+/// Returns the ports of an address. The ports of a routed address need not be free, because every candidate
+/// serves it all the time.
+fn served_ports(ip: &FloatingIpSpec) -> ServedPorts {
+    let exclusive = ip.ports.iter().filter(|_| !ip.provider.is_routed());
+    let to_be_free = exclusive.map(|port| SocketAddr::new(ip.address, *port)).collect();
+    ServedPorts { ports: ip.ports.clone(), to_be_free }
+}
+
+/// Settings that define where and how an address is held. Changing one of them restarts the driver.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct AddressBinding {
+    provider: ProviderKind,
+    address: IpAddr,
+    interface: Option<InterfaceName>,
+}
+
+impl AddressBinding {
+    fn of(ip: &FloatingIpSpec) -> Self {
+        let FloatingIpSpec { provider, address, interface, .. } = ip.clone();
+        Self { provider, address, interface }
+    }
+}
+
+/// A held address with its ports and its driver.
+struct ActiveDriver {
+    place: AddressBinding,
+    ports: ServedPorts,
+    ip_driver: Arc<FloatingIpHandle>,
+}
+
+/// Control handle for the lease task of one floating IP.
+struct FloatingIpTask {
+    assigned_driver: watch::Sender<AssignedDriver>,
+    /// Address settings and driver; `None` while this node must not hold the address.
+    holds: Option<ActiveDriver>,
+    stop: CancellationToken,
+}
+
+impl FloatingIpTask {
+    /// Releases the address until a driver is assigned again.
+    fn withdraw(&mut self) {
+        if self.holds.take().is_some() {
+            self.assigned_driver.send_replace(None);
+        }
+    }
+}
+
+impl<M: NodeRuntime> Default for FloatingIpSupervisor<M> {
+    fn default() -> Self {
+        let orphaned = CancellationToken::new();
+        let orphans = orphaned.clone().drop_guard();
+        Self { appointed: BTreeMap::new(), owners: None, holding: Vec::new(), orphaned, _orphans: orphans }
+    }
+}
+
+impl<M: NodeRuntime> FloatingIpSupervisor<M> {
+    /// Ensures one lease task for each floating IP that this node may own and has driver dependencies for.
+    pub(crate) fn reconcile<P: PeerRpc>(
+        &mut self,
+        spec: &ClusterSpec,
+        node_context: &NodeContext<M, P>,
+        mut tools: impl FnMut(&FloatingIpSpec) -> Option<FloatingIpDeps>,
+    ) {
+        let may_own = spec.node(node_context.me).is_some_and(|node| node.kind.may_own());
+        for (ip, agent) in &mut self.appointed {
+            if !may_own || spec.floating_ip(ip).is_none() {
+                agent.withdraw();
+                node_context.ip_driver.lock().remove(ip);
+            }
+        }
+        if !may_own {
+            return;
+        }
+        for ip in &spec.floating_ips {
+            let holds = self.appointed.get(&ip.name).and_then(|agent| agent.holds.as_ref());
+            if let Some(holds) = holds.filter(|holds| holds.place == AddressBinding::of(ip)) {
+                holds.ip_driver.set_timing(spec.timing());
+                continue;
+            }
+            // Another address or interface under the same name: the old one is released before the new driver starts.
+            if let Some(tools) = tools(ip) {
+                self.start_driver(spec, ip, tools, node_context);
+            }
+        }
+    }
+
+    /// Applies port changes from the specification without moving the address. Call this only after the proxy
+    /// knows the new ports, so that a TLS port is not mistaken for a plain one.
+    pub(crate) fn reconcile_ports(&mut self, spec: &ClusterSpec) {
+        for ip in &spec.floating_ips {
+            let holds = self.appointed.get_mut(&ip.name).and_then(|agent| agent.holds.as_mut());
+            let wanted = served_ports(ip);
+            if let Some(holds) = holds.filter(|holds| holds.ports != wanted) {
+                holds.ip_driver.serve(wanted.clone());
+                holds.ports = wanted;
+            }
+        }
+    }
+
+    fn start_driver<P: PeerRpc>(
+        &mut self,
+        spec: &ClusterSpec,
+        ip: &FloatingIpSpec,
+        tools: FloatingIpDeps,
+        node_context: &NodeContext<M, P>,
+    ) {
+        let NodeContext {
+            me,
+            incarnation,
+            raft,
+            controller_task,
+            peers,
+            supervisor,
+            ip_driver: all,
+            report_soon,
+        } = node_context;
+        let ip_driver = FloatingIpHandle::start::<M>(
+            ip.name.clone(),
+            served_ports(ip),
+            spec.timing(),
+            tools,
+            Arc::clone(report_soon),
+            supervisor,
+        );
+        all.lock().insert(ip.name.clone(), Arc::clone(&ip_driver));
+        let held: AssignedDriver = Some(Arc::clone(&ip_driver) as Arc<dyn FloatingIpDriver>);
+        let owners = self.owners.get_or_insert_with(|| {
+            let owners = OwnerWatches::default();
+            let run = supervisor.transient("the watch of the owners", owners.clone().run(raft.clone()));
+            drop(M::spawn_urgent(self.orphaned.clone().run_until_cancelled_owned(run)));
+            owners
+        });
+        let agent = self.appointed.entry(ip.name.clone()).or_insert_with(|| {
+            let assigned_driver = watch::Sender::new(held.clone());
+            let identity = LeaseIdentity { ip: ip.name.clone(), node: *me, incarnation: *incarnation };
+            let (raft, controller_task, peers) = (raft.clone(), controller_task.clone(), peers.clone());
+            let agent = LeaseTask::new(
+                identity,
+                raft,
+                controller_task,
+                peers,
+                assigned_driver.subscribe(),
+                spec.timing(),
+            );
+            let stop = CancellationToken::new();
+            let span = tracing::debug_span!("lease", ip = %ip.name);
+            let run = supervisor.transient(
+                "a floating IP's agent",
+                agent.run(owners.watch(&ip.name), stop.clone()).instrument(span),
+            );
+            let orphaned = self.orphaned.clone();
+            self.holding.push(M::spawn_urgent(async move {
+                let _orphaned = orphaned.run_until_cancelled(run).await;
+            }));
+            FloatingIpTask { assigned_driver, holds: None, stop }
+        });
+        if agent.holds.is_some() || agent.assigned_driver.borrow().is_none() {
+            agent.assigned_driver.send_replace(held);
+        }
+        agent.holds =
+            Some(ActiveDriver { place: AddressBinding::of(ip), ports: served_ports(ip), ip_driver });
+    }
+
+    /// Releases every floating IP gracefully.
+    pub(crate) async fn end(mut self) {
+        for agent in self.appointed.values() {
+            agent.stop.cancel();
+        }
+        for agent in self.holding.drain(..) {
+            let _ended = agent.await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_binding_changes_restart_the_driver() {
+        let text = include_str!("../../../../../deploy/example/cluster.toml");
+        let ip = twinsite_model::spec::from_toml(text).unwrap().floating_ips[0].clone();
+        let changed = |change: fn(&mut FloatingIpSpec)| {
+            let mut other = ip.clone();
+            change(&mut other);
+            assert_ne!(other, ip);
+            AddressBinding::of(&other) != AddressBinding::of(&ip)
+        };
+        assert!(changed(|ip| ip.interface = Some(InterfaceName::new("eth7").unwrap())));
+        assert!(changed(|ip| ip.address = "203.0.113.11".parse().unwrap()));
+        assert!(!changed(|ip| ip.ports.push(443)), "the address stays while its ports change");
+        assert!(!changed(|ip| drop(ip.sites.pop())));
+    }
+}

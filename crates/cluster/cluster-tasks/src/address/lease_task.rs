@@ -1,0 +1,283 @@
+//! Lease task of one floating IP. It renews the lease with the leader, holds the address while the lease is
+//! valid, and releases it on expiry. The pure [`LeaseClient`] makes the decisions; this module executes them.
+
+use super::owner_watches::OwnerWatch;
+use crate::leader::controller_task::ControllerHandle;
+use crate::peer::peers::PeerRpc;
+use crate::runtime::NodeRuntime;
+use futures_util::future::BoxFuture;
+use std::sync::Arc;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use twinsite_consensus::Consensus;
+use twinsite_controller::{
+    LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason, Release, Renewal, RenewalAnswer,
+    RenewalRefusal,
+};
+use twinsite_model::{BootTime, FloatingIpName, Incarnation, NodeId, Timing, Token};
+
+#[cfg(test)]
+mod tests;
+
+/// Capacity of the lease client's input queue.
+const INPUTS_MAX: usize = 256;
+
+/// Driver that holds an address, using the provider, the guardian and the proxy.
+pub trait FloatingIpDriver: Send + Sync + 'static {
+    /// Serves the address under this token, no longer than `until`. Called again for every grant.
+    fn hold(&self, token: Token, until: BootTime);
+    /// Stops serving, as quickly as the reason requires. Completes when every socket of the token is closed
+    /// and verified to be gone.
+    fn stop(&self, token: Token, why: LeaseStopReason) -> BoxFuture<'static, ()>;
+    /// Watches the last granted token that could not be held.
+    fn failed(&self) -> watch::Receiver<Option<Token>>;
+}
+
+/// The driver to use; `None` while this node must not hold the address.
+pub type AssignedDriver = Option<Arc<dyn FloatingIpDriver>>;
+
+/// Identifies a lease: the address, the node and its incarnation.
+#[derive(Clone)]
+pub(crate) struct LeaseIdentity {
+    pub(crate) ip: FloatingIpName,
+    pub(crate) node: NodeId,
+    /// This node's incarnation.
+    pub(crate) incarnation: Incarnation,
+}
+
+/// Runs the lease client of one address until the node stops and the address is released. There is one task
+/// per name and incarnation, even if the address is removed and added again. An incarnation must never renew
+/// a token that it has given up.
+pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
+    identity: LeaseIdentity,
+    raft: Consensus<M>,
+    controller_task: ControllerHandle,
+    peers: P,
+    assigned_driver: watch::Receiver<AssignedDriver>,
+    /// The current driver. It is replaced by `assigned_driver` once the old driver has released everything.
+    ip_driver: AssignedDriver,
+    /// Watches the tokens that the current driver could not hold.
+    failed: Option<watch::Receiver<Option<Token>>>,
+    timing: Timing,
+}
+
+impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
+    /// Creates a task that does not hold the address yet.
+    pub(crate) fn new(
+        identity: LeaseIdentity,
+        raft: Consensus<M>,
+        controller_task: ControllerHandle,
+        peers: P,
+        assigned_driver: watch::Receiver<AssignedDriver>,
+        timing: Timing,
+    ) -> Self {
+        Self {
+            identity,
+            raft,
+            controller_task,
+            peers,
+            assigned_driver,
+            ip_driver: None,
+            failed: None,
+            timing,
+        }
+    }
+
+    /// Runs until `stop`, then releases the address gracefully.
+    pub(crate) async fn run(mut self, mut watch: OwnerWatch, stop: CancellationToken) {
+        let LeaseIdentity { ip, node, incarnation } = self.identity.clone();
+        let mut holder = LeaseClient::new(ip, node, incarnation, self.timing);
+        let (results, mut inputs) = mpsc::channel(INPUTS_MAX);
+        self.switch_driver();
+        let mut changing = false;
+        let owner = watch.owner.borrow_and_update().clone();
+        self.step(&mut holder, LeaseClientInput::State { owner }, &results);
+        let mut shutting_down = false;
+        let mut shutdown_at = M::boot_now();
+        let mut stopping = None;
+        loop {
+            let now = M::boot_now();
+            let wake = holder.next_wake();
+            let tick = async {
+                match wake {
+                    Some(at) => M::sleep(at.since(now)).await,
+                    None => std::future::pending().await,
+                }
+            };
+            let input = tokio::select! {
+                biased;
+                () = stop.cancelled(), if !shutting_down => {
+                    shutting_down = true;
+                    shutdown_at = M::boot_now();
+                    LeaseClientInput::Shutdown
+                }
+                Some(input) = inputs.recv() => input,
+                Ok(()) = self.assigned_driver.changed(), if !changing => {
+                    changing = true;
+                    LeaseClientInput::Release
+                }
+                token = cannot_hold(&mut self.failed) => {
+                    if holder.token() != Some(token) {
+                        continue;
+                    }
+                    LeaseClientInput::Release
+                }
+                Ok(()) = watch.owner.changed() => LeaseClientInput::State { owner: watch.owner.borrow_and_update().clone() },
+                Ok(()) = watch.leader.changed() => {
+                    if watch.leader.borrow_and_update().is_none() {
+                        continue;
+                    }
+                    LeaseClientInput::NewLeader
+                }
+                () = tick => LeaseClientInput::Tick,
+            };
+            self.follow_timing(&mut holder);
+            if matches!(input, LeaseClientInput::Stopped { number, .. } if stopping == Some(number)) {
+                stopping = None;
+            }
+            stopping = self.step(&mut holder, input, &results).or(stopping);
+            if changing || self.ip_driver.is_none() {
+                // Without a usable driver, any token assigned meanwhile must be given up.
+                stopping = self.step(&mut holder, LeaseClientInput::Release, &results).or(stopping);
+            }
+            if changing && stopping.is_none() {
+                self.switch_driver();
+                changing = false;
+            }
+            if shutting_down && stopping.is_none() && self.is_release_settled(shutdown_at) {
+                return;
+            }
+        }
+    }
+
+    fn switch_driver(&mut self) {
+        self.ip_driver.clone_from(&self.assigned_driver.borrow_and_update());
+        self.failed = self.ip_driver.as_ref().map(|ip_driver| ip_driver.failed());
+    }
+
+    /// Whether the cluster has reassigned the address, or has had enough time to. Until then the lease client
+    /// repeats its release.
+    fn is_release_settled(&self, shutdown_at: BootTime) -> bool {
+        let state = self.raft.state();
+        let owns = state.owner(&self.identity.ip).is_some_and(|owner| {
+            owner.node == self.identity.node && owner.incarnation == self.identity.incarnation
+        });
+        !owns || M::boot_now().since(shutdown_at) >= 2 * self.timing.lease
+    }
+
+    fn follow_timing(&mut self, holder: &mut LeaseClient) {
+        let state = self.raft.state();
+        let Some(spec) = &state.spec else { return };
+        holder.set_address_count(spec.floating_ips.len());
+        let timing = spec.timing();
+        if timing != self.timing {
+            self.timing = timing;
+            holder.set_timing(timing);
+        }
+    }
+
+    /// Steps the lease client and executes its actions. Returns the number of the stop that it started, if any.
+    fn step(
+        &self,
+        holder: &mut LeaseClient,
+        input: LeaseClientInput,
+        results: &mpsc::Sender<LeaseClientInput>,
+    ) -> Option<u64> {
+        let mut stop = None;
+        for output in holder.step(M::boot_now(), input) {
+            match output {
+                LeaseClientAction::SendRenew(renewal) => self.renew(renewal, results.clone()),
+                LeaseClientAction::Hold { token, until } => {
+                    if let Some(ip_driver) = &self.ip_driver {
+                        ip_driver.hold(token, until);
+                    }
+                }
+                LeaseClientAction::Stop { token, number, why } => {
+                    stop = Some(number);
+                    tracing::info!(ip = %self.identity.ip, %token, ?why, "releasing a floating IP");
+                    // Without a driver the address was not held, and earlier drivers have verified their release.
+                    let stopped = self.ip_driver.as_ref().map(|ip_driver| ip_driver.stop(token, why));
+                    let results = results.clone();
+                    drop(M::spawn(async move {
+                        if let Some(stopped) = stopped {
+                            stopped.await;
+                        }
+                        drop(results.send(LeaseClientInput::Stopped { token, number }).await);
+                    }));
+                }
+                LeaseClientAction::SendReleased(release) => self.release(release),
+            }
+        }
+        stop
+    }
+
+    /// Sends a renewal to the leader. A late response is dropped, because the next renewal is already in flight.
+    fn renew(&self, renewal: Renewal, results: mpsc::Sender<LeaseClientInput>) {
+        let (controller_task, peers) = (self.controller_task.clone(), self.peers.clone());
+        let leader = self.leader();
+        let (me, timeout) = (self.identity.node, self.timing.lease);
+        drop(M::spawn(async move {
+            let (token, seq) = (renewal.token, renewal.seq);
+            let answer = match leader {
+                None => return,
+                Some(leader) if leader == me => {
+                    match M::timeout(timeout, controller_task.renew(renewal)).await {
+                        Ok(Ok(answer)) => answer,
+                        Ok(Err(_)) | Err(_) => return,
+                    }
+                }
+                Some(leader) => match peers.renew(leader, renewal, timeout).await {
+                    Ok(answer) => answer,
+                    Err(error) => {
+                        tracing::debug!(%error, "lease renewal failed");
+                        return;
+                    }
+                },
+            };
+            let input = match answer {
+                RenewalAnswer::Granted { lease, .. } => LeaseClientInput::Granted { token, seq, lease },
+                RenewalAnswer::Refused { why, .. } => {
+                    if why != RenewalRefusal::NotLeader {
+                        tracing::debug!(%token, %why, "lease renewal rejected");
+                    }
+                    LeaseClientInput::Refused { token, seq, why }
+                }
+            };
+            drop(results.send(input).await);
+        }));
+    }
+
+    /// Sends a release to the leader. The lease client repeats it until the state shows another owner.
+    fn release(&self, release: Release) {
+        let (controller_task, peers) = (self.controller_task.clone(), self.peers.clone());
+        let (me, leader, timeout) = (self.identity.node, self.leader(), self.timing.lease);
+        drop(M::spawn(async move {
+            match leader {
+                Some(leader) if leader == me => drop(controller_task.released(release).await),
+                Some(leader) => {
+                    if let Err(error) = peers.release(leader, &release, timeout).await {
+                        tracing::debug!(%error, "release notice failed");
+                    }
+                }
+                None => {}
+            }
+        }));
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        self.raft.status().borrow().leader
+    }
+}
+
+/// Waits for the next granted token that cannot be held.
+async fn cannot_hold(failed: &mut Option<watch::Receiver<Option<Token>>>) -> Token {
+    let Some(failed) = failed else { return std::future::pending().await };
+    loop {
+        if failed.changed().await.is_err() {
+            std::future::pending::<()>().await; // The driver task has ended, and the node will stop.
+        }
+        if let Some(token) = *failed.borrow_and_update() {
+            return token;
+        }
+    }
+}

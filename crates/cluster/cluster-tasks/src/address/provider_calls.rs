@@ -1,0 +1,257 @@
+//! Polls the provider of a routed address, and makes the provider calls that the leader assigns to this node.
+//!
+//! Before each call, a quorum confirms that the call is still wanted. This node may have been partitioned or
+//! stalled, so its state may be stale. [`ProviderCall::timeout`] counts from before that check. After it, no call
+//! starts and a running one is abandoned. A leader that cancels the call and waits that long therefore knows
+//! that none is in flight.
+
+mod schedule;
+mod status;
+#[cfg(test)]
+mod tests;
+
+pub use status::{ProviderCallStatus, ProviderStatusMap};
+
+use crate::peer::peers::PeerRpc;
+use crate::peer::quorum::{confirmed_state, wait_for_change};
+use crate::runtime::NodeRuntime;
+use crate::timing::timing;
+use schedule::{PollIntervals, PollSchedule};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
+use twinsite_consensus::Consensus;
+use twinsite_controller::RoutingView;
+use twinsite_floating_ip::routed::{RoutedApi, RoutedError};
+use twinsite_model::{
+    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, ProviderCall, ProviderCallId,
+    ProviderCallOutcome, State,
+};
+
+/// Shortest idle polling interval, as a divisor of the provider call timeout.
+const LOOK_SHARE: u32 = 2;
+/// Shortest polling interval while a routing change is expected, as a divisor of the provider call timeout.
+const LOOK_SOON_SHARE: u32 = 8;
+/// Time allowed for a read at a provider with a rate limit, before the next node takes over.
+const READ_ALLOWANCE: Duration = Duration::from_secs(1);
+
+/// Makes the provider calls for one address during one incarnation of a node.
+pub struct ProviderCallRunner<M: NodeRuntime, P: PeerRpc> {
+    pub ip: FloatingIpName,
+    pub me: NodeId,
+    pub incarnation: Incarnation,
+    pub raft: Consensus<M>,
+    /// Peer client, used to reach the leader.
+    pub peers: P,
+    /// Client for the provider's API.
+    pub api: Arc<dyn RoutedApi>,
+    /// Stores the status for this node's reports.
+    pub provider_statuses: ProviderStatusMap,
+    /// Notified when the status changes.
+    pub changed: Arc<Notify>,
+}
+
+impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
+    /// Polls the provider and makes assigned calls until cancelled.
+    pub async fn run(self, stop: CancellationToken) {
+        let (_, mut changes) = self.raft.subscribe();
+        let mut schedule = PollSchedule { last_call: (ProviderCallId(0), M::boot_now()), attempt: None };
+        self.update_status(|_| {}); // only listed addresses adopt the other nodes' views
+        loop {
+            let state = self.raft.state();
+            if let Some(call) = self.assigned_call(&state) {
+                let span = tracing::debug_span!("provider_call", ip = %self.ip, call = %call.id);
+                let end = self.make_call(&call).instrument(span).await;
+                tracing::info!(ip = %self.ip, errand = %call.id, end = end.as_str(), "provider call ended");
+                self.update_status(|status| status.call = Some((call.id, end)));
+                continue;
+            }
+            let wait = self.poll_if_due(&state, &mut schedule).await;
+            let is_as_before = |now: &State| {
+                now.spec.is_some() == state.spec.is_some() && self.call_state(now) == self.call_state(&state)
+            };
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = wait_for_change(&self.raft, &mut changes, is_as_before) => {}
+                () = M::sleep(wait) => {}
+            }
+        }
+    }
+
+    /// Reads the routing if it is this node's turn. Returns the time until the next decision.
+    async fn poll_if_due(&self, state: &State, schedule: &mut PollSchedule) -> Duration {
+        let intervals = self.intervals();
+        // Another node's view may change the schedule at any time.
+        let recheck = intervals.awaited.min(intervals.stagger);
+        let (last_call, pending, owner) = self.call_state(state);
+        // Without a committed specification the timeout is unknown. A read during a call would not show its result.
+        if state.spec.is_none() || pending.is_some() {
+            return recheck;
+        }
+        let is_at_owner =
+            |view: &RoutingView| view.after >= last_call && view.to.is_some() && view.to == owner;
+        self.update_status(|status| {
+            status.call_error.take_if(|_| status.routing.as_ref().is_some_and(is_at_owner));
+        });
+        let (status, now) = (self.provider_statuses.of::<M>(&self.ip), M::boot_now());
+        if schedule.last_call.0 != last_call {
+            *schedule = PollSchedule { last_call: (last_call, now), attempt: schedule.attempt };
+            // The caller reads its result without a back-off.
+            schedule.attempt.take_if(|_| status.call.is_some_and(|(call, _)| call == last_call));
+        }
+        if let (Some((_, failures)), None) = (&mut schedule.attempt, &status.read_error) {
+            *failures = 0;
+        }
+        let due = schedule.due(status.routing.as_ref(), self.rank(state, &status), intervals, now);
+        if now < due {
+            return due.since(now).min(recheck);
+        }
+        let has_failed = self.poll_routing(last_call, schedule.is_awaited(status.routing.as_ref())).await;
+        let failures = schedule.attempt.map_or(0, |(_, failures)| failures);
+        schedule.attempt = Some((now, if has_failed { failures.saturating_add(1) } else { 0 }));
+        Duration::ZERO
+    }
+
+    fn intervals(&self) -> PollIntervals {
+        let timing = timing(&self.raft);
+        let (idle, after_call) = (self.api.poll_interval(false), self.api.poll_interval(true));
+        let shortest = timing.provider_call / LOOK_SOON_SHARE;
+        PollIntervals {
+            idle: idle.max(timing.provider_call / LOOK_SHARE),
+            awaited: if after_call.is_zero() { shortest } else { after_call },
+            after_call,
+            stagger: timing.lease / 2 + idle.min(READ_ALLOWANCE),
+        }
+    }
+
+    /// Returns this node's place in the order of readers. The last caller or reader is first.
+    fn rank(&self, state: &State, status: &ProviderCallStatus) -> u32 {
+        let (last_call, ..) = self.call_state(state);
+        let is_reader = match &status.routing {
+            Some(view) if view.after >= last_call => view.by == self.me,
+            Some(_) | None => status.call.is_some_and(|(call, _)| call == last_call),
+        };
+        let voters_first = [true, false].into_iter().flat_map(|votes| {
+            state.spec.iter().flat_map(|spec| &spec.nodes).filter(move |node| node.kind.votes() == votes)
+        });
+        let earlier = voters_first.take_while(|node| node.id != self.me).count();
+        let has_reader = status.routing.is_some() || last_call > ProviderCallId(0);
+        if is_reader {
+            0
+        } else {
+            u32::try_from(earlier).unwrap_or(u32::MAX).saturating_add(has_reader.into())
+        }
+    }
+
+    fn update_status(&self, change: impl FnOnce(&mut ProviderCallStatus)) {
+        if self.provider_statuses.update(&self.ip, change) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Returns the call that is assigned to this incarnation and has not been made yet.
+    fn assigned_call(&self, state: &State) -> Option<ProviderCall> {
+        let call = state.floating_ips.get(&self.ip)?.call.as_ref()?;
+        let mine = (call.by, call.incarnation) == (self.me, self.incarnation);
+        let gone = self.provider_statuses.of::<M>(&self.ip).call.is_some_and(|(last, _)| last >= call.id);
+        (mine && !gone).then(|| call.clone())
+    }
+
+    /// Returns the latest call ID, the pending call and the owner of the address.
+    fn call_state(&self, state: &State) -> (ProviderCallId, Option<ProviderCallId>, Option<NodeId>) {
+        let entry = state.floating_ips.get(&self.ip);
+        let pending = entry.and_then(|entry| entry.call.as_ref()).map(|call| call.id);
+        let owner = entry.and_then(|entry| entry.owner.as_ref()).map(|owner| owner.node);
+        (entry.map_or(ProviderCallId(0), |entry| entry.last_call), pending, owner)
+    }
+
+    /// Reads the routing after the call `after`. Returns whether the provider failed.
+    async fn poll_routing(&self, after: ProviderCallId, is_awaited: bool) -> bool {
+        let (timeout, started) = (timing(&self.raft).provider_call, M::boot_now());
+        // Time for this query, the pause, a call and the next query.
+        let lifetime = 3 * timeout + self.intervals().idle;
+        let read = async {
+            if is_awaited { self.api.follow_move(after).await } else { self.api.routing().await.map(Some) }
+        };
+        let late = || RoutedError::Unanswered(format!("within {} ms", timeout.as_millis()));
+        let read = M::timeout(timeout, read).await.unwrap_or_else(|_| Err(late()));
+        self.update_status(|status| match &read {
+            Ok(routing) => {
+                // During a move, the address stays at its last known server.
+                let last = status.routing.as_ref().and_then(|view| view.to);
+                let (to, busy) = routing.as_ref().map_or((last, true), |routing| (routing.to, routing.busy));
+                let view = RoutingView { to, busy, after, by: self.me, age: Duration::ZERO, lifetime };
+                (status.routing, status.routing_at, status.read_error) = (Some(view), started, None);
+            }
+            Err(error) => {
+                if status.call == Some((after, ProviderCallOutcome::Refused)) {
+                    keep_routing(status, after);
+                }
+                // Log only the first failure, because the error text may differ each time.
+                if !matches!(error, RoutedError::Deferred(_)) && status.read_error.replace(error.to_string()).is_none() {
+                    tracing::warn!(ip = %self.ip, why = %error, "cannot read the route of a floating IP from its provider");
+                }
+            }
+        });
+        read.is_err()
+    }
+
+    /// Makes one provider call, if it is still wanted.
+    async fn make_call(&self, call: &ProviderCall) -> ProviderCallOutcome {
+        let until = M::boot_now() + call.timeout;
+        if !DisabledRules::for_thread().has(DisabledRule::ProviderCallWithoutRecheck)
+            && !self.is_still_wanted(call, until).await
+        {
+            return self.skip(call);
+        }
+        let until = if DisabledRules::for_thread().has(DisabledRule::ProviderCallWithoutEnd) {
+            until + 20 * call.timeout
+        } else {
+            until
+        };
+        let rest = until.since(M::boot_now());
+        if rest.is_zero() {
+            return self.skip(call);
+        }
+        let late = || RoutedError::Unanswered(format!("within {} ms", call.timeout.as_millis()));
+        let called = M::timeout(rest, self.api.route(call, until)).await.unwrap_or_else(|_| Err(late()));
+        if let Err(error) = &called {
+            tracing::warn!(ip = %self.ip, errand = %call.id, %error, "provider call failed");
+        }
+        self.update_status(|status| status.call_error = called.as_ref().err().map(ToString::to_string));
+        match called {
+            Ok(()) => ProviderCallOutcome::Accepted,
+            Err(RoutedError::Refused(_)) => ProviderCallOutcome::Refused,
+            Err(RoutedError::Unanswered(_)) => ProviderCallOutcome::Unanswered,
+            Err(RoutedError::Deferred(_)) => self.skip(call),
+        }
+    }
+
+    /// Ends a call that sent no request, and therefore needs no read.
+    fn skip(&self, call: &ProviderCall) -> ProviderCallOutcome {
+        self.update_status(|status| keep_routing(status, call.id));
+        ProviderCallOutcome::NotMade
+    }
+
+    /// Checks through a fresh quorum round that the call is not cancelled and that its token is still the owner's.
+    async fn is_still_wanted(&self, call: &ProviderCall, until: BootTime) -> bool {
+        let timeout = until.since(M::boot_now());
+        let Some(state) = confirmed_state(&self.raft, &self.peers, self.me, timeout).await else {
+            return false;
+        };
+        let Some(entry) = state.floating_ips.get(&self.ip) else { return false };
+        let known = entry.call.as_ref().is_some_and(|known| known.id == call.id && !known.recalled);
+        let owned = entry.owner.as_ref().is_some_and(|owner| owner.token == call.token && !owner.revoked);
+        known && owned
+    }
+}
+
+/// Marks the known routing as still valid after a call without effect. Its age stays.
+fn keep_routing(status: &mut ProviderCallStatus, call: ProviderCallId) {
+    if let Some(view) = status.routing.as_mut().filter(|view| view.after.0 + 1 == call.0) {
+        view.after = call;
+    }
+}

@@ -1,0 +1,68 @@
+//! Provider routing for nodes that cannot query the provider. The provider may be reachable from one site
+//! only, but every site's announcement depends on the routing.
+
+use crate::runtime::NodeRuntime;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::watch;
+use twinsite_model::{BootTime, FloatingIpName, NodeId};
+
+/// Provider routing that the leader collected from all reports. Clones share it.
+#[derive(Clone, Default)]
+pub struct Routes(watch::Sender<RoutingSnapshot>);
+
+#[derive(Default)]
+struct RoutingSnapshot {
+    at: BootTime,
+    to: BTreeMap<FloatingIpName, NodeId>,
+}
+
+impl Routes {
+    /// Stores the leader's response. Its age counts from the request, because this node may have been suspended in between.
+    pub fn update(&self, requested: BootTime, to: BTreeMap<FloatingIpName, NodeId>) {
+        self.0.send_if_modified(|snapshot| {
+            snapshot.at = requested;
+            let changed = snapshot.to != to;
+            snapshot.to = to;
+            changed
+        });
+    }
+
+    /// Returns the node to which an address is routed, if that information is no older than `ago`.
+    pub fn of<M: NodeRuntime>(&self, ip: &FloatingIpName, ago: Duration) -> Option<NodeId> {
+        let snapshot = self.0.borrow();
+        snapshot.to.get(ip).copied().filter(|_| M::boot_now().since(snapshot.at) <= ago)
+    }
+
+    /// Subscribes to routing changes.
+    pub fn changes(&self) -> watch::Receiver<impl Sized + use<>> {
+        self.0.subscribe()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_consensus::TokioRuntime;
+
+    #[test]
+    fn routes_expire_and_only_changes_notify() {
+        let (routes, ip): (_, FloatingIpName) = (Routes::default(), "public".parse().unwrap());
+        let known = |ago| routes.of::<TokioRuntime>(&ip, ago);
+        let long = Duration::from_secs(60);
+        assert_eq!(known(long), None);
+        let changes = routes.changes();
+        routes.update(TokioRuntime::boot_now(), BTreeMap::from([(ip.clone(), NodeId(3))]));
+        assert!(changes.has_changed().unwrap());
+        assert_eq!(known(long), Some(NodeId(3)));
+        std::thread::sleep(Duration::from_millis(5));
+        assert_eq!(known(Duration::from_millis(1)), None, "said too long ago");
+
+        let changes = routes.changes();
+        routes.update(TokioRuntime::boot_now(), BTreeMap::from([(ip.clone(), NodeId(3))]));
+        assert!(!changes.has_changed().unwrap(), "as before");
+        routes.update(TokioRuntime::boot_now(), BTreeMap::new());
+        assert!(changes.has_changed().unwrap());
+        assert_eq!(known(long), None);
+    }
+}

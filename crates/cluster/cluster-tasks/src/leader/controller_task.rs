@@ -1,0 +1,493 @@
+//! Task that runs the controller: feeds it messages and clock ticks, and executes its effects.
+//!
+//! The controller is pure and runs on every node, but acts only while its node is the leader. Leadership is
+//! only a hint: decisions take effect through the log and through fresh quorum rounds.
+
+use super::move_spans::MoveSpans;
+use super::notices;
+use super::transfer_leadership::transfer_leadership_to;
+use crate::peer::peers::PeerRpc;
+use crate::runtime::NodeRuntime;
+use crate::supervise::Supervisor;
+use futures_util::future::join_all;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
+use twinsite_consensus::{Consensus, RaftStatus};
+use twinsite_controller::{
+    CallId, Controller, ControllerEffect, HealthDigest, Input, NodeReport, Notice, OperatorAnswer,
+    OperatorRefusal, OperatorRequest, ProposalFailure, ProposalId, QuorumRoundError, Release, Renewal,
+    RenewalAnswer, RoundId,
+};
+use twinsite_model::{NodeId, Proposal, WallTime};
+
+/// Capacity of each input queue. Reports and renewals are rejected when it is full, and their senders retry.
+const INPUTS_MAX: usize = 1_024;
+/// Maximum number of reports and requests in one step. Renewals wait for the step to end.
+const ORDINARY_BATCH_MAX: usize = 16;
+/// Number of notices buffered for a slow subscriber.
+const NOTICES_MAX: usize = 512;
+/// Timeout for the local state to catch up with a quorum round.
+const APPLY_MAX: Duration = Duration::from_secs(2);
+
+/// A message to the controller task.
+enum Message {
+    Input(Input),
+    Renew(Renewal, oneshot::Sender<RenewalAnswer>),
+    Operator(Box<OperatorRequest>, oneshot::Sender<Result<OperatorAnswer, OperatorRefusal>>),
+    View(Box<dyn FnOnce(&Controller) + Send>),
+}
+
+/// Handle to the controller task.
+#[derive(Clone)]
+pub struct ControllerHandle {
+    /// Queue for renewals and releases, so that they never wait behind reports or operator requests.
+    urgent: mpsc::Sender<Message>,
+    messages: mpsc::Sender<Message>,
+    notices: broadcast::Sender<Notice>,
+    health: watch::Sender<HealthDigest>,
+}
+
+/// The controller task is overloaded or has stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the controller is busy")]
+pub struct ControllerBusy;
+
+impl ControllerHandle {
+    /// Starts the controller task.
+    pub fn start<M: NodeRuntime, P: PeerRpc>(
+        me: NodeId,
+        raft: Consensus<M>,
+        peers: P,
+        supervisor: &Supervisor,
+        stop: CancellationToken,
+    ) -> Self {
+        notices::register_metrics();
+        let (urgent, urgent_inbox) = mpsc::channel(INPUTS_MAX);
+        let (messages, inbox) = mpsc::channel(INPUTS_MAX);
+        let inboxes = Inboxes { urgent: urgent_inbox, ordinary: inbox };
+        let (notices, _) = broadcast::channel(NOTICES_MAX);
+        let health = watch::Sender::default();
+        let driver = ControllerTask {
+            health: health.clone(),
+            alarm_counts: BTreeMap::new(),
+            controller: Controller::new(me),
+            notices: notices.clone(),
+            raft,
+            peers,
+            supervisor: supervisor.clone(),
+            renewals: BTreeMap::new(),
+            operators: BTreeMap::new(),
+            inputs: Vec::new(),
+            calls: 0,
+            term: None,
+            move_spans: MoveSpans::default(),
+        };
+        let (results, done) = mpsc::channel(INPUTS_MAX);
+        drop(M::spawn_urgent(
+            supervisor.permanent("the controller", driver.run(inboxes, results, done, stop)),
+        ));
+        Self { urgent, messages, notices, health }
+    }
+
+    /// Returns the leader's findings, as this node last learnt them.
+    pub fn health_digest(&self) -> HealthDigest {
+        self.health.borrow().clone()
+    }
+
+    /// Stores the findings of another node that leads.
+    pub(crate) fn store_health_digest(&self, digest: HealthDigest) {
+        self.health.send_replace(digest);
+    }
+
+    /// Subscribes to the notices that the controller emits while this node is the leader. A slow subscriber
+    /// misses the oldest ones.
+    pub fn notices(&self) -> broadcast::Receiver<Notice> {
+        self.notices.subscribe()
+    }
+
+    /// Submits a node's report.
+    pub fn report(&self, report: NodeReport) -> Result<(), ControllerBusy> {
+        self.messages.try_send(Message::Input(Input::Report(Box::new(report)))).map_err(|_| ControllerBusy)
+    }
+
+    /// Submits the final release of a token by an owner or its guardian.
+    pub async fn released(&self, release: Release) -> Result<(), ControllerBusy> {
+        self.urgent.send(Message::Input(Input::Released(release))).await.map_err(|_| ControllerBusy)
+    }
+
+    /// Submits an owner's lease renewal.
+    pub async fn renew(&self, renewal: Renewal) -> Result<RenewalAnswer, ControllerBusy> {
+        let (answer, answered) = oneshot::channel();
+        self.urgent.try_send(Message::Renew(renewal, answer)).map_err(|_| ControllerBusy)?;
+        answered.await.map_err(|_| ControllerBusy)
+    }
+
+    /// Submits an operator request.
+    pub async fn operator(
+        &self,
+        request: OperatorRequest,
+    ) -> Result<Result<OperatorAnswer, OperatorRefusal>, ControllerBusy> {
+        let (answer, answered) = oneshot::channel();
+        self.messages.send(Message::Operator(Box::new(request), answer)).await.map_err(|_| ControllerBusy)?;
+        answered.await.map_err(|_| ControllerBusy)
+    }
+
+    /// Returns the node to which each routed address points, according to all reports. Empty while another
+    /// node is the leader.
+    pub async fn provider_digest<M: NodeRuntime>(
+        &self,
+        raft: &Consensus<M>,
+    ) -> Result<twinsite_controller::ProviderDigest, ControllerBusy> {
+        let state = raft.state();
+        let mut ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
+        if !ips.any(|ip| ip.provider.is_routed()) {
+            return Ok(twinsite_controller::ProviderDigest::default());
+        }
+        self.inspect(move |controller| controller.provider_digest(M::boot_now(), M::wall_now(), &state)).await
+    }
+
+    /// Returns the time for a proposal that bypasses the controller. The wall clock itself could have stepped,
+    /// and would then end pauses early.
+    pub async fn proposal_time<M: NodeRuntime>(&self) -> WallTime {
+        let time = self.inspect(|controller| controller.proposal_time(M::boot_now(), M::wall_now()));
+        // The earliest time leaves the state's time unchanged.
+        time.await.unwrap_or_default()
+    }
+
+    /// Runs a read-only closure on the controller, for `explain` and `plan`.
+    pub async fn inspect<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Controller) -> T + Send + 'static,
+    ) -> Result<T, ControllerBusy> {
+        let (answer, answered) = oneshot::channel();
+        let view = move |controller: &Controller| drop(answer.send(look(controller)));
+        self.messages.send(Message::View(Box::new(view))).await.map_err(|_| ControllerBusy)?;
+        answered.await.map_err(|_| ControllerBusy)
+    }
+}
+
+/// Incoming message queues of the controller task.
+struct Inboxes {
+    urgent: mpsc::Receiver<Message>,
+    ordinary: mpsc::Receiver<Message>,
+}
+
+struct ControllerTask<M: NodeRuntime, P> {
+    controller: Controller,
+    notices: broadcast::Sender<Notice>,
+    health: watch::Sender<HealthDigest>,
+    raft: Consensus<M>,
+    peers: P,
+    supervisor: Supervisor,
+    renewals: BTreeMap<CallId, oneshot::Sender<RenewalAnswer>>,
+    operators: BTreeMap<CallId, oneshot::Sender<Result<OperatorAnswer, OperatorRefusal>>>,
+    /// The values of the alarm gauges.
+    alarm_counts: BTreeMap<&'static str, u32>,
+    /// Inputs for the next step.
+    inputs: Vec<Input>,
+    calls: u64,
+    /// The term in which this node believes it is the leader.
+    term: Option<u64>,
+    move_spans: MoveSpans,
+}
+
+impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
+    async fn run(
+        mut self,
+        mut inboxes: Inboxes,
+        results: mpsc::Sender<Input>,
+        mut done: mpsc::Receiver<Input>,
+        stop: CancellationToken,
+    ) {
+        let mut status = self.raft.status();
+        let (_, mut changes) = self.raft.subscribe();
+        // The controller's estimate of the cluster's time begins with the stored state.
+        self.step(Input::Applied, &results);
+        // A new receiver treats the current value as seen, and this node may already be the leader.
+        self.set_leader_term(self.leader_term(&mut status), &results);
+        loop {
+            let now = M::boot_now();
+            let wake = self.controller.next_wake(now, &self.raft.state());
+            let sleep = async {
+                match wake {
+                    Some(at) => M::sleep(at.since(now)).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                Some(input) = done.recv() => {
+                    self.inputs.push(input);
+                    self.inputs.extend(std::iter::from_fn(|| done.try_recv().ok()).take(INPUTS_MAX));
+                }
+                changed = status.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    self.set_leader_term(self.leader_term(&mut status), &results);
+                }
+                Some(message) = inboxes.urgent.recv() => {
+                    self.receive_all(message, &mut inboxes.urgent, INPUTS_MAX, &results);
+                }
+                change = changes.next() => {
+                    // One evaluation covers all changes, because it reads the newest state.
+                    let waiting = std::iter::from_fn(|| changes.next_waiting()).take(INPUTS_MAX);
+                    if std::iter::once(change).chain(waiting).any(|change| change.is_err()) {
+                        changes = self.raft.subscribe().1;
+                    }
+                    self.set_leader_term(self.leader_term(&mut status), &results);
+                    self.move_spans.follow(&self.raft.state());
+                    self.inputs.push(Input::Applied);
+                }
+                message = inboxes.ordinary.recv() => {
+                    let Some(message) = message else { return };
+                    self.receive_all(message, &mut inboxes.ordinary, ORDINARY_BATCH_MAX, &results);
+                }
+                () = sleep => self.inputs.push(Input::Tick),
+            }
+            self.process_inputs(&results);
+        }
+    }
+
+    /// Returns the term in which this node is the leader, if any. After a forced recovery it returns `None`
+    /// until the new generation is committed, because earlier decisions would carry old tokens.
+    fn leader_term(&self, status: &mut watch::Receiver<RaftStatus>) -> Option<u64> {
+        let (leads, term) = {
+            let status = status.borrow_and_update();
+            (status.is_leader, status.term)
+        };
+        (leads && self.raft.state().generation >= self.raft.generation()).then_some(term)
+    }
+
+    fn set_leader_term(&mut self, term: Option<u64>, results: &mpsc::Sender<Input>) {
+        if self.term == term {
+            return;
+        }
+        if self.term.is_some() {
+            self.step(Input::LostLeadership, results);
+        }
+        self.term = term;
+        if let Some(term) = term {
+            tracing::info!(term, "this node became leader");
+            self.controller.inherit_alarms(self.health.borrow().alarms.clone());
+            self.step(Input::BecameLeader { term }, results);
+        }
+    }
+
+    /// Receives a message, and up to `more` that wait behind it.
+    fn receive_all(
+        &mut self,
+        first: Message,
+        queue: &mut mpsc::Receiver<Message>,
+        more: usize,
+        results: &mpsc::Sender<Input>,
+    ) {
+        for message in std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()).take(more)) {
+            self.receive(message, results);
+        }
+    }
+
+    fn receive(&mut self, message: Message, results: &mpsc::Sender<Input>) {
+        let input = match message {
+            Message::Input(input) => input,
+            Message::Renew(renewal, answer) => {
+                let call = self.next_call();
+                self.renewals.insert(call, answer);
+                Input::Renew { call, renewal }
+            }
+            Message::Operator(request, answer) => {
+                let call = self.next_call();
+                self.operators.insert(call, answer);
+                Input::Operator { call, request }
+            }
+            Message::View(look) => {
+                self.process_inputs(results);
+                return look(&self.controller);
+            }
+        };
+        self.inputs.push(input);
+    }
+
+    fn next_call(&mut self) -> CallId {
+        self.calls += 1;
+        CallId(self.calls)
+    }
+
+    fn step(&mut self, input: Input, results: &mpsc::Sender<Input>) {
+        self.inputs.push(input);
+        self.process_inputs(results);
+    }
+
+    fn process_inputs(&mut self, results: &mpsc::Sender<Input>) {
+        if self.inputs.is_empty() {
+            return;
+        }
+        let (state, inputs) = (self.raft.state(), std::mem::take(&mut self.inputs));
+        let mut proposals = Vec::new();
+        for effect in self.controller.step_all(M::boot_now(), M::wall_now(), &state, inputs) {
+            match effect {
+                ControllerEffect::Propose { ticket, term, proposal } => {
+                    proposals.push((ticket, term, *proposal));
+                }
+                other => self.perform(other, results),
+            }
+        }
+        if !proposals.is_empty() {
+            self.propose(proposals, results.clone());
+        }
+        let digest = self.controller.health_digest();
+        if digest.alarms != self.alarm_counts {
+            notices::set_alarms(&digest.alarms);
+            self.alarm_counts.clone_from(&digest.alarms);
+        }
+        if self.controller.term().is_some() {
+            self.health.send_replace(digest);
+        }
+    }
+
+    fn perform(&mut self, effect: ControllerEffect, results: &mpsc::Sender<Input>) {
+        match effect {
+            ControllerEffect::Propose { .. } => {} // `process_inputs` proposes all of one decision together
+            ControllerEffect::StartRound { round } => self.start_round(round, results.clone()),
+            ControllerEffect::AnswerRenewal { call, answer } => {
+                if let Some(waiting) = self.renewals.remove(&call) {
+                    let _gone = waiting.send(answer);
+                }
+            }
+            ControllerEffect::AnswerOperator { call, answer } => {
+                if let Some(waiting) = self.operators.remove(&call) {
+                    drop(waiting.send(answer));
+                }
+            }
+            ControllerEffect::TransferLeadership { to } => {
+                let (raft, peers) = (self.raft.clone(), self.peers.clone());
+                drop(M::spawn(async move {
+                    match transfer_leadership_to(&raft, &peers, to).await {
+                        Ok(()) => tracing::info!(%to, "leadership transferred"),
+                        Err(error) => tracing::info!(%to, %error, "leadership transfer failed"),
+                    }
+                }));
+            }
+            ControllerEffect::Notice(notice) => {
+                notices::log(&notice);
+                // Sending fails without subscribers, which is fine.
+                drop(self.notices.send(notice));
+            }
+        }
+    }
+
+    /// Proposes the commands of one decision in order, from a single task. Separate tasks would race to the
+    /// log, and a move could be aborted before its fence was complete.
+    fn propose(&self, proposals: Vec<(ProposalId, u64, Proposal)>, results: mpsc::Sender<Input>) {
+        let raft = self.raft.clone();
+        drop(M::spawn(self.supervisor.transient("a proposal", async move {
+            let begun = proposals.into_iter().map(|(ticket, term, proposal)| {
+                let (raft, results) = (&raft, &results);
+                async move {
+                    let outcome = raft.propose_in_term(term, &proposal).await.map_err(|error| {
+                        if error.certainly_not_done() {
+                            ProposalFailure::NotDone
+                        } else {
+                            ProposalFailure::Unknown
+                        }
+                    });
+                    drop(results.send(Input::ProposalDone { ticket, outcome }).await);
+                }
+            });
+            drop(join_all(begun).await);
+        })));
+    }
+
+    /// Starts a new quorum round, then waits until the local state has caught up with it.
+    fn start_round(&self, round: RoundId, results: mpsc::Sender<Input>) {
+        let raft = self.raft.clone();
+        drop(M::spawn(self.supervisor.transient("a quorum round", async move {
+            let caught_up = async {
+                let index = raft.read_index().await.map_err(|_| QuorumRoundError)?;
+                raft.wait_applied(index, APPLY_MAX).await.map_err(|_| QuorumRoundError)
+            };
+            let outcome = caught_up.await;
+            drop(results.send(Input::RoundDone { round, outcome }).await);
+        })));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::single_node::NoPeers;
+    use std::sync::Arc;
+    use tokio::time::{Instant, sleep};
+    use twinsite_consensus::grpc::GrpcTransport;
+    use twinsite_consensus::{Disk, MemoryDisk, RaftOptions, TokioRuntime, recover_disk};
+    use twinsite_model::dial::DialMap;
+    use twinsite_model::{ClusterName, Command, Generation, Profile, Timing, WallTime};
+
+    const ME: NodeId = NodeId(1);
+
+    type Raft = Consensus<TokioRuntime>;
+
+    async fn start_single_node(disk: &Arc<MemoryDisk>) -> Raft {
+        let cluster = ClusterName::new("demo").unwrap();
+        let options = RaftOptions::new(cluster.clone(), ME, Timing::of(Profile::Lan));
+        let transport = GrpcTransport::new(cluster, DialMap::default(), None);
+        let disk = Arc::clone(disk) as Arc<dyn Disk>;
+        Raft::start(options, disk, transport).await.unwrap()
+    }
+
+    async fn leads(raft: &Raft) {
+        let mut status = raft.status();
+        let leading = status.wait_for(|status| status.is_leader);
+        tokio::time::timeout(Duration::from_secs(10), leading).await.unwrap().unwrap();
+    }
+
+    fn start_controller(raft: &Raft) -> ControllerHandle {
+        let stop = CancellationToken::new();
+        ControllerHandle::start(ME, raft.clone(), NoPeers, &Supervisor::new(stop.clone()), stop)
+    }
+
+    async fn wait_for_leader_term(controller_task: &ControllerHandle) {
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while controller_task.inspect(Controller::term).await.unwrap().is_none() {
+            assert!(Instant::now() < deadline, "the controller never heard that its node leads");
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leadership_gained_before_the_start_is_detected() {
+        let raft = start_single_node(&Arc::new(MemoryDisk::new(1))).await;
+        raft.initialize(&[(ME, "127.0.0.1:1".to_owned())].into()).await.unwrap();
+        leads(&raft).await;
+        wait_for_leader_term(&start_controller(&raft)).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn controller_waits_for_the_new_generation_after_recovery() {
+        let disk = Arc::new(MemoryDisk::new(1));
+        let raft = start_single_node(&disk).await;
+        raft.initialize(&[(ME, "127.0.0.1:1".to_owned())].into()).await.unwrap();
+        leads(&raft).await;
+        raft.shutdown().await;
+        recover_disk(&*disk, ME, Generation(2)).await.unwrap();
+
+        let raft = start_single_node(&disk).await;
+        let controller_task = start_controller(&raft);
+        leads(&raft).await;
+        assert_eq!(raft.generation(), Generation(2));
+        assert_eq!(controller_task.inspect(Controller::term).await.unwrap(), None);
+        let command = Command::RaiseGeneration { generation: Generation(2), statement: String::new() };
+        let by = "test".to_owned();
+        let proposal = Proposal { by, ..Proposal::by_controller(WallTime::default(), command) };
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while let Err(error) = raft.propose(&proposal).await {
+            assert!(Instant::now() < deadline, "{error}");
+            assert_eq!(controller_task.inspect(Controller::term).await.unwrap(), None);
+            sleep(Duration::from_millis(5)).await;
+        }
+        wait_for_leader_term(&controller_task).await;
+    }
+}

@@ -1,0 +1,102 @@
+//! Transfers the leadership, and waits for the transfer of the primary Redis before a node stops.
+
+use super::controller_task::ControllerHandle;
+use crate::peer::peers::PeerRpc;
+use crate::peer::quorum::wait_for_change;
+use crate::runtime::NodeRuntime;
+use crate::timing::timing;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use twinsite_consensus::{Consensus, TransferError};
+use twinsite_model::{NodeId, RedisMode, State};
+
+/// Time that two Redis servers need to swap roles after the fence. A replica acknowledges at least once a second.
+const ROLE_SWAP: Duration = Duration::from_millis(1_500);
+
+/// Transfers the leadership of a node that could keep it. The target must first exchange a large message, because
+/// heartbeats also pass a path that drops log entries and TLS handshakes.
+pub async fn transfer_leadership_to<M: NodeRuntime, P: PeerRpc>(
+    raft: &Consensus<M>,
+    peers: &P,
+    to: NodeId,
+) -> Result<(), TransferError> {
+    peers.ping_large(to, timing(raft).election_max).await.map_err(|_| TransferError::Unreachable(to))?;
+    raft.transfer_leadership(to).await
+}
+
+/// Transfers the leadership of a leaving node, so that the cluster is not leaderless during an election. Voters with a
+/// fault come last.
+pub async fn transfer_leadership<M: NodeRuntime>(
+    me: NodeId,
+    raft: &Consensus<M>,
+    controller: &ControllerHandle,
+) {
+    let status = raft.status().borrow().clone();
+    if !status.is_leader {
+        return;
+    }
+    let faulty = faulty_nodes(raft, controller).await;
+    let state = raft.state();
+    let owner_sites: BTreeSet<_> =
+        state.floating_ips.keys().filter_map(|ip| state.owner_site(ip).cloned()).collect();
+    let site = |node: &NodeId| state.spec.as_ref().and_then(|spec| Some(spec.node(*node)?.site.clone()));
+    let is_leaving = |node: &NodeId| state.retired_nodes.contains(node);
+    let mut successors: Vec<_> = status.voters().filter(|node| *node != me && !is_leaving(node)).collect();
+    successors.sort_by_key(|node| {
+        let lag = status.members.get(node).and_then(|member| member.matched).map(|index| index.0);
+        let is_near_owner = site(node).is_some_and(|site| owner_sites.contains(&site));
+        (faulty.contains(node), std::cmp::Reverse(lag), is_near_owner, *node)
+    });
+    for heir in successors {
+        if raft.transfer_leadership(heir).await.is_ok() {
+            return;
+        }
+    }
+}
+
+/// Returns the nodes that report a fault which hinders a leader.
+async fn faulty_nodes<M: NodeRuntime>(raft: &Consensus<M>, controller: &ControllerHandle) -> Vec<NodeId> {
+    let state = raft.state();
+    let reports =
+        controller.inspect(move |controller| controller.reports(M::boot_now(), M::wall_now(), &state));
+    let reports = M::timeout(timing(raft).election_min, reports).await.ok().and_then(Result::ok);
+    let faulty = reports.into_iter().flatten().filter(|report| report.leader_fault().is_some());
+    faulty.map(|report| report.node).collect()
+}
+
+/// Waits until no planned change of the primary Redis needs this node. The leader starts one when the primary's node reports that
+/// it is stopping. Without this node, the change would be a failover, which may lose writes.
+pub async fn wait_for_redis_handover<M: NodeRuntime>(me: NodeId, raft: &Consensus<M>) {
+    let is_needed = |state: &State| match (&state.redis.switch, &state.redis.primary) {
+        (Some(switch), _) => switch.to.is_some(),
+        (None, Some(primary)) => {
+            primary.node == me && primary.mode == RedisMode::Paired && state.pause.is_none()
+        }
+        (None, None) => false,
+    };
+    let (timing, (_, mut changes)) = (timing(raft), raft.subscribe());
+    let timeout = timing.outlast(timing.permit()) + ROLE_SWAP;
+    if is_needed(&raft.state())
+        && M::timeout(timeout, wait_for_change(raft, &mut changes, is_needed)).await.is_err()
+    {
+        tracing::warn!("handover of the primary Redis timed out");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::single_node::{NoPeers, SingleNode};
+    use twinsite_model::Incarnation;
+
+    #[tokio::test(start_paused = true)]
+    async fn no_transfer_begins_without_a_large_message() {
+        let node = SingleNode::start(Incarnation(1), |_| {}).await;
+        let to = node.raft.node();
+        assert_eq!(node.raft.transfer_leadership(to).await, Ok(()));
+        assert_eq!(
+            transfer_leadership_to(&node.raft, &NoPeers, to).await,
+            Err(TransferError::Unreachable(to))
+        );
+    }
+}

@@ -1,0 +1,187 @@
+//! Judges a network path by probes of several full packets. Unlike small probes, they find heavy loss and MTU black holes.
+
+use crate::runtime::NodeRuntime;
+use std::collections::VecDeque;
+use std::time::Duration;
+use twinsite_controller::PathQuality;
+
+/// Interval between a host's checks of its carrier, route and gateway. A flap of half a second must look shorter than a second.
+pub const PATH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between the probes of a good path.
+pub const PATH_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout of a probe. It allows for two retransmissions of data, but for none of the first packet.
+pub const PATH_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of probes that are remembered.
+const WINDOW: usize = 8;
+/// Number of failures in the window that make a path bad. A loss of 1 % reaches it about once in ten days.
+const FAILURES_MIN: usize = 4;
+/// Number of successes in a row that end a loss.
+const SUCCESSES_MIN: usize = 3;
+/// Number of interruptions that make a path unsteady, and the number of successes in a row that ends their count.
+const INTERRUPTIONS_MIN: usize = 3;
+const STEADY_AFTER: usize = 12;
+/// Factor by which probes run faster until a failure is judged. A lasting failure keeps the normal pace, because its cause
+/// may be a rate limit.
+const DOUBT_FACTOR: u32 = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProbeSize {
+    /// Only the handshake.
+    Small,
+    /// Several full packets in each direction.
+    Large,
+}
+
+/// The outcome of one probe, the worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProbeOutcome {
+    /// The host did not respond at all.
+    Unconnected,
+    /// The handshake succeeded, but the response did not arrive in time.
+    Connected,
+    /// The host responded in time. A refusal counts, because it too travels both ways.
+    Complete,
+}
+
+/// Probes one path for ever, and publishes its quality after each probe.
+pub async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>(
+    interval: impl Fn() -> Duration,
+    send: impl Fn(ProbeSize) -> F,
+    publish: impl Fn(PathQuality),
+) {
+    let mut history = ProbeHistory::default();
+    loop {
+        let began = M::boot_now();
+        let outcome = if history.is_in_doubt() {
+            // A second handshake tells heavy loss from silence sooner.
+            let (large, small) = tokio::join!(send(ProbeSize::Large), send(ProbeSize::Small));
+            large.max(small.min(ProbeOutcome::Connected))
+        } else {
+            send(ProbeSize::Large).await
+        };
+        publish(history.record(outcome));
+        let is_undecided = history.is_in_doubt() && !history.quality.is_bad();
+        let next = began + if is_undecided { interval() / DOUBT_FACTOR } else { interval() };
+        M::sleep(next.max(M::boot_now()).since(M::boot_now())).await;
+    }
+}
+
+/// The recent outcomes for one path.
+#[derive(Debug, Default)]
+struct ProbeHistory {
+    recent: VecDeque<ProbeOutcome>,
+    quality: PathQuality,
+    has_connected: bool,
+    /// Number of successes since the last failure.
+    successes: usize,
+    /// Number of failures that followed a success, since the path was last steady.
+    interruptions: usize,
+}
+
+impl ProbeHistory {
+    /// Whether a path that once worked is not good now.
+    fn is_in_doubt(&self) -> bool {
+        self.has_connected && self.quality != PathQuality::Good
+    }
+
+    fn record(&mut self, outcome: ProbeOutcome) -> PathQuality {
+        let is_first_contact = !self.has_connected;
+        self.has_connected |= outcome != ProbeOutcome::Unconnected;
+        if self.recent.len() == WINDOW {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(outcome);
+        let quality = self.judge();
+        if quality == PathQuality::Good && (self.quality.is_bad() || is_first_contact) {
+            self.recent.clear();
+        }
+        self.quality = quality;
+        let is_success = outcome == ProbeOutcome::Complete;
+        self.interruptions += usize::from(!is_success && self.successes > 0);
+        self.successes = if is_success { self.successes.saturating_add(1) } else { 0 };
+        if self.successes >= STEADY_AFTER {
+            self.interruptions = 0;
+        }
+        if self.recent == [ProbeOutcome::Connected; WINDOW] {
+            PathQuality::BlackHole
+        } else if self.interruptions >= INTERRUPTIONS_MIN && !quality.is_bad() {
+            PathQuality::Unsteady
+        } else {
+            quality
+        }
+    }
+
+    fn judge(&self) -> PathQuality {
+        let is_complete = |outcome: &&ProbeOutcome| **outcome == ProbeOutcome::Complete;
+        let is_unconnected = |outcome: &ProbeOutcome| *outcome == ProbeOutcome::Unconnected;
+        let successes = self.recent.iter().rev().take_while(is_complete).count();
+        let failures = self.recent.len() - self.recent.iter().filter(is_complete).count();
+        match self.quality {
+            PathQuality::Lossy if successes >= SUCCESSES_MIN => PathQuality::Good,
+            PathQuality::Lossy if self.recent.iter().all(is_unconnected) => PathQuality::Silent,
+            PathQuality::Lossy => PathQuality::Lossy,
+            _ if successes > 0 => PathQuality::Good,
+            _ if failures < FAILURES_MIN => PathQuality::Unknown,
+            _ if !self.has_connected => PathQuality::Unreached,
+            _ if self.recent.iter().skip_while(is_complete).all(is_unconnected) => PathQuality::Silent,
+            _ => PathQuality::Lossy,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the first letter of the quality after each outcome: `+` complete, `c` connected, `-` unconnected.
+    /// `n` stands for never reached, and `~` for unsteady.
+    fn qualities(outcomes: &str) -> String {
+        let mut history = ProbeHistory::default();
+        let outcome = |letter| match letter {
+            '+' => ProbeOutcome::Complete,
+            'c' => ProbeOutcome::Connected,
+            _ => ProbeOutcome::Unconnected,
+        };
+        let initial = |quality| match quality {
+            PathQuality::Unreached => "n",
+            PathQuality::Unsteady => "~",
+            other => &other.as_str()[..1],
+        };
+        outcomes.chars().map(|letter| initial(history.record(outcome(letter)))).collect()
+    }
+
+    #[test]
+    fn a_path_that_never_worked_is_unreached() {
+        assert_eq!(qualities("----------+-"), "uuunnnnnnngu");
+    }
+
+    #[test]
+    fn silence_is_not_loss_and_ends_with_one_success() {
+        assert_eq!(qualities("++------+-+"), "gguuusssgug");
+    }
+
+    #[test]
+    fn a_black_hole_is_loss_from_the_start() {
+        assert_eq!(qualities("ccccccccc"), "uuullllbb");
+    }
+
+    #[test]
+    fn loss_lasts_through_single_successes() {
+        assert_eq!(qualities("+-+c--+-++-+++-"), "guguullllllll~~");
+    }
+
+    #[test]
+    fn loss_becomes_silence_after_a_whole_window() {
+        assert_eq!(qualities("cccc--------"), "uuulllllllls");
+    }
+
+    #[test]
+    fn a_few_successes_do_not_make_an_unsteady_path_good() {
+        assert_eq!(qualities("+-+++-+++-++++++++++++"), "guggguggg~~~~~~~~~~~~g");
+    }
+
+    #[test]
+    fn occasional_failures_are_no_loss() {
+        assert!(!qualities(&"++-++c++".repeat(20)).contains(['l', 's']));
+    }
+}

@@ -1,0 +1,93 @@
+//! Handles requests from authenticated peers.
+
+use super::peers::{PeerRpc, ReleaseAck, ReportAck};
+use super::quorum::confirmed_ago;
+use crate::leader::controller_task::{ControllerBusy, ControllerHandle};
+use crate::redis::{self, PermitGrant};
+use crate::runtime::NodeRuntime;
+use std::time::Duration;
+use twinsite_consensus::Consensus;
+use twinsite_controller::{
+    NodeReport, ProviderDigest, Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal,
+};
+use twinsite_model::{NodeId, Profile, Timing};
+
+/// Timeout for forwarding a release to the leader. The guardian retries it.
+const PASS_ON_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The server side of [`PeerRpc`].
+pub struct PeerRequestHandler<M: NodeRuntime, P: PeerRpc> {
+    pub me: NodeId,
+    /// Client for the other nodes.
+    pub peers: P,
+    pub controller_task: ControllerHandle,
+    pub raft: Consensus<M>,
+}
+
+impl<M: NodeRuntime, P: PeerRpc> Clone for PeerRequestHandler<M, P> {
+    fn clone(&self) -> Self {
+        Self {
+            me: self.me,
+            peers: self.peers.clone(),
+            controller_task: self.controller_task.clone(),
+            raft: self.raft.clone(),
+        }
+    }
+}
+
+impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
+    /// Handles a node's report.
+    pub async fn report(&self, report: NodeReport) -> Result<ReportAck, ControllerBusy> {
+        self.controller_task.report(report)?;
+        let leads = self.leads();
+        let fresh = 2 * self.timing().lease;
+        let quorum_age = confirmed_ago(&self.raft).filter(|age| leads && *age < fresh);
+        let providers = if leads {
+            self.controller_task.provider_digest::<M>(&self.raft).await?
+        } else {
+            ProviderDigest::default()
+        };
+        Ok(ReportAck { health: self.controller_task.health_digest(), leads, quorum_age, providers })
+    }
+
+    /// Handles an owner's lease renewal.
+    pub async fn renew(&self, renewal: Renewal) -> RenewalAnswer {
+        let busy = RenewalAnswer::Refused { seq: renewal.seq, why: RenewalRefusal::Busy };
+        self.controller_task.renew(renewal).await.unwrap_or(busy)
+    }
+
+    /// Grants the Redis endpoint on a node's host a permit, if a quorum confirms a primary.
+    pub async fn redis_permit(&self, node: NodeId) -> Option<PermitGrant> {
+        redis::grant(&self.raft, &self.peers, self.me, node).await
+    }
+
+    /// Handles the release of a token.
+    pub async fn release(&self, release: Release) -> Result<ReleaseAck, ControllerBusy> {
+        self.forward_to_leader(release.clone());
+        let current = self.raft.state().owner(&release.ip).map(|owner| owner.token);
+        self.controller_task.released(release).await?;
+        Ok(ReleaseAck { leads: self.leads(), current })
+    }
+
+    /// Forwards a release from this node's guardian to the leader. The guardian knows only the nodes in its
+    /// file, but its restarted node knows the leader.
+    fn forward_to_leader(&self, release: Release) {
+        let leader = self.raft.status().borrow().leader.filter(|leader| *leader != self.me);
+        if let Some(leader) = leader
+            && release.by == ReleaseSource::Guardian
+            && release.node == self.me
+        {
+            let peers = self.peers.clone();
+            drop(M::spawn(async move { drop(peers.release(leader, &release, PASS_ON_TIMEOUT).await) }));
+        }
+    }
+
+    fn leads(&self) -> bool {
+        self.raft.status().borrow().is_leader
+    }
+
+    fn timing(&self) -> Timing {
+        let state = self.raft.state();
+        state.spec.as_ref().map_or_else(|| Timing::of(Profile::default()), |spec| spec.timing())
+    }
+}

@@ -1,0 +1,143 @@
+//! Tracks whether a quorum is known to exist, either confirmed to this node or reported by the leader. See
+//! `docs/how-it-works.md`.
+
+use super::peers::PeerRpc;
+use crate::runtime::NodeRuntime;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+use twinsite_consensus::{Consensus, StateSubscription};
+use twinsite_model::{BootTime, NodeId, State, Timing};
+use twinsite_rooms::{ClusterView, Quorum};
+
+/// Tracks the time of the last known quorum. Clones share it.
+#[derive(Clone, Default)]
+pub struct QuorumWatch {
+    /// Time at which a quorum last confirmed a leader, in milliseconds of the boot clock; 0 for never.
+    heard: Arc<AtomicU64>,
+    view: watch::Sender<ClusterView>,
+}
+
+impl QuorumWatch {
+    /// Subscribes to the cluster view that session placement uses.
+    pub fn view(&self) -> watch::Receiver<ClusterView> {
+        self.view.subscribe()
+    }
+
+    /// Records that a quorum confirmed the leader this long ago.
+    pub fn record_quorum<M: NodeRuntime>(&self, age: Duration) {
+        let at = millis(M::boot_now()).saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        self.heard.fetch_max(at, Ordering::Relaxed);
+    }
+
+    /// Returns the time since a quorum was last known, or `None` if this incarnation has seen none.
+    pub fn age<M: NodeRuntime>(&self) -> Option<Duration> {
+        let heard = self.heard.load(Ordering::Relaxed);
+        (heard > 0).then(|| Duration::from_millis(millis(M::boot_now()).saturating_sub(heard)))
+    }
+
+    /// Whether a quorum is known to exist now.
+    pub fn is_known<M: NodeRuntime>(&self, timing: &Timing) -> bool {
+        self.age::<M>().is_some_and(|age| age < quorum_timeout(timing))
+    }
+
+    /// Updates the view from this node's own leadership and the current time.
+    pub fn refresh<M: NodeRuntime>(&self, raft: &Consensus<M>, timing: &Timing) {
+        if raft.status().borrow().is_leader
+            && let Some(age) = confirmed_ago(raft).filter(|age| *age < quorum_timeout(timing))
+        {
+            self.record_quorum::<M>(age);
+        }
+        let quorum = if self.is_known::<M>(timing) { Quorum::Known } else { Quorum::Unknown };
+        self.view.send_if_modified(|view| {
+            let changed = view.quorum != quorum;
+            view.quorum = quorum;
+            changed
+        });
+    }
+
+    /// Updates the view from a newly applied state.
+    pub fn applied(&self, state: &State) {
+        let token = state.session_token();
+        self.view.send_if_modified(|view| {
+            let changed = view.token != token;
+            view.token = token;
+            changed
+        });
+    }
+}
+
+/// Waits until `is_as_before` returns false for the state.
+pub(crate) async fn wait_for_change<M: NodeRuntime>(
+    raft: &Consensus<M>,
+    changes: &mut StateSubscription,
+    is_as_before: impl Fn(&State) -> bool,
+) {
+    while is_as_before(&raft.state()) {
+        if changes.next().await.is_err() {
+            *changes = raft.subscribe().1;
+        }
+        if raft.status().borrow().stopped.is_some() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Returns the state after a fresh quorum round (a linearizable read), or `None` on failure or timeout.
+pub(crate) async fn confirmed_state<M: NodeRuntime, P: PeerRpc>(
+    raft: &Consensus<M>,
+    peers: &P,
+    me: NodeId,
+    timeout: Duration,
+) -> Option<Arc<State>> {
+    let until = M::boot_now() + timeout;
+    let rest = || until.since(M::boot_now());
+    let leader = raft.status().borrow().leader?;
+    let index = if leader == me {
+        M::timeout(rest(), raft.read_index()).await.ok()?.ok()?
+    } else {
+        peers.read_index(leader, rest()).await.ok()?
+    };
+    raft.wait_applied(index, rest()).await.ok()?;
+    Some(raft.state())
+}
+
+/// Returns the time since a quorum last confirmed this leader. A sole voter, such as the survivor of a forced
+/// recovery, is its own quorum and receives no acknowledgements.
+pub(crate) fn confirmed_ago<M: NodeRuntime>(raft: &Consensus<M>) -> Option<Duration> {
+    let alone = {
+        let status = raft.status();
+        let status = status.borrow();
+        status.voters().eq([status.node])
+    };
+    if alone { Some(Duration::ZERO) } else { raft.quorum_ack_age() }
+}
+
+/// Time after which the quorum counts as lost. A normal election fits within it.
+fn quorum_timeout(timing: &Timing) -> Duration {
+    2 * timing.lease + timing.election_max
+}
+
+fn millis(at: BootTime) -> u64 {
+    u64::try_from(at.0.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::single_node::SingleNode;
+    use twinsite_consensus::TokioRuntime;
+    use twinsite_model::{Incarnation, Profile};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sole_voter_has_a_quorum_while_it_leads() {
+        let (lead, timing) = (SingleNode::start(Incarnation(1), |_| {}).await, Timing::of(Profile::Lan));
+        // No proposal is made meanwhile, so no acknowledgement refreshes the quorum.
+        tokio::time::sleep(quorum_timeout(&timing) + Duration::from_millis(100)).await;
+        let quorum = QuorumWatch::default();
+        assert!(!quorum.is_known::<TokioRuntime>(&timing));
+        quorum.refresh(&lead.raft, &timing);
+        assert!(quorum.is_known::<TokioRuntime>(&timing));
+    }
+}

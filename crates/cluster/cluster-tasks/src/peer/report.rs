@@ -1,0 +1,239 @@
+//! Sends this node's observations to the leader: periodically, and immediately after a change that a failover waits for.
+
+mod votes;
+
+use super::peers::PeerRpc;
+use super::quorum::QuorumWatch;
+use crate::address::provider_calls::ProviderStatusMap;
+use crate::address::routes::Routes;
+use crate::leader::controller_task::ControllerHandle;
+use crate::runtime::NodeRuntime;
+use crate::timing::timing;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use twinsite_consensus::{Consensus, RaftStatus};
+use twinsite_controller::report::report_interval;
+use twinsite_controller::{NodeReport, ProviderDigest, UpstreamView};
+use twinsite_model::{BootTime, DisabledRule, DisabledRules, Format, NodeId, State, Timing, UpstreamName};
+use votes::{Recipient, VoteTracker};
+
+/// Every n-th report repeats unchanged votes, and lists the rooms in use.
+const REPEAT_EVERY: u64 = 10;
+/// Pause after a report with votes, for each vote that this node has. Changes in that time share a report and a log entry.
+const PAUSE_PER_VOTE: Duration = Duration::from_micros(50);
+/// Pause after a report, for each further floating IP in it. A takeover changes them all, and would cause a report for each.
+const PAUSE_PER_ADDRESS: Duration = Duration::from_micros(500);
+/// Time without a change before an early report, for each ten floating IPs. The last steps of the first moves then do not
+/// compete with the takeover of the other addresses.
+const QUIET_PER_TEN_ADDRESSES: Duration = Duration::from_millis(10);
+
+/// Source of a node's observations.
+pub trait ProbeSource: Send + 'static {
+    /// Builds a report from the current observations, without health votes.
+    fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport;
+
+    /// Returns the upstreams whose votes changed, or were withdrawn, since the last call.
+    fn take_changed_votes(&mut self, state: &State) -> Vec<UpstreamName>;
+
+    /// Returns the vote on an upstream, as of the last [`Self::take_changed_votes`].
+    fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView>;
+
+    /// Completes when a change needs an immediate report.
+    fn changed(&mut self) -> impl Future<Output = ObservationChange> + Send;
+}
+
+/// Kind of change in the observations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ObservationChange {
+    /// The health vote for an upstream.
+    Opinions,
+    /// Anything else.
+    Rest,
+}
+
+/// The changed votes in a report that awaits its acknowledgement.
+struct PendingVotes {
+    /// Number of the newest change that was acknowledged, shared with the reporter.
+    acknowledged: Arc<AtomicU64>,
+    /// Number of the newest change in the report.
+    through: u64,
+}
+
+impl PendingVotes {
+    fn taken(self) {
+        self.acknowledged.fetch_max(self.through, Ordering::Relaxed);
+    }
+}
+
+/// Task that sends this node's reports.
+pub struct Reporter<M: NodeRuntime, P: PeerRpc, O: ProbeSource> {
+    pub me: NodeId,
+    pub raft: Consensus<M>,
+    /// The local controller, used while this node is the leader.
+    pub controller_task: ControllerHandle,
+    /// Peer client, used while another node is the leader.
+    pub peers: P,
+    /// Time of the last known quorum.
+    pub quorum: QuorumWatch,
+    /// Stores the provider routing from the leader's responses.
+    pub routes: Routes,
+    /// Exchanges views and request counts with the other nodes.
+    pub provider_statuses: ProviderStatusMap,
+    pub observations: O,
+}
+
+impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
+    /// Reports until cancelled.
+    pub async fn run(mut self, stop: CancellationToken) {
+        let mut status = self.raft.status();
+        let mut seq = 0;
+        let (mut tracker, acknowledged) = (VoteTracker::default(), Arc::new(AtomicU64::new(0)));
+        let mut next_votes = BootTime::default();
+        let resends = !DisabledRules::for_thread().has(DisabledRule::OpinionsToldOnce);
+        loop {
+            let (timing, state) = (timing(&self.raft), self.raft.state());
+            seq += 1;
+            let (leader, term) = {
+                let status = status.borrow_and_update();
+                (status.leader, status.term)
+            };
+            for upstream in self.observations.take_changed_votes(&state) {
+                let has_vote = self.observations.vote(&upstream).is_some();
+                tracker.changed(upstream, has_vote);
+            }
+            tracker.acknowledged(acknowledged.load(Ordering::Relaxed));
+            if let Some(leader) = leader.filter(|_| resends) {
+                tracker.set_recipient(Recipient { leader, term, generation: state.generation });
+            }
+            let repeats = seq % REPEAT_EVERY == 0;
+            let mut report = self.observations.report(&state, seq, repeats);
+            *report.provider_requests = self.provider_statuses.requests::<M>();
+            let (now, interval) = (M::boot_now(), report_interval(&timing));
+            let mut next = now + interval;
+            let mut through = 0;
+            if now < next_votes && tracker.has_pending() {
+                next = next.min(next_votes);
+            } else if now >= next_votes && leader.is_some() && (tracker.has_pending() || (repeats && resends))
+            {
+                through = self.add_votes(&mut report, &mut tracker, state.format, repeats && resends);
+                let pause = PAUSE_PER_VOTE.saturating_mul(u32::try_from(tracker.count()).unwrap_or(u32::MAX));
+                next_votes = now + if report.upstreams.is_some() { pause } else { pause.min(interval / 4) };
+            }
+            if !resends {
+                tracker.acknowledged(through);
+            }
+            let addresses = u32::try_from(report.floating_ips.len().saturating_sub(1)).unwrap_or(u32::MAX);
+            let earliest = now + PAUSE_PER_ADDRESS.saturating_mul(addresses).min(interval);
+            self.spread_fault(leader, &state, &report, &timing);
+            self.send(
+                leader,
+                report,
+                PendingVotes { acknowledged: Arc::clone(&acknowledged), through },
+                &timing,
+            );
+            self.quorum.refresh(&self.raft, &timing);
+            let (quiet, mut due) = (QUIET_PER_TEN_ADDRESSES.saturating_mul(addresses / 10), next);
+            while M::boot_now() < next {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return,
+                    changed = self.observations.changed() => match changed {
+                        ObservationChange::Opinions => {
+                            due = due.min(next_votes.max(earliest));
+                            next = next.min(due);
+                        }
+                        ObservationChange::Rest => next = due.min(earliest.max(M::boot_now() + quiet)),
+                    },
+                    () = leader_changes(&mut status, leader) => break,
+                    () = M::sleep(next.since(M::boot_now())) => break,
+                }
+            }
+        }
+    }
+
+    /// Adds votes to a report, and returns the number of the newest change among them.
+    fn add_votes(
+        &self,
+        report: &mut NodeReport,
+        tracker: &mut VoteTracker,
+        format: Format,
+        repeats: bool,
+    ) -> u64 {
+        if format < Format::SCALE {
+            // The leader may be an older version, which ignores changes.
+            let all = tracker.select_all();
+            report.upstreams =
+                Some(all.upstreams.iter().filter_map(|name| self.observations.vote(name)).collect());
+            return all.through;
+        }
+        let selection = tracker.select_changes(repeats);
+        for upstream in selection.upstreams {
+            match self.observations.vote(&upstream) {
+                Some(vote) => report.vote_changes.votes.push(vote),
+                None => report.vote_changes.withdrawn.push(upstream),
+            }
+        }
+        selection.through
+    }
+
+    /// Sends a faulty node's report to the other voters while no leader confirms a quorum. With a blocked disk or without
+    /// descriptors, a node does not learn of a new leader, which must name that fault.
+    fn spread_fault(&self, leader: Option<NodeId>, state: &State, report: &NodeReport, timing: &Timing) {
+        if !report.may_miss_elections() || self.quorum.age::<M>().is_some_and(|age| age < timing.lease / 2) {
+            return;
+        }
+        let not_ready = Some("it does not follow the leader".to_owned());
+        let report = NodeReport { not_ready, ..report.clone() };
+        let voters = state.spec.iter().flat_map(|spec| &spec.nodes).filter(|node| node.kind.votes());
+        for voter in voters.map(|node| node.id).filter(|node| *node != self.me && Some(*node) != leader) {
+            let (peers, report, timeout) = (self.peers.clone(), report.clone(), timing.lease);
+            drop(M::spawn(async move { drop(peers.report(voter, report, timeout).await) }));
+        }
+    }
+
+    /// Sends a report to the leader.
+    fn send(&self, leader: Option<NodeId>, report: NodeReport, votes: PendingVotes, timing: &Timing) {
+        let Some(leader) = leader else { return };
+        let (routes, statuses, requested) =
+            (self.routes.clone(), self.provider_statuses.clone(), M::boot_now());
+        let adopt = move |digest: ProviderDigest| {
+            statuses.adopt(requested, &digest);
+            routes.update(requested, digest.routes);
+        };
+        if leader == self.me {
+            if self.controller_task.report(report).is_ok() {
+                votes.taken();
+            }
+            let (controller_task, raft) = (self.controller_task.clone(), self.raft.clone());
+            drop(M::spawn(async move {
+                if let Ok(digest) = controller_task.provider_digest(&raft).await {
+                    adopt(digest);
+                }
+            }));
+            return;
+        }
+        let (peers, quorum, timeout) = (self.peers.clone(), self.quorum.clone(), timing.lease);
+        let controller_task = self.controller_task.clone();
+        drop(M::spawn(async move {
+            let Ok(heard) = peers.report(leader, report, timeout).await else { return };
+            if let Some(age) = heard.quorum_age {
+                quorum.record_quorum::<M>(age);
+            }
+            if heard.leads {
+                votes.taken();
+                adopt(heard.providers);
+                controller_task.store_health_digest(heard.health);
+            }
+        }));
+    }
+}
+
+async fn leader_changes(status: &mut watch::Receiver<RaftStatus>, from: Option<NodeId>) {
+    if status.wait_for(|status| status.leader != from).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}

@@ -1,0 +1,321 @@
+//! Parses and combines header edits: `header`, `request_header`, `header_up` and `header_down`.
+
+use super::rewrite;
+use crate::adapt::diagnostics::{Diagnostics, shown};
+use crate::adapt::values::{line, template};
+use crate::document::{Directive, Word};
+use crate::location::SourceLocation;
+use std::collections::BTreeMap;
+use std::mem;
+use twinsite_model::spec::{
+    HeaderEdits, HeaderName, HeaderReplacement, RegexPattern, RewriteSpec, Template, Variable,
+};
+
+/// Selects request headers or response headers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HeaderSide {
+    Request,
+    Answer,
+}
+
+/// An operation on a header. Within one directive, Caddy applies them in this order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum HeaderOp {
+    Add(Template),
+    Set(Template),
+    /// Sets the value that twinsite sets anyway.
+    LeftToTwinsite,
+    Remove,
+    Replace(RegexPattern, Template),
+    /// Sets the header if the response lacks it.
+    Default(Template),
+}
+
+/// The header edits of one directive.
+#[derive(Debug, Clone)]
+pub(crate) struct HeaderChanges {
+    place: SourceLocation,
+    list: Vec<(HeaderName, HeaderOp)>,
+    /// Whether the edits apply when the response is sent, not before the handler runs.
+    is_deferred: bool,
+}
+
+impl HeaderChanges {
+    pub(crate) fn none(place: &SourceLocation) -> Self {
+        Self { place: place.clone(), list: Vec::new(), is_deferred: false }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    /// Reads `FIELD VALUE` of a line, or the lines of a block.
+    pub(crate) fn read(
+        place: &SourceLocation,
+        arguments: &[Word],
+        block: Option<&[Directive]>,
+        of: HeaderSide,
+        notes: &mut Diagnostics,
+    ) -> Option<Self> {
+        let mut changes = Self::none(place);
+        match (arguments, block) {
+            ([field, values @ ..], None) => changes.line(field, values, of, notes),
+            ([], Some(lines)) if of == HeaderSide::Answer => {
+                for line in lines {
+                    changes.line_of_block(line, notes);
+                }
+            }
+            _ => {
+                let remedy = match of {
+                    HeaderSide::Request => "write `request_header FIELD VALUE`, one line for each header",
+                    HeaderSide::Answer => "write `header FIELD VALUE`, or a block of such lines",
+                };
+                return notes.error(place, "the headers are missing, or are in an unsupported form", remedy);
+            }
+        }
+        changes.put_in_order();
+        Some(changes)
+    }
+
+    fn line_of_block(&mut self, line: &Directive, notes: &mut Diagnostics) {
+        let place = &line.name.place;
+        match line.name.text.as_str() {
+            "defer" if line.arguments.is_empty() && line.block.is_none() => self.is_deferred = true,
+            "match" => {
+                let remedy = "change the headers of all responses of the route";
+                notes.error::<()>(place, "`match` tests the response, which a route cannot do", remedy);
+            }
+            _ if line.block.is_some() => {
+                notes.error::<()>(place, "a header takes no block", "write `FIELD VALUE`");
+            }
+            _ => self.line(&line.name, &line.arguments, HeaderSide::Answer, notes),
+        }
+    }
+
+    /// `[+|-|>|?]FIELD [VALUE]`, or `FIELD FIND REPLACEMENT`.
+    pub(crate) fn line(&mut self, field: &Word, values: &[Word], of: HeaderSide, notes: &mut Diagnostics) {
+        let Some((name, what)) = self.change(field, values, of, notes) else { return };
+        let is_same = |(other, done): &(HeaderName, HeaderOp)| {
+            *other == name && mem::discriminant(done) == mem::discriminant(&what)
+        };
+        if !matches!(what, HeaderOp::Remove | HeaderOp::Replace(..)) && self.list.iter().any(is_same) {
+            let problem = format!("`{}` is written twice", shown(&field.text));
+            notes.error::<()>(&field.place, problem, "write it once: Caddy uses only the last one");
+            return;
+        }
+        self.list.push((name, what));
+    }
+
+    /// Sorts the edits in the order of [`HeaderOp`]. A caller that adds them line by line calls this after the last line.
+    pub(crate) fn put_in_order(&mut self) {
+        self.list.sort_by_key(|(_, what)| match what {
+            HeaderOp::Add(_) => 0,
+            HeaderOp::Set(_) | HeaderOp::LeftToTwinsite => 1,
+            HeaderOp::Remove => 2,
+            HeaderOp::Replace(..) => 3,
+            HeaderOp::Default(_) => 4,
+        });
+    }
+
+    /// Keeps the meaning of the placeholders although a rewrite follows. A route evaluates them after all its rewrites.
+    pub(crate) fn precede(&mut self, rewrite: &RewriteSpec, is_first: bool, notes: &mut Diagnostics) {
+        let mut is_lost = false;
+        for (_, what) in self.list.iter_mut().filter(|_| !self.is_deferred) {
+            let (HeaderOp::Add(value) | HeaderOp::Set(value) | HeaderOp::Replace(_, value)) = what else {
+                continue;
+            };
+            value.change_variables(|variable| match variable {
+                Variable::Uri if is_first => *variable = Variable::OriginalUri,
+                Variable::Path if is_first => *variable = Variable::OriginalPath,
+                Variable::Query if is_first => *variable = Variable::OriginalQuery,
+                Variable::Uri | Variable::Path => is_lost = true,
+                Variable::Query | Variable::Parameter(_) => is_lost |= rewrite::changes_query(rewrite),
+                _ => {}
+            });
+        }
+        if is_lost {
+            let what = "a later rewrite changes the value of a placeholder in this header";
+            let remedy =
+                "use `{http.request.orig_uri}`, or set the header after the last rewrite, in a `route` block";
+            notes.error::<()>(&self.place, what, remedy);
+        }
+    }
+
+    fn change(
+        &mut self,
+        field: &Word,
+        values: &[Word],
+        of: HeaderSide,
+        notes: &mut Diagnostics,
+    ) -> Option<(HeaderName, HeaderOp)> {
+        let (sign, name) = match field.text.split_at_checked(1) {
+            Some((sign @ ("+" | "-" | "?" | ">"), name)) => (sign, name),
+            _ => ("", field.text.as_str()),
+        };
+        if sign == "?" && of == HeaderSide::Request {
+            let remedy = "write `@absent header !FIELD`, and `request_header @absent FIELD VALUE`";
+            return notes.error(&field.place, "Caddy has a default value only for a response header", remedy);
+        }
+        let name = header_name(name, field, notes)?;
+        if sign == "-" {
+            self.is_deferred |= of == HeaderSide::Answer;
+            return match values {
+                [] => Some((name, HeaderOp::Remove)),
+                [value, ..] => {
+                    let what = "a removed header takes no value";
+                    notes.error(&value.place, what, "remove the value, or the `-`")
+                }
+            };
+        }
+        self.is_deferred |= sign == ">" && of == HeaderSide::Answer;
+        let value = match values {
+            [value] => value,
+            [] => {
+                let what = format!("`{}` has no value", shown(&field.text));
+                return notes.error(
+                    &field.place,
+                    what,
+                    "write the value, or `-` before the name to remove it",
+                );
+            }
+            [find, replacement] if matches!(sign, "" | ">") => {
+                return Some((
+                    name,
+                    HeaderOp::Replace(line::regex(find, notes)?, template::read(replacement, notes)?),
+                ));
+            }
+            [.., last] => {
+                let remedy = "write the value in quotation marks if it has spaces";
+                return notes.error(
+                    &last.place,
+                    format!("`{}` has too many values", shown(&field.text)),
+                    remedy,
+                );
+            }
+        };
+        let value = template::read(value, notes)?;
+        if of == HeaderSide::Answer && is_forwarding_header(name.as_str()) {
+            let what = format!(
+                "`{name}` is set on answers here, which only shows clients their own data; it was omitted"
+            );
+            let remedy = "remove it, or write `header_up` in `reverse_proxy` if it was meant for the \
+                          upstream; twinsite sends X-Forwarded-For, -Proto, -Host, -Port and X-Real-IP to \
+                          upstreams automatically";
+            notes.warn(&field.place, what, remedy);
+            return None;
+        }
+        if of == HeaderSide::Request && sign != "+" && is_ours(name.as_str(), &value.to_string()) {
+            return Some((name, HeaderOp::LeftToTwinsite));
+        }
+        let what = match sign {
+            "+" => HeaderOp::Add(value),
+            "?" => HeaderOp::Default(value),
+            _ => HeaderOp::Set(value),
+        };
+        Some((name, what))
+    }
+}
+
+fn header_name(name: &str, field: &Word, notes: &mut Diagnostics) -> Option<HeaderName> {
+    if name.contains('*') && name != "*" {
+        let what = format!("`{}` matches several headers", shown(&field.text));
+        return notes.error(&field.place, what, "name each header");
+    }
+    HeaderName::try_from(name.to_owned())
+        .map_err(|error| notes.error::<()>(&field.place, error.to_string(), "write a name as in `X-Real-IP`"))
+        .ok()
+}
+
+/// Whether a proxy uses this header to identify the client to an upstream.
+fn is_forwarding_header(name: &str) -> bool {
+    name.starts_with("x-forwarded-") || matches!(name, "x-real-ip" | "forwarded")
+}
+
+/// Whether twinsite already sets this request header to this value.
+fn is_ours(name: &str, value: &str) -> bool {
+    match name {
+        "x-forwarded-for" | "x-real-ip" => matches!(value, "{remote_ip}" | "{client_ip}"),
+        "x-forwarded-proto" => value == "{scheme}",
+        "x-forwarded-host" | "host" => matches!(value, "{host}" | "{hostport}"),
+        "x-forwarded-port" => value == "{port}",
+        _ => false,
+    }
+}
+
+/// Returns response header edits in Caddy's order: immediate edits from the outside in, then deferred edits
+/// from the inside out.
+pub(crate) fn in_response_order<'c>(
+    changes: impl DoubleEndedIterator<Item = &'c HeaderChanges> + Clone,
+) -> Vec<&'c HeaderChanges> {
+    let at_once = changes.clone().filter(|changes| !changes.is_deferred);
+    at_once.chain(changes.rev().filter(|changes| changes.is_deferred)).collect()
+}
+
+/// The net effect on one header: whether the incoming value is kept, and the added values.
+#[derive(Debug, Default)]
+struct Outcome<'c> {
+    is_kept: bool,
+    values: Vec<&'c Template>,
+    replacements: Vec<(&'c RegexPattern, &'c Template)>,
+}
+
+/// Combines the edits, in order, into the header edits of a route.
+pub(crate) fn combine<'c>(
+    changes: impl IntoIterator<Item = &'c HeaderChanges>,
+    notes: &mut Diagnostics,
+) -> Option<HeaderEdits> {
+    let mut outcomes: BTreeMap<&HeaderName, Outcome<'c>> = BTreeMap::new();
+    let mut defaults = BTreeMap::new();
+    let mut last = None;
+    let untouched = || Outcome { is_kept: true, ..Outcome::default() };
+    for one in changes {
+        last = Some(&one.place);
+        for (name, what) in &one.list {
+            let outcome = outcomes.entry(name).or_insert_with(untouched);
+            match what {
+                HeaderOp::Add(value) => outcome.values.push(value),
+                HeaderOp::Set(value) => *outcome = Outcome { values: vec![value], ..Outcome::default() },
+                HeaderOp::LeftToTwinsite => *outcome = untouched(),
+                HeaderOp::Remove => {
+                    *outcome = Outcome::default();
+                    // Caddy defers a default, so only a deferred removal comes after it.
+                    if one.is_deferred {
+                        defaults.remove(name);
+                    }
+                }
+                HeaderOp::Replace(find, replacement) => outcome.replacements.push((find, replacement)),
+                HeaderOp::Default(value) => drop(defaults.insert(name.clone(), value.clone())),
+            }
+        }
+    }
+    let mut edits = HeaderEdits { default: defaults, ..HeaderEdits::default() };
+    for (name, outcome) in outcomes {
+        edits.replace.extend(outcome.replacements.into_iter().map(|(regex, replace)| HeaderReplacement {
+            name: name.clone(),
+            regex: regex.clone(),
+            replace: replace.clone(),
+        }));
+        match (outcome.is_kept, outcome.values.as_slice()) {
+            (true, []) => {}
+            (true, [value]) => {
+                edits.add.insert(name.clone(), (*value).clone());
+            }
+            (false, []) => {
+                edits.remove.insert(name.clone());
+            }
+            (false, [value]) => {
+                edits.set.insert(name.clone(), (*value).clone());
+            }
+            (false, [value, more]) => {
+                edits.set.insert(name.clone(), (*value).clone());
+                edits.add.insert(name.clone(), (*more).clone());
+            }
+            _ => {
+                let what = format!("`{name}` gets more values than a route can add");
+                let remedy = "write them as one value, with commas between them";
+                return last.and_then(|place| notes.error(place, what, remedy));
+            }
+        }
+    }
+    Some(edits)
+}

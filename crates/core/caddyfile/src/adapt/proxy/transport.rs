@@ -1,0 +1,221 @@
+//! `transport http`: protocol, TLS and timeouts for upstream connections.
+
+use super::upstream::BackendProtocol;
+use crate::adapt::diagnostics::{Diagnostics, shown};
+use crate::adapt::values::{duration, line};
+use crate::document::Directive;
+use crate::location::SourceLocation;
+use std::time::Duration;
+use twinsite_model::spec::{HumanDuration, ProxyProtocol, UpstreamTlsSpec};
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3_600);
+const WEEK: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// The settings of one `transport` block.
+#[derive(Debug, Default)]
+pub(crate) struct Transport {
+    /// `None` if the block sets no protocol.
+    pub(super) speaks: Option<(BackendProtocol, SourceLocation)>,
+    pub(super) tls: UpstreamTlsSpec,
+    pub(crate) connect_timeout: Option<HumanDuration>,
+    pub(crate) response_timeout: Option<HumanDuration>,
+    pub(crate) body_idle_timeout: Option<HumanDuration>,
+    pub(crate) tunnel_idle_timeout: Option<HumanDuration>,
+    /// Whether `versions` lists HTTP/1.1.
+    pub(super) allows_http1: bool,
+    pub(super) keep_alive_timeout: Option<HumanDuration>,
+    pub(super) connections_max: Option<u32>,
+    pub(super) proxy_protocol: Option<ProxyProtocol>,
+    /// Limit on idle connections.
+    pub(super) idle: Option<(u32, SourceLocation)>,
+}
+
+impl Transport {
+    /// `transport http { ... }`.
+    pub(super) fn read(directive: &Directive, notes: &mut Diagnostics) -> Self {
+        let mut transport = Self::default();
+        match directive.arguments.as_slice() {
+            [kind] if kind.text == "http" => {}
+            [kind, ..] => {
+                line::unknown::<()>(
+                    "transport",
+                    kind,
+                    "write `transport http`, and let the upstream speak HTTP",
+                    notes,
+                );
+                return transport;
+            }
+            [] => {
+                line::usage_error::<()>(directive, "transport http { ... }", notes);
+                return transport;
+            }
+        }
+        for one in directive.block.iter().flatten() {
+            transport.line(one, notes);
+        }
+        transport
+    }
+
+    fn line(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
+        let place = &one.name.place;
+        match one.name.text.as_str() {
+            "versions" => self.versions(one, notes)?,
+            "tls" => {
+                line::no_arguments(one, notes)?;
+                self.speaks_tls(place, notes);
+            }
+            "tls_insecure_skip_verify" => {
+                line::no_arguments(one, notes)?;
+                self.speaks_tls(place, notes);
+                self.tls.verify = false;
+            }
+            "tls_trusted_ca_certs" => {
+                let file = line::one(one, "tls_trusted_ca_certs /FILE.pem", notes)?;
+                self.speaks_tls(place, notes);
+                self.tls.ca_file = Some(line::absolute_path(file, notes)?);
+            }
+            "tls_server_name" => {
+                let name = line::one(one, "tls_server_name NAME", notes)?;
+                self.speaks_tls(place, notes);
+                if name.text.contains('{') {
+                    let what = format!("`{}` is not the name of a host", shown(&name.text));
+                    return notes.error(&name.place, what, "write the name in the upstream's certificate");
+                }
+                self.tls.name = Some(name.text.clone());
+            }
+            // Caddy takes 0 for its default, and for no limit. A route's longest timeouts stand for no limit.
+            "dial_timeout" if duration::is_zero(one) => {}
+            "response_header_timeout" if duration::is_zero(one) => {
+                self.response_timeout = Some(HumanDuration(HOUR));
+            }
+            "read_timeout" | "write_timeout" if duration::is_zero(one) => {
+                self.body_idle_timeout = Some(HumanDuration(HOUR));
+                self.tunnel_idle_timeout = Some(HumanDuration(WEEK));
+            }
+            "dial_timeout" => {
+                self.connect_timeout =
+                    Some(HumanDuration(duration::of_line(one, 10 * MS..=60 * SECOND, notes)?));
+            }
+            "response_header_timeout" => {
+                self.response_timeout = Some(HumanDuration(duration::of_line(one, 10 * MS..=HOUR, notes)?));
+            }
+            "read_timeout" | "write_timeout" => {
+                self.set_idle_timeout(duration::of_line(one, SECOND..=WEEK, notes)?, one, notes);
+            }
+            "keepalive" if one.arguments.first().is_some_and(|word| word.text == "off") => {
+                self.idle = Some((0, place.clone()));
+            }
+            "keepalive" if !duration::is_zero(one) => {
+                self.keep_alive_timeout =
+                    Some(HumanDuration(duration::of_line(one, MS..=WEEK, notes)?.min(HOUR)));
+            }
+            "max_conns_per_host" => {
+                self.connections_max =
+                    Some(line::number(one, "max_conns_per_host 100", notes)?).filter(|max| *max > 0);
+            }
+            "proxy_protocol" => self.proxy_protocol = Some(proxy_protocol(one, notes)?),
+            name @ ("read_buffer"
+            | "write_buffer"
+            | "dial_fallback_delay"
+            | "expect_continue_timeout"
+            | "tls_timeout") => {
+                notes.warn(place, format!("`{name}` has no meaning here"), "remove it");
+            }
+            "keepalive" | "keepalive_interval" => {
+                duration::of_line(one, Duration::ZERO..=WEEK, notes)?;
+                let what = format!(
+                    "`{}` has no meaning here: twinsite closes idle connections automatically",
+                    one.name.text
+                );
+                notes.warn(place, what, "remove it");
+            }
+            "keepalive_idle_conns" | "keepalive_idle_conns_per_host" => self.idle_connections(one, notes)?,
+            "compression" => {
+                let word = line::one(one, "compression off", notes)?;
+                if word.text != "off" {
+                    let what = "twinsite requests compression from upstreams only if the client does";
+                    return notes.error(&word.place, what, "write `compression off`, or remove it");
+                }
+            }
+            _ => {
+                let remedy = "remove it; the supported options are versions, tls, tls_insecure_skip_verify, \
+                              tls_trusted_ca_certs, tls_server_name, dial_timeout, response_header_timeout, \
+                              read_timeout, write_timeout, keepalive, keepalive_idle_conns, max_conns_per_host, \
+                              proxy_protocol and compression off";
+                return line::unknown("option", &one.name, remedy, notes);
+            }
+        }
+        Some(())
+    }
+
+    fn versions(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
+        for version in line::some(one, "versions 1.1", notes)? {
+            match version.text.as_str() {
+                "1.1" => self.allows_http1 = true,
+                "2" => {}
+                "h2c"
+                    if self.speaks.as_ref().is_some_and(|(speaks, _)| *speaks == BackendProtocol::Https) =>
+                {
+                    let what = "`h2c` is HTTP/2 without TLS, but the upstream is configured for TLS";
+                    return notes.error(&version.place, what, "write `versions 1.1`, or remove `tls`");
+                }
+                "h2c" => self.speaks = Some((BackendProtocol::H2c, version.place.clone())),
+                _ => {
+                    return line::unknown(
+                        "version",
+                        version,
+                        "write `versions 1.1`, or `versions h2c`",
+                        notes,
+                    );
+                }
+            }
+        }
+        Some(())
+    }
+
+    fn speaks_tls(&mut self, place: &SourceLocation, notes: &mut Diagnostics) {
+        if let Some((BackendProtocol::H2c, at)) = &self.speaks {
+            let what = "`h2c` is HTTP/2 without TLS, but the upstream is configured for TLS";
+            notes.error::<()>(at, what, "write `versions 1.1`, or remove `tls`");
+        }
+        self.speaks = Some((BackendProtocol::Https, place.clone()));
+    }
+
+    /// Keeps the longer of the read and write timeouts, because a route has one idle timeout for both directions.
+    fn set_idle_timeout(&mut self, silence: Duration, one: &Directive, notes: &mut Diagnostics) {
+        if silence > HOUR {
+            let what = format!(
+                "`{}`: only a WebSocket may be idle for that long; a body may be idle for at most an hour",
+                one.name.text
+            );
+            notes.warn(&one.name.place, what, "write at most `1h` if that is enough for WebSockets");
+        }
+        let longer = |before: Option<HumanDuration>, now| before.max(Some(HumanDuration(now)));
+        self.body_idle_timeout = longer(self.body_idle_timeout, silence.min(HOUR));
+        self.tunnel_idle_timeout = longer(self.tunnel_idle_timeout, silence);
+    }
+
+    fn idle_connections(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
+        let form = format!("{} NUMBER", one.name.text);
+        let number = line::number(one, &form, notes)?;
+        if number > 10_000 {
+            return notes.error(&one.name.place, format!("{number} is out of bounds"), "use 0 to 10000");
+        }
+        // The per-host limit wins, because twinsite's limit is per upstream.
+        if self.idle.is_none() || one.name.text.ends_with("_per_host") {
+            self.idle = Some((number, one.name.place.clone()));
+        }
+        Some(())
+    }
+}
+
+fn proxy_protocol(one: &Directive, notes: &mut Diagnostics) -> Option<ProxyProtocol> {
+    let version = line::one(one, "proxy_protocol v2", notes)?;
+    match version.text.as_str() {
+        "v1" => Some(ProxyProtocol::V1),
+        "v2" => Some(ProxyProtocol::V2),
+        _ => line::unknown("version", version, "write `v1` or `v2`", notes),
+    }
+}

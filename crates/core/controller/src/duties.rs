@@ -1,0 +1,8 @@
+//! The leader's duties besides moves.
+
+pub(crate) mod drills;
+pub(crate) mod format;
+pub(crate) mod leadership;
+pub(crate) mod pause;
+pub(crate) mod records;
+pub(crate) mod rooms;

@@ -1,0 +1,46 @@
+//! Confirms rooms in use and expires the others, for the embedded session store.
+
+use crate::evidence::leader_term::{Subject, rooms_before};
+use crate::evidence::view::View;
+use std::time::Duration;
+use twinsite_model::spec::SessionStoreKind;
+use twinsite_model::{Command, RoomKey, WallTime};
+
+/// Maximum number of rooms confirmed by one command.
+pub(crate) const TOUCH_MAX: usize = 512;
+
+/// Returns the maintenance interval for the rooms of the embedded store.
+pub(crate) fn interval(view: &View<'_>) -> Option<Duration> {
+    let sessions = &view.spec.sessions;
+    (sessions.store == SessionStoreKind::Embedded)
+        .then(|| (sessions.room_ttl.0 / 8).clamp(Duration::from_millis(500), Duration::from_mins(1)))
+}
+
+/// Confirms rooms in use, and expires those that have been unused for the configured time.
+pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
+    let ttl = view.spec.sessions.room_ttl.0;
+    let pins = &view.state.sessions.pins;
+    let quarter = rooms_before(view.wall(), ttl / 4).unwrap_or(WallTime(0));
+    let token = view.state.session_token();
+    // Rooms are placed and confirmed at the state's time, which only the leader advances.
+    let late = view.wall().since(view.state.wall) >= ttl / 8;
+    let tick = late.then_some(Command::ExpireRooms { before: WallTime(0) });
+    // Select rooms in use that were not confirmed recently. Those closest to expiry come first.
+    let mut stale: Vec<(WallTime, RoomKey)> = view
+        .leader_term
+        .rooms_in_use
+        .iter()
+        .filter_map(|room| Some((pins.get(room)?.touched, *room)))
+        .filter(|(touched, _)| *touched < quarter)
+        .collect();
+    stale.sort_unstable();
+    let stale: Vec<_> = stale.into_iter().map(|(_, room)| room).collect();
+    let touches = stale.chunks(TOUCH_MAX).map(|rooms| Command::TouchRooms { rooms: rooms.to_vec(), token });
+    let before = rooms_before(view.wall(), ttl);
+    let expire = before.filter(|before| {
+        pins.iter().any(|(room, pin)| pin.touched < *before && !view.leader_term.rooms_in_use.contains(room))
+    });
+    // Touches come first in the log. If they arrive late, live rooms are pinned again at their current instance.
+    let expire = expire.map(|before| Command::ExpireRooms { before });
+    tick.into_iter().chain(touches).chain(expire).map(|command| (Subject::Rooms, command)).collect()
+}

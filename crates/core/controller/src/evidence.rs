@@ -1,0 +1,9 @@
+//! The inputs of a decision, and the judgements that follow directly from the nodes' reports.
+
+pub(crate) mod clock;
+pub(crate) mod grade;
+pub(crate) mod index;
+pub(crate) mod leader_term;
+pub(crate) mod site_health;
+pub(crate) mod verdicts;
+pub(crate) mod view;

@@ -1,0 +1,114 @@
+//! The cluster's time: the wall clock without its steps.
+//!
+//! Pauses, windows and the journal use this time. Leases never do, because they count on the boot clock.
+//!
+//! Every node estimates the cluster's time from the state and its own boot clock. It uses its wall clock while
+//! that agrees with the estimate. If the leader's wall clock keeps disagreeing, the leader corrects the
+//! cluster's time by a command, which also moves the running timers.
+
+use super::leader_term::Subject;
+use crate::controller::Controller;
+use crate::input::ControllerEffect;
+use crate::report::FaultKind;
+use std::time::Duration;
+use twinsite_model::{BootTime, Command, Format, Incarnation, NodeId, State, WallTime};
+
+/// Largest difference between the wall clock and the estimate that is no step.
+const TOLERANCE: Duration = Duration::from_secs(2);
+/// Time for which a step must last before the cluster follows it.
+const CORRECT_AFTER: Duration = Duration::from_secs(10);
+
+/// One node's estimate of the cluster's time.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClusterClock {
+    /// The cluster's time at an instant of this node. `None` before the first input.
+    anchor: Option<(WallTime, BootTime)>,
+    /// Whether the state's format has corrections.
+    can_correct: bool,
+    /// The state's number of corrections, and this node's incarnation in it, at the last input.
+    seen: (u64, Option<Incarnation>),
+    /// Since when the leader's wall clock has disagreed with the estimate.
+    differs_since: Option<BootTime>,
+    /// Whether this leader has proposed a correction that the state does not show yet.
+    is_correcting: bool,
+}
+
+impl ClusterClock {
+    /// Returns the cluster's time, given this node's clocks.
+    pub(crate) fn time(&self, now: BootTime, wall: WallTime) -> WallTime {
+        let Some(estimate) = self.estimate(now) else { return wall };
+        if !self.can_correct {
+            return wall.max(estimate);
+        }
+        if wall.since(estimate).max(estimate.since(wall)) <= TOLERANCE { wall } else { estimate }
+    }
+
+    /// Without corrections the estimate runs slightly slow, so that the real time catches up with it.
+    fn estimate(&self, now: BootTime) -> Option<WallTime> {
+        let (time, at) = self.anchor?;
+        let passed = now.since(at);
+        Some(time.plus(if self.can_correct { passed } else { passed / 8 * 7 }))
+    }
+
+    /// Updates the estimate from the state and this node's clocks.
+    pub(crate) fn observe(&mut self, now: BootTime, wall: WallTime, state: &State, me: NodeId, leads: bool) {
+        let seen = (state.clock_corrections, state.nodes.get(&me).map(|recorded| recorded.incarnation));
+        let (corrections, recorded) = std::mem::replace(&mut self.seen, seen);
+        let can_correct = state.format >= Format::FOUNDING;
+        let is_corrected = corrections != seen.0;
+        // The state's time is current after these commands: a correction, the new format, and a follower's own start.
+        let has_joined = can_correct && !leads && recorded != seen.1;
+        let is_current = is_corrected || can_correct != self.can_correct || has_joined;
+        let anchor = match self.anchor {
+            // The stored state does not show how long the node was down, so a node begins with its wall clock.
+            None if can_correct => (wall.max(state.wall), now),
+            Some(anchor) if !is_current && self.estimate(now) >= Some(state.wall) => anchor,
+            _ => (state.wall, now),
+        };
+        (self.anchor, self.can_correct) = (Some(anchor), can_correct);
+        self.is_correcting &= leads && !is_corrected;
+        let agrees = self.time(now, wall) == wall;
+        if agrees && can_correct {
+            // The drift between the two clocks must not add up to a step.
+            self.anchor = Some((wall, now));
+        }
+        let differs = leads && can_correct && !agrees;
+        self.differs_since = differs.then(|| self.differs_since.filter(|_| !is_corrected).unwrap_or(now));
+    }
+
+    /// Whether other proposals must wait. Their times would be wrong after the pending correction.
+    pub(crate) const fn is_correcting(&self) -> bool {
+        self.is_correcting
+    }
+}
+
+impl Controller {
+    /// Returns the time for a proposal that another task of the leader makes. It is never ahead of the cluster's
+    /// time, before or after a correction.
+    pub fn proposal_time(&self, now: BootTime, wall: WallTime) -> WallTime {
+        self.clock.time(now, wall).min(wall)
+    }
+
+    /// Proposes to set the cluster's time to the wall clock, if that is due. Repeats the proposal until it is applied.
+    pub(crate) fn correct_clock(
+        &mut self,
+        now: BootTime,
+        wall: WallTime,
+        state: &State,
+        effects: &mut Vec<ControllerEffect>,
+    ) {
+        let Some(leader_term) = &self.leader_term else { return };
+        let has_lasted = self.clock.differs_since.is_some_and(|since| now.since(since) >= CORRECT_AFTER);
+        // The node reports this fault if a majority has another time.
+        let own_report = leader_term.report(self.me);
+        let is_wrong = own_report.is_some_and(|(_, report)| report.faults.contains_key(&FaultKind::Clock));
+        // A pending proposal carries the former time, and could enter the log after the correction.
+        if !self.clock.is_correcting && (!has_lasted || is_wrong || !leader_term.is_idle()) {
+            return;
+        }
+        let time = self.clock.time(now, wall);
+        let to = if is_wrong { time } else { wall };
+        let command = Command::CorrectClock { after: state.clock_corrections, to };
+        self.clock.is_correcting |= self.propose_own(now, time, &Subject::Clock, vec![command], effects);
+    }
+}

@@ -1,0 +1,128 @@
+//! One grade for each candidate of an address. Moves, ranking, readiness, alarms and the headline read it, and judge no
+//! evidence themselves. See `docs/partial-failures.md`.
+
+pub(crate) mod finding;
+mod observer;
+mod outside;
+
+pub use finding::Grade;
+pub(crate) use finding::{Evidence, Finding, Impact};
+pub(crate) use observer::can_probe;
+pub(crate) use outside::Outside;
+
+use super::site_health;
+use super::view::View;
+use crate::report::{FaultKind, NodeReport, PathFault, PathView};
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{BootTime, NodeId};
+
+/// Returns the grade of a candidate, and its start.
+pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> (Grade, BootTime) {
+    let grade = findings(view, ip, node).first().map_or(Grade::Good, |finding| finding.grade);
+    let known = view.leader_term.grades.get(&(ip.name.clone(), node));
+    known.copied().filter(|(known, _)| *known == grade).unwrap_or((grade, view.now))
+}
+
+/// Returns the worst fault of a node itself.
+pub(crate) fn fault(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
+    findings(view, ip, node).into_iter().find(Finding::is_node_fault)
+}
+
+/// Returns the worst fault that another candidate does not share. Only that is a reason to avoid a node.
+pub(crate) fn drawback(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
+    findings(view, ip, node).into_iter().filter(Finding::is_node_fault).find(|own| {
+        let is_as_bad = |other: &Finding| other.evidence.is_like(own.evidence) && other.grade <= own.grade;
+        own.evidence == Evidence::Unable
+            || others(view, ip, node).any(|other| !findings(view, ip, other).iter().any(is_as_bad))
+    })
+}
+
+/// Returns the worst effect on the clients of an address.
+pub(crate) fn impact(view: &View<'_>, ip: &FloatingIpSpec) -> Impact {
+    let Some(owner) = view.owner(&ip.name) else { return Impact::NotServed };
+    findings(view, ip, owner.node).iter().map(|finding| finding.impact).min().unwrap_or(Impact::Served)
+}
+
+/// Returns the other candidates that report.
+pub(crate) fn others<'v>(
+    view: &'v View<'_>,
+    ip: &'v FloatingIpSpec,
+    node: NodeId,
+) -> impl Iterator<Item = NodeId> + 'v {
+    let all = view.spec.candidates(ip).map(|candidate| candidate.id);
+    all.filter(move |other| *other != node && view.fresh_report(*other).is_some())
+}
+
+/// Returns all findings about a candidate, the worst first.
+pub(crate) fn findings(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Finding> {
+    let mut found = match view.fresh_report(node) {
+        Some(report) => own_findings(view, ip, report),
+        None => vec![Finding::unknown("it does not report")],
+    };
+    found.retain(|finding| !finding.evidence.is_disabled());
+    // The delay for failing probes begins when the carrier is back.
+    if found.iter().all(|finding| finding.evidence != Evidence::Path(PathFault::NoCarrier)) {
+        let from_outside = Outside::of(view, ip).findings(node);
+        found.extend(from_outside.into_iter().filter(|finding| !finding.evidence.is_disabled()));
+    }
+    found.sort_by_key(|finding| finding.grade);
+    found
+}
+
+fn own_findings(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Vec<Finding> {
+    let dead = |evidence, why: &str| Finding::new(Grade::Dead, evidence, Impact::NotServed, why);
+    let impaired = |evidence, why: &str| Finding::new(Grade::Impaired, evidence, Impact::Served, why);
+    let unable = report.floating_ips.get(&ip.name).and_then(|seen| seen.unable.as_ref());
+    let found = [
+        unable.map(|why| dead(Evidence::Unable, why)),
+        own_path(view, ip, report.node),
+        (view.leader_term.opinions.has_good_vote(report.node) == Some(false)).then(|| {
+            dead(
+                Evidence::Upstreams,
+                "its own probes find no working upstream; `twinsite upstream list` has their errors",
+            )
+        }),
+        report.faults.get(&FaultKind::Files).map(|why| impaired(Evidence::Files, why)),
+        site_health::fault(view, ip, report.node).map(|why| impaired(Evidence::Site, &why)),
+    ];
+    found.into_iter().flatten().collect()
+}
+
+/// Judges a host's own facts about carrier, route, gateway and probe target.
+fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
+    use PathFault::{GatewaySilent, LostRoute, NoCarrier, NoRoute, TargetSilent};
+    let path = |node| view.observed(node, &ip.name).map(|seen| &seen.path);
+    let owner = view.owner(&ip.name).map(|owner| owner.node);
+    let is_owner = owner == Some(node);
+    let (fault, why) = match path(node) {
+        Some(PathView::Broken { fault, why }) => (*fault, why),
+        Some(PathView::Good) => return None,
+        _ => return (!is_owner).then(|| Finding::unknown("its path to clients is not measured")),
+    };
+    let lacks_router = |node| {
+        matches!(path(node), Some(PathView::Broken { fault: LostRoute | NoRoute | GatewaySilent, .. }))
+    };
+    let differs = others(view, ip, node).any(|other| path(other) == Some(&PathView::Good));
+    let grade = match fault {
+        NoCarrier if !ip.provider.is_routed() => Grade::Dead,
+        _ if is_owner && Outside::of(view, ip).passes_router() => return None,
+        // The owner shows whether this fault matters.
+        _ if !is_owner && lacks_router(node) && owner.is_some_and(lacks_router) => {
+            own_path(view, ip, owner?)?.grade
+        }
+        NoCarrier | LostRoute => Grade::Dead,
+        GatewaySilent if is_owner => Grade::Dead,
+        // A closed network has no route, a probe target can die, and a router may ignore a standby.
+        _ if !differs => return None,
+        TargetSilent if view.fresh_report(node).is_some_and(is_exhausted) => return None,
+        NoRoute if is_owner => Grade::Dead,
+        NoRoute | GatewaySilent | TargetSilent => Grade::Impaired,
+    };
+    Some(Finding::new(grade, Evidence::Path(fault), Impact::NotServed, why))
+}
+
+/// Whether clients may have used up a resource that the node's own probes need.
+fn is_exhausted(report: &NodeReport) -> bool {
+    let lacks = |kind| report.faults.contains_key(&kind);
+    report.load.is_full || report.load.is_busy || lacks(FaultKind::Ports) || lacks(FaultKind::Descriptors)
+}

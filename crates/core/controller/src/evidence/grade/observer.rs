@@ -1,0 +1,128 @@
+//! The results of one node that probes an address from outside, in one form for all versions.
+
+use crate::evidence::view::View;
+use crate::report::{NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView};
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, Owner};
+
+/// Whether a node can probe an address from outside. Candidates for a routed address cannot, because they
+/// have it bound locally.
+pub(crate) fn can_probe(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
+    !ip.provider.is_routed() || view.spec.candidates(ip).all(|candidate| candidate.id != node.id)
+}
+
+/// The part of a client's way that a probe covers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Distance {
+    SameSite,
+    OtherSite,
+    BeyondRouter,
+}
+
+/// A kind of probe.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Probe {
+    Port(u16),
+    Large,
+}
+
+pub(super) struct Observer<'a> {
+    pub(super) node: &'a NodeSpec,
+    pub(super) outside: &'a OutsideView,
+    pub(super) results: &'a ObserverView,
+    /// Whether its failures count: it has a carrier, and reaches the owner as a peer.
+    pub(super) is_connected: bool,
+    pub(super) silent_since: Option<BootTime>,
+    ip: &'a FloatingIpSpec,
+    owner: Option<&'a Owner>,
+    is_at_owner_site: bool,
+}
+
+impl<'a> Observer<'a> {
+    pub(super) fn of(view: &View<'a>, ip: &'a FloatingIpSpec, node: &'a NodeSpec) -> Option<Self> {
+        let (owner, NodeReport { floating_ips, peers_heard, .. }) =
+            (view.owner(&ip.name), view.fresh_report(node.id)?);
+        let is_other = owner.is_none_or(|owner| owner.node != node.id);
+        let seen = floating_ips.get(&ip.name).filter(|_| is_other && can_probe(view, ip, node))?;
+        let (reported_at, _) = view.leader_term.report(node.id)?;
+        let has_carrier = !matches!(seen.path, PathView::Broken { fault: PathFault::NoCarrier, .. });
+        Some(Self {
+            node,
+            outside: seen.outside.as_ref()?,
+            results: &seen.observer,
+            is_connected: has_carrier && owner.is_some_and(|owner| peers_heard.contains(&owner.node)),
+            silent_since: seen.observer.silent_for.map(|time| reported_at - time),
+            ip,
+            owner,
+            is_at_owner_site: owner.and_then(|owner| view.site_of(owner.node)) == Some(&node.site),
+        })
+    }
+
+    pub(super) fn is_far(&self) -> bool {
+        self.results.beyond_router == Some(true)
+            && !DisabledRules::for_thread().has(DisabledRule::FarObserversIgnored)
+    }
+
+    /// A firewall may never have admitted a far observer. It then outweighs no other.
+    pub(super) fn distance(&self, probe: Probe) -> Distance {
+        if self.is_far() && self.at_address(probe) != PathQuality::Unreached {
+            Distance::BeyondRouter
+        } else if self.is_at_owner_site {
+            Distance::SameSite
+        } else {
+            Distance::OtherSite
+        }
+    }
+
+    pub(super) fn sees_owner(&self) -> bool {
+        self.owner.is_some_and(|owner| self.outside.token() == Some(owner.token))
+    }
+
+    /// Returns the result of a probe of the floating IP.
+    pub(super) fn at_address(&self, probe: Probe) -> PathQuality {
+        let Probe::Port(port) = probe else { return self.results.quality };
+        match (self.outside, self.results.ports.get(&port)) {
+            (OutsideView::Answered { .. }, _) if !self.sees_owner() => PathQuality::Unknown,
+            // Another cluster responds.
+            (OutsideView::Silent { port: None, .. }, Some(PathQuality::Good)) => PathQuality::Silent,
+            (_, Some(quality)) => *quality,
+            (OutsideView::Answered { .. }, None) => PathQuality::Good,
+            // An older node names one port, and probes the others only while the first responds.
+            (OutsideView::Silent { port: Some(named), .. }, None)
+                if *named != port && Some(*named) != self.ip.probe_port() =>
+            {
+                PathQuality::Good
+            }
+            _ if self.results.has_reached => PathQuality::Silent,
+            _ => PathQuality::Unreached,
+        }
+    }
+
+    pub(super) fn fails(&self, probe: Probe) -> bool {
+        match probe {
+            Probe::Port(_) => matches!(self.at_address(probe), PathQuality::Silent | PathQuality::Unreached),
+            Probe::Large => self.at_address(probe).is_lossy(),
+        }
+    }
+
+    /// Returns the result of a probe of a candidate's own public address.
+    pub(super) fn at_host(&self, host: NodeId, probe: Probe) -> PathQuality {
+        let of_port = if let Probe::Port(port) = probe {
+            self.results.candidate_ports.get(&(host, port))
+        } else {
+            None
+        };
+        of_port.or_else(|| self.results.candidates.get(&host)).copied().unwrap_or_default()
+    }
+
+    /// Whether the probe succeeds at any candidate's own address.
+    pub(super) fn reaches_a_host(&self, probe: Probe) -> bool {
+        self.results.candidates.keys().any(|host| self.at_host(*host, probe) == PathQuality::Good)
+    }
+
+    /// Whether the probe once succeeded at the candidates' own addresses, and now succeeds at none.
+    pub(super) fn fails_everywhere(&self, probe: Probe) -> bool {
+        let mut results = self.results.candidates.keys().map(|host| self.at_host(*host, probe));
+        !self.reaches_a_host(probe) && results.any(|it| it.is_bad() || it == PathQuality::Unsteady)
+    }
+}

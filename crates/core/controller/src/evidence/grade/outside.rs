@@ -1,0 +1,322 @@
+//! Whether clients reach a candidate. Delivered traffic outweighs probes, and a far observer outweighs a near one.
+
+use super::finding::{Evidence, Finding, Grade, Impact};
+use super::observer::{Distance, Observer, Probe};
+use crate::evidence::view::View;
+use crate::report::{FloatingIpView, OutsideView, PathQuality};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, Outcome};
+
+/// Age up to which a new connection proves a port. Each one restarts the delay of a move, so a short time is enough.
+const CONNECTION_PROVES: Duration = Duration::from_secs(1);
+/// Age up to which traffic overrules the host's own facts.
+const TRAFFIC_IS_FRESH: Duration = Duration::from_secs(2);
+/// Age up to which traffic outweighs one observer. Socket.IO pings a quiet client every 25 s.
+const TRAFFIC_COUNTS: Duration = Duration::from_secs(30);
+/// Age up to which traffic confirms the service without any observer.
+const TRAFFIC_CONFIRMS: Duration = Duration::from_secs(10);
+/// Traffic that ended within this time before an observer's failure has stopped with it.
+const SAME_MOMENT: Duration = Duration::from_secs(5);
+/// Time that traffic gets to contradict one observer, before the headline or an alarm reports its failure.
+const GRACE: Duration = Duration::from_secs(3);
+/// Time for which an owner announces an address again for an observer that is itself the suspect.
+const REPAIR_FOR: Duration = Duration::from_mins(1);
+
+/// The evidence from outside about one address.
+pub(crate) struct Outside<'a> {
+    view: View<'a>,
+    ip: &'a FloatingIpSpec,
+    observers: Vec<Observer<'a>>,
+    /// The owner and its report, while it holds the address.
+    holder: Option<(NodeId, &'a FloatingIpView)>,
+}
+
+impl<'a> Outside<'a> {
+    pub(crate) fn of(view: &View<'a>, ip: &'a FloatingIpSpec) -> Self {
+        let holder = view.owner(&ip.name).and_then(|owner| {
+            Some((
+                owner.node,
+                view.observed(owner.node, &ip.name).filter(|seen| seen.held == Some(owner.token))?,
+            ))
+        });
+        let observers = view.spec.nodes.iter().filter_map(|node| Observer::of(view, ip, node)).collect();
+        Self { view: *view, ip, observers, holder }
+    }
+
+    pub(super) fn findings(&self, node: NodeId) -> Vec<Finding> {
+        let is_owner = self.view.owner(&self.ip.name).is_some_and(|owner| owner.node == node);
+        let mut found =
+            if is_owner { self.owner_findings() } else { self.standby_finding(node).into_iter().collect() };
+        // A client that uses a node up would follow the address.
+        let (report, rules) = (self.view.fresh_report(node), DisabledRules::for_thread());
+        let is_full =
+            report.is_some_and(|it| it.load.is_full) && !rules.has(DisabledRule::FullNodeCountsAsBroken);
+        let is_busy = report.is_some_and(|it| it.load.is_busy);
+        for finding in &mut found {
+            if report.is_none() || is_full || (is_busy && finding.evidence == Evidence::Loss) {
+                finding.grade = Grade::Unknown;
+            }
+        }
+        found.retain(|_| !rules.has(DisabledRule::GreenWithoutOutsideView));
+        found
+    }
+
+    fn owner_findings(&self) -> Vec<Finding> {
+        let mut silent: Vec<_> = self.known_ports().filter_map(|port| self.judge(port)).collect();
+        let is_total = silent.len() == self.known_ports().count();
+        silent.sort_by_key(|finding| (finding.grade, finding.evidence));
+        let silence = silent.into_iter().next().map(|finding| match finding.impact {
+            _ if !is_total => Finding { grade: Grade::Impaired, ..finding },
+            Impact::Unconfirmed => finding,
+            _ => Finding { impact: Impact::NotServed, ..finding },
+        });
+        let found: Vec<_> = silence.into_iter().chain(self.judge(Probe::Large)).collect();
+        if !found.is_empty() || self.is_reached() {
+            return found;
+        }
+        let is_silent =
+            !self.observers.is_empty() && self.observers.iter().all(|it| it.outside.token().is_none());
+        let is_unserved = is_silent && (self.holder.is_none() || is_total);
+        let impact = if is_unserved { Impact::NotServed } else { Impact::Unconfirmed };
+        vec![Finding { impact, ..Finding::unknown("no probe from outside reaches the address") }]
+    }
+
+    /// Judges one probe of the owner, as if the address had no other port.
+    fn judge(&self, probe: Probe) -> Option<Finding> {
+        let ((owner, _), failing) = (self.holder?, self.failing(probe));
+        let first = failing.first()?;
+        let (is_alone, is_routed) = (failing.len() == 1, self.ip.provider.is_routed());
+        // A provider's routing, or the observer's own MTU, spares the hosts' addresses. So the owner's must fail too.
+        let needs_host = is_routed || probe == Probe::Large;
+        let differs = failing
+            .iter()
+            .any(|it| it.reaches_a_host(probe) && (!needs_host || it.at_host(owner, probe).is_bad()));
+        let is_everywhere = failing.iter().all(|it| it.fails_everywhere(probe));
+        if is_alone && self.is_suspect(first, probe, differs) {
+            return None;
+        }
+        let names = failing.iter().map(|it| it.node.name.as_str()).collect::<Vec<_>>().join(", ");
+        let Probe::Port(port) = probe else {
+            let grade = if differs || !is_alone { Grade::Impaired } else { Grade::Unknown };
+            return Some(Finding::new(
+                grade,
+                Evidence::Loss,
+                Impact::Lossy,
+                format!("many large probes fail from {names}"),
+            ));
+        };
+        let is_located = differs || !(is_alone || is_everywhere || is_routed);
+        let detail = if let OutsideView::Silent { detail, .. } = first.outside {
+            detail
+        } else {
+            "it was never reached"
+        };
+        Some(Finding {
+            grade: if differs || !is_alone { Grade::Dead } else { Grade::Impaired },
+            evidence: if is_located { Evidence::Silence } else { Evidence::UnlocatedSilence },
+            impact: if is_alone && !self.has_lasted(first, GRACE) {
+                Impact::Unconfirmed
+            } else {
+                Impact::PortSilent(port)
+            },
+            why: format!("probes from outside get no response: {names}: {detail}"),
+        })
+    }
+
+    /// Returns the failing observers that neither a new connection nor an equally far observer contradicts.
+    fn failing(&self, probe: Probe) -> Vec<&Observer<'a>> {
+        let reached_from = self.reached_from(probe);
+        let counts = |it: &&Observer<'_>| {
+            it.fails(probe)
+                && it.is_connected
+                && Some(it.distance(probe)) > reached_from
+                && !self.has_new_client(probe, it.is_far())
+        };
+        self.observers.iter().filter(counts).collect()
+    }
+
+    /// Whether the only failing observer is more likely at fault than the owner.
+    fn is_suspect(&self, observer: &Observer<'_>, probe: Probe, differs: bool) -> bool {
+        let is_contradicted = self.reached_from(probe).is_some();
+        let is_doubtful = !differs && (is_contradicted || observer.fails_everywhere(probe));
+        let is_suspect = if probe == Probe::Large {
+            // Small packets of clients pass a black hole too.
+            let is_black_hole = observer.results.quality == PathQuality::BlackHole && !is_contradicted;
+            is_doubtful || (!is_black_hole && self.has_traffic(probe, TRAFFIC_CONFIRMS))
+        } else {
+            let since = observer.silent_since.unwrap_or(self.view.now - GRACE);
+            // Owner and observer count on different clocks, and their reports take different times.
+            let counted = self.view.now.since(since).min(2 * TRAFFIC_COUNTS);
+            let error =
+                self.view.timing.outlast(counted).saturating_sub(counted) + self.view.timing.round_trip_max();
+            let (before, after) = (since - SAME_MOMENT - error, since + error);
+            let (connected_at, acknowledged_at) = self.traffic_at(probe);
+            let goes_on =
+                connected_at.max(acknowledged_at) > Some(after) && self.has_traffic(probe, TRAFFIC_COUNTS);
+            // One short visit is no traffic that could stop.
+            let has_stopped = connected_at <= Some(after)
+                && acknowledged_at.is_some_and(|at| (before..=after).contains(&at));
+            goes_on || (is_doubtful && !has_stopped)
+        };
+        is_suspect && !DisabledRules::for_thread().has(DisabledRule::ObserverAlwaysTrusted)
+    }
+
+    /// Judges the probes of a standby's own address. They count only beside the same probe of another candidate.
+    fn standby_finding(&self, node: NodeId) -> Option<Finding> {
+        let others = self.observers.iter().filter(|it| it.node.id != node);
+        let is_far = |it: &Observer<'_>| it.is_far() && it.results.has_reached;
+        let has_far = others.clone().any(is_far);
+        let farthest = others.filter(|it| is_far(it) || !has_far);
+        let is_reached = |probe| farthest.clone().any(|it| it.at_host(node, probe) == PathQuality::Good);
+        let probes = [Probe::Large].into_iter().chain(self.ports());
+        let fault = probes.filter(|probe| !is_reached(*probe)).find_map(|probe| {
+            let observer = farthest.clone().find(|it| match it.at_host(node, probe) {
+                PathQuality::Unreached => it.reaches_a_host(probe),
+                quality => quality.is_bad() && (it.reaches_a_host(probe) || self.judge(probe).is_some()),
+            })?;
+            let is_lossy = observer.at_host(node, probe).is_lossy();
+            let port = if let Probe::Port(port) = probe { format!(" at port {port}") } else { String::new() };
+            let name = &observer.node.name;
+            let why = format!("probes of its own public address fail{port} from {name}; check its uplink, gateway and firewall");
+            Some(Finding::new(Grade::Impaired, if is_lossy { Evidence::Loss } else { Evidence::Silence }, Impact::NotServed, why))
+        });
+        fault.or_else(|| {
+            (!self.ports().any(is_reached))
+                .then(|| Finding::unknown("no probe from outside reaches its own address"))
+        })
+    }
+
+    /// Returns the failing probes that lower no grade, each with the node to look at.
+    pub(crate) fn warnings(&self) -> Vec<(NodeId, String)> {
+        let is_sound = || super::impact(&self.view, self.ip) >= Impact::Unconfirmed;
+        let Some((owner, _)) = self.holder.filter(|_| is_sound()) else { return Vec::new() };
+        let ip = &self.ip.name;
+        let unreached = self.ip.ports.iter().filter(|port| {
+            !self.is_known(**port) && self.observers.iter().any(|it| it.fails(Probe::Port(**port)))
+        });
+        let ports = unreached.map(|port| {
+            (owner, format!("no observer has ever reached port {port} of {ip}; check the firewall"))
+        });
+        let is_blocked = |it: &Observer<'_>, port| match it.at_address(port) {
+            PathQuality::Silent => it.is_connected || it.is_far(),
+            PathQuality::Unreached => it.is_far() && self.reached_from(port) != Some(Distance::BeyondRouter),
+            _ => false,
+        };
+        let suspects = self.observers.iter().filter(|it| {
+            let is_unsteady =
+                it.results.quality == PathQuality::Unsteady && it.fails_everywhere(Probe::Large);
+            let is_silent = self.has_lasted(it, GRACE) && self.known_ports().any(|port| is_blocked(it, port));
+            is_silent || (it.is_far() && (is_unsteady || it.fails(Probe::Large)))
+        });
+        // A standby with a fault has an alarm already.
+        let suspects = suspects.filter(|it| super::fault(&self.view, self.ip, it.node.id).is_none());
+        let why =
+            || format!("its probes of {ip} fail; check its uplink, and exempt it from bans and rate limits");
+        ports.chain(suspects.map(|it| (it.node.id, why()))).collect()
+    }
+
+    /// Returns an observer that sees the owner's token and reaches every port, unless a farther one has yet to.
+    pub(crate) fn verifier(&self) -> Option<&'a NodeSpec> {
+        let is_awaited = |it: &Observer<'_>, port| {
+            it.is_connected
+                && it.results.has_reached
+                && it.distance(port) == Distance::BeyondRouter
+                && !self.has_new_client(port, true)
+        };
+        let proves = |it: &Observer<'_>, port| {
+            it.at_address(port) == PathQuality::Good
+                && (it.is_far() || !self.observers.iter().any(|far| is_awaited(far, port)))
+        };
+        Some(
+            self.observers
+                .iter()
+                .find(|it| it.sees_owner() && self.known_ports().all(|port| proves(it, port)))?
+                .node,
+        )
+    }
+
+    /// Whether the owner should announce the address again, because a switch or the router may have lost it.
+    pub(crate) fn needs_announcement(&self) -> bool {
+        let is_new = |it: &Observer<'_>| it.outside.token().is_none() && !self.has_lasted(it, REPAIR_FOR);
+        self.holder.is_some()
+            && (self.observers.iter().any(is_new)
+                || self.known_ports().any(|port| self.judge(port).is_some()))
+    }
+
+    /// Whether an observer or a client reaches the owner through a router now.
+    pub(super) fn passes_router(&self) -> bool {
+        let is_probed = self.ports().any(|port| self.reached_from(port) == Some(Distance::BeyondRouter));
+        self.holder.is_some() && (is_probed || self.has_traffic(Probe::Large, TRAFFIC_IS_FRESH))
+    }
+
+    /// Whether clients still get data where the probes of a finding fail.
+    pub(crate) fn has_traffic_despite(&self, finding: &Finding) -> bool {
+        let probe =
+            if let Impact::PortSilent(port) = finding.impact { Probe::Port(port) } else { Probe::Large };
+        finding.evidence.is_from_observers() && self.has_traffic(probe, TRAFFIC_COUNTS)
+    }
+
+    /// Whether any observer or client reaches the owner.
+    pub(crate) fn is_reached(&self) -> bool {
+        self.ports().any(|port| self.reached_from(port).is_some())
+            || self.has_traffic(Probe::Large, TRAFFIC_CONFIRMS)
+    }
+
+    fn reached_from(&self, probe: Probe) -> Option<Distance> {
+        self.observers
+            .iter()
+            .filter(|it| it.at_address(probe) == PathQuality::Good)
+            .map(|it| it.distance(probe))
+            .max()
+    }
+
+    fn has_lasted(&self, observer: &Observer<'_>, time: Duration) -> bool {
+        observer.silent_since.is_none_or(|since| self.view.now >= since + time)
+    }
+
+    fn ports(&self) -> impl Iterator<Item = Probe> {
+        self.ip.ports.iter().copied().map(Probe::Port)
+    }
+
+    fn known_ports(&self) -> impl Iterator<Item = Probe> {
+        self.ip.ports.iter().copied().filter(|port| self.is_known(*port)).map(Probe::Port)
+    }
+
+    /// Whether a port was ever reached. In some networks the nodes cannot reach the public side.
+    fn is_known(&self, port: u16) -> bool {
+        // Every verification needs the first port, and that of an older node needs all.
+        let is_verified = || {
+            self.ip.probe_port() == Some(port) || self.observers.iter().all(|it| it.results.ports.is_empty())
+        };
+        let mut moves = self.view.state.history.iter().filter(|made| made.ip == self.ip.name);
+        self.observers.iter().any(|it| it.at_address(Probe::Port(port)) != PathQuality::Unreached)
+            || (is_verified() && moves.any(|made| matches!(made.ended, Some((_, Outcome::Verified)))))
+    }
+
+    /// A client on the segment does not prove the way through the router.
+    fn has_new_client(&self, probe: Probe, through_router: bool) -> bool {
+        let (Probe::Port(port), Some((_, seen))) = (probe, self.holder) else { return false };
+        let clients = if through_router { &seen.last_routed_clients } else { &seen.last_clients };
+        clients.get(&port).is_some_and(|age| *age < self.view.timing.lease.min(CONNECTION_PROVES))
+    }
+
+    fn has_traffic(&self, probe: Probe, within: Duration) -> bool {
+        let (connected_at, acknowledged_at) = self.traffic_at(probe);
+        connected_at.max(acknowledged_at).is_some_and(|at| self.view.now < at + within)
+    }
+
+    /// Returns when a client beyond the router last connected, and when one acknowledged data on an open connection.
+    /// Only a fault of a single port needs that port's traffic.
+    fn traffic_at(&self, probe: Probe) -> (Option<BootTime>, Option<BootTime>) {
+        let Some((owner, seen)) = self.holder else { return (None, None) };
+        let is_single = |it: &Observer<'_>| it.fails(probe) && self.ports().any(|port| !it.fails(port));
+        let is_any = probe == Probe::Large || !self.observers.iter().any(is_single);
+        let newest = |ages: &BTreeMap<u16, Duration>| {
+            let ages = ages.iter().filter(|(port, _)| is_any || probe == Probe::Port(**port));
+            Some(self.view.leader_term.report(owner)?.0 - ages.map(|(_, age)| *age).min()?)
+        };
+        (newest(&seen.last_routed_clients), newest(&seen.last_traffic))
+    }
+}

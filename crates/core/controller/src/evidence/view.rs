@@ -1,0 +1,122 @@
+//! A read-only view of all inputs to a decision.
+
+use super::index::{Index, SiteHealth};
+use super::leader_term::LeaderTerm;
+use crate::report::{FloatingIpView, NodeReport};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+use twinsite_model::{
+    BootTime, ClusterSpec, FloatingIpName, NodeId, Operation, Owner, SiteName, State, Timing, WallTime,
+};
+
+/// Longest time that a new leader gives nodes to probe their upstreams.
+const READY_MAX: Duration = Duration::from_secs(10);
+
+/// The inputs that a decision may read.
+#[derive(Clone, Copy)]
+pub(crate) struct View<'a> {
+    pub(crate) leader_term: &'a LeaderTerm,
+    pub(crate) index: &'a Index,
+    pub(crate) state: &'a State,
+    pub(crate) spec: &'a ClusterSpec,
+    pub(crate) timing: &'a Timing,
+    pub(crate) now: BootTime,
+    pub(crate) wall: WallTime,
+}
+
+impl<'a> View<'a> {
+    /// Returns the latest report of a node, if it is fresh and comes from the recorded incarnation.
+    pub(crate) fn fresh_report(&self, node: NodeId) -> Option<&'a NodeReport> {
+        let (at, report) = self.leader_term.report(node)?;
+        let fresh = self.now < at + crate::report::report_freshness(self.timing);
+        let incarnation = self.state.nodes.get(&node)?.incarnation;
+        (fresh && incarnation == report.incarnation && !self.has_ended(node)).then_some(report)
+    }
+
+    /// Returns a node's fresh observations of an address.
+    pub(crate) fn observed(&self, node: NodeId, ip: &FloatingIpName) -> Option<&'a FloatingIpView> {
+        self.fresh_report(node)?.floating_ips.get(ip)
+    }
+
+    /// Whether a node reports, but lacks a revision that was committed a lease before its report. Such a node is not
+    /// receiving from the leader.
+    pub(crate) fn lags(&self, node: NodeId) -> bool {
+        self.fresh_report(node).is_some() && self.leader_term.lags(node, self.timing)
+    }
+
+    /// Whether the recorded incarnation of a node is known to have exited.
+    pub(crate) fn has_ended(&self, node: NodeId) -> bool {
+        let recorded = self.state.nodes.get(&node).map(|recorded| recorded.incarnation);
+        recorded.is_some_and(|recorded| self.leader_term.has_ended(node, recorded))
+    }
+
+    /// Returns the serving nodes with a fresh report. Only their votes count.
+    pub(crate) fn observers(&self) -> BTreeSet<NodeId> {
+        let serving = self.spec.nodes.iter().filter(|node| node.kind.serves()).map(|node| node.id);
+        serving.filter(|node| self.fresh_report(*node).is_some()).collect()
+    }
+
+    pub(crate) fn node(&self, node: NodeId) -> Option<&'a NodeSpec> {
+        self.index.node(self.spec, node)
+    }
+
+    /// Returns a node's display name.
+    pub(crate) fn name(&self, node: NodeId) -> String {
+        self.node(node).map_or_else(|| format!("node {node}"), |spec| spec.name.to_string())
+    }
+
+    pub(crate) fn site_of(&self, node: NodeId) -> Option<&'a SiteName> {
+        self.node(node).map(|node| &node.site)
+    }
+
+    pub(crate) fn ip(&self, name: &FloatingIpName) -> Option<&'a FloatingIpSpec> {
+        self.spec.floating_ips.get(self.index.ip(name)?)
+    }
+
+    pub(crate) fn owner(&self, ip: &FloatingIpName) -> Option<&'a Owner> {
+        self.state.owner(ip)
+    }
+
+    pub(crate) fn operation(&self, ip: &FloatingIpName) -> Option<&'a Operation> {
+        self.state.floating_ips.get(ip)?.operation.as_ref()
+    }
+
+    pub(crate) fn health(&self, site: &SiteName) -> SiteHealth {
+        self.index.health(site)
+    }
+
+    /// Returns the minimum number of healthy upstreams for a site to count as healthy.
+    pub(crate) fn healthy_min(&self) -> u32 {
+        self.spec.policy.healthy_upstreams_min
+    }
+
+    /// Returns the time by which every live node can have reported since the election.
+    pub(crate) fn settled_at(&self) -> BootTime {
+        self.leader_term.elected_at + crate::report::report_freshness(self.timing)
+    }
+
+    /// Whether every live node has had time to report since the election.
+    pub(crate) fn settled(&self) -> bool {
+        self.now >= self.settled_at()
+    }
+
+    /// Returns the time by which a node that started with this term can have probed its upstreams.
+    pub(crate) fn ready_at(&self) -> BootTime {
+        let health = &self.spec.health;
+        let probes = health.rise.max(health.fall) + 1;
+        let time = health.interval.0.saturating_mul(probes).saturating_add(health.timeout.0);
+        self.leader_term.elected_at + time.min(READY_MAX)
+    }
+
+    /// Returns the time at which the owner counts as silent.
+    pub(crate) fn silent_at(&self, ip: &FloatingIpName, owner: &Owner) -> BootTime {
+        let seen = self.leader_term.owner_seen(ip, owner.token).unwrap_or(self.now);
+        self.leader_term.lease_manager.silent_at(ip, owner, seen, self.timing)
+    }
+
+    /// Returns the wall clock, clamped as the state will clamp it.
+    pub(crate) fn wall(&self) -> WallTime {
+        self.wall.max(self.state.wall)
+    }
+}

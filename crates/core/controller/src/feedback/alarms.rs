@@ -1,0 +1,225 @@
+//! Alarms: conditions that need an operator. An alarm is raised when its condition persists, and cleared when it ends.
+
+use super::notice::{Alarm, Drift, Obstacle};
+use crate::evidence::grade::{self, Evidence, Impact, Outside};
+use crate::evidence::view::View;
+use crate::moves::breaker;
+use crate::moves::difference;
+use crate::moves::journal;
+use crate::moves::placement::{self, PlacementDecision};
+use crate::moves::provider_calls;
+use crate::moves::rules;
+use crate::redis;
+use crate::report::{FaultKind, OutsideView};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{NodeId, Outcome, SafetyRule, UpstreamName, Verdict};
+
+/// Time that a condition must persist before it raises an alarm. A normal failover is shorter.
+pub(crate) fn delay(view: &View<'_>) -> Duration {
+    (2 * view.timing.lease).max(Duration::from_secs(2))
+}
+
+/// Returns the voters with a fresh report, including this node, and those without one.
+pub(crate) fn voters(view: &View<'_>, me: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
+    let voters = view.spec.nodes.iter().filter(|node| node.kind.votes()).map(|node| node.id);
+    voters.partition(|node| *node == me || view.fresh_report(*node).is_some())
+}
+
+/// Returns how many more voters may fail without losing the quorum.
+pub(crate) fn tolerated(heard: usize, voters: usize) -> u32 {
+    heard.saturating_sub(voters / 2 + 1) as u32
+}
+
+/// Returns the alarm conditions that hold now.
+pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
+    let mut alarms = BTreeSet::new();
+    let (heard, missing) = voters(view, me);
+    let tolerated = tolerated(heard.len(), heard.len() + missing.len());
+    if !missing.is_empty() {
+        alarms.insert(Alarm::RedundancyLost { missing, tolerated });
+    }
+    if let Some(until) = breaker::open_until(view.state, &view.spec.policy, view.wall()) {
+        alarms.insert(Alarm::BreakerOpen { until });
+    }
+    for site in view.spec.sites.iter().filter(|site| view.health(&site.name).all_bad()) {
+        alarms.insert(Alarm::SiteUnhealthy { site: site.name.clone() });
+    }
+    alarms.extend(redis::alarms(view));
+    alarms.extend(lesser_faults(view).chain(probe_warnings(view)));
+    let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
+    for ip in &view.spec.floating_ips {
+        let owner = view.owner(&ip.name).map(|owner| owner.node);
+        let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
+        if !others.any(|node| rules::unfit(view, ip, node).is_none()) {
+            alarms.insert(Alarm::NoStandby { ip: ip.name.clone() });
+        }
+        let obstacle = obstacle(view, ip);
+        alarms.extend(obstacle.map(|obstacle| Alarm::NotServed { ip: ip.name.clone(), obstacle }));
+        let seen =
+            view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id)?.floating_ips.get(&ip.name));
+        let foreign_hosts = seen.filter_map(|seen| seen.foreign_host);
+        alarms.extend(foreign_hosts.map(|hardware| Alarm::AddressConflict { ip: ip.name.clone(), hardware }));
+        let unable = provider_calls::unable(view, &ip.name);
+        alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable { ip: ip.name.clone(), node }));
+        alarms.extend(view.spec.candidates(ip).filter_map(|node| node_unable(view, ip, node.id)));
+        // A running move raises no alarm as long as some node can call the provider.
+        let is_stuck =
+            view.operation(&ip.name).is_none() || provider_calls::no_caller_reason(view, ip).is_some();
+        if is_stuck && provider_calls::pending(view, ip).is_some() {
+            alarms.insert(Alarm::FailoverPending { ip: ip.name.clone() });
+        }
+        let upstreams = without_media(view, ip);
+        if !upstreams.is_empty() && view.operation(&ip.name).is_none() {
+            alarms.insert(Alarm::MediaLost { ip: ip.name.clone(), upstreams });
+        }
+        if let Some(operation) = unverified(view, ip) {
+            alarms.insert(Alarm::NotVerified { ip: ip.name.clone(), operation });
+        }
+        if view.operation(&ip.name).is_none() {
+            alarms.extend(owner.into_iter().flat_map(|owner| owner_alarms(view, ip, owner)));
+            let drifts = drifts(view, ip, misannounced);
+            alarms.extend(drifts.into_iter().map(|what| Alarm::Drift { ip: ip.name.clone(), what }));
+        }
+    }
+    alarms
+}
+
+/// Returns the alarms for an owner's faults that affect clients.
+fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm> {
+    let found = grade::findings(view, ip, node);
+    let drift = found.iter().filter(|it| it.evidence.is_from_observers()).find_map(|it| match it.impact {
+        Impact::NotServed => Some(Drift::OutsideSilent),
+        Impact::PortSilent(port) => Some(Drift::PortSilent { port }),
+        Impact::Lossy => Some(Drift::OutsideLossy),
+        Impact::Unconfirmed | Impact::Served => None,
+    });
+    let mut outages =
+        difference::current(view, ip).into_iter().filter(|it| it.finding.impact < Impact::Lossy);
+    let waiting = outages.find_map(|it| {
+        let until = it.waits_until(view, ip)?;
+        Some(format!(
+            "the address stays until {until}, because it has just moved for a fault; {}",
+            it.finding.why
+        ))
+    });
+    let own = found.into_iter().find(|it| !it.evidence.is_from_observers() && it.impact == Impact::NotServed);
+    let obstacle = waiting.or(own.map(|it| it.why)).map(|why| Obstacle::OwnerBroken { node, why });
+    let not_served = obstacle.map(|obstacle| Alarm::NotServed { ip: ip.name.clone(), obstacle });
+    not_served.into_iter().chain(drift.map(|what| Alarm::Drift { ip: ip.name.clone(), what })).collect()
+}
+
+/// Returns the alarm for a fault of a candidate, unless another alarm names that fault.
+fn node_unable(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Alarm> {
+    let is_owner = view.owner(&ip.name).is_some_and(|owner| owner.node == node);
+    let fault = grade::fault(view, ip, node)?;
+    let fault = match fault.evidence {
+        Evidence::Unable => fault,
+        _ if is_owner => return None,
+        Evidence::Path(_) => fault,
+        _ => grade::drawback(view, ip, node).filter(|fault| fault.evidence != Evidence::Files)?,
+    };
+    Some(Alarm::NodeUnable { ip: ip.name.clone(), node, why: fault.why })
+}
+
+/// Returns one alarm for each node whose failing probes lower no grade.
+fn probe_warnings(view: &View<'_>) -> impl Iterator<Item = Alarm> {
+    let settled = view.spec.floating_ips.iter().filter(|ip| view.operation(&ip.name).is_none());
+    let warnings: BTreeMap<_, _> = settled.flat_map(|ip| Outside::of(view, ip).warnings()).collect();
+    warnings.into_iter().map(|(node, why)| Alarm::NodeDegraded { node, kind: FaultKind::Probes, why })
+}
+
+/// Returns an alarm for each lesser fault that a node reports.
+fn lesser_faults<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
+    let reports = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+    reports.flat_map(|report| {
+        report.faults.iter().map(|(kind, why)| match (report.node, *kind, why.clone()) {
+            (node, FaultKind::Requests, why) => Alarm::RequestsFail { node, why },
+            (node, kind, why) => Alarm::NodeDegraded { node, kind, why },
+        })
+    })
+}
+
+/// Number of instances that announce an invalid address.
+fn invalid_announcements(view: &View<'_>) -> usize {
+    let reports = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+    let invalid = reports.flat_map(|report| &report.unannounced).filter(|(_, text)| text.is_some());
+    let invalid: BTreeSet<_> = invalid.map(|(upstream, _)| upstream).collect();
+    invalid.iter().filter_map(|upstream| view.index.expected_announcement(upstream)).count()
+}
+
+/// A specification applied within this time before an owner's failure is its likely cause.
+const SUSPECT: Duration = Duration::from_mins(10);
+
+/// Returns the obstacle to assigning an unserved address to a node.
+fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
+    if view.operation(&ip.name).is_some() || view.spec.policy.observe_only {
+        return None;
+    }
+    let PlacementDecision::Blocked(blocked) = placement::decide(view, ip) else { return None };
+    if !blocked.cause.unserved {
+        return None;
+    }
+    let forbids = |rule| blocked.rules.iter().any(|result| result.rule == rule && !result.holds());
+    let failed = &view.state.floating_ips.get(&ip.name)?.failed_owners;
+    Some(if forbids(SafetyRule::NotPaused) {
+        Obstacle::Paused
+    } else if forbids(SafetyRule::BreakerClosed) {
+        Obstacle::Policy
+    } else if failed.incarnations.is_empty() {
+        Obstacle::NoCandidate
+    } else {
+        let replaced = view.state.earlier_specs.back().map(|earlier| earlier.until);
+        let is_suspect = replaced.is_some_and(|replaced| failed.last.since(replaced) < SUSPECT);
+        Obstacle::OwnersFailed { applied: is_suspect.then_some(view.state.spec_revision) }
+    })
+}
+
+/// Returns the healthy instances that media sent to an address does not reach. Only probes from outside the
+/// owner's site count, because a local probe may succeed where external traffic fails.
+fn without_media(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<UpstreamName> {
+    let owner_site = view.owner(&ip.name).and_then(|owner| view.site_of(owner.node));
+    let far = view.spec.nodes.iter().filter(|node| Some(&node.site) != owner_site);
+    let seen = far.filter_map(|node| view.fresh_report(node.id)?.floating_ips.get(&ip.name)?.media.as_ref());
+    let lost: BTreeSet<_> = seen.flat_map(|media| media.lost.keys()).collect();
+    let serving = |upstream: &&&UpstreamName| view.state.verdict(upstream) != Verdict::Unhealthy;
+    lost.iter().filter(serving).map(|upstream| UpstreamName::clone(upstream)).collect()
+}
+
+/// Returns the last move of an address if it ended unverified and no probe has confirmed it since.
+fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::OperationId> {
+    let last = view.state.history.iter().rev().find(|operation| operation.ip == ip.name)?;
+    let (_, outcome) = last.ended?;
+    let owner = view.owner(&ip.name)?;
+    let is_unverified = outcome == Outcome::Unverified && last.token == Some(owner.token);
+    (is_unverified && !Outside::of(view, ip).is_reached()).then_some(last.id)
+}
+
+/// Returns the differences between the committed owner, the kernels' state, the external probes and the announcements.
+fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift> {
+    let Some(owner) = view.owner(&ip.name) else { return Vec::new() };
+    let mut drifts = Vec::new();
+    for (_, report) in view.leader_term.reports() {
+        let Some(report) = view.fresh_report(report.node) else { continue };
+        let seen = report.floating_ips.get(&ip.name);
+        let held = seen.and_then(|seen| seen.held);
+        if report.node == owner.node && held != Some(owner.token) {
+            drifts.push(Drift::OwnerDoesNotHold { owner: owner.node });
+        }
+        if let Some(token) = held
+            && report.node != owner.node
+        {
+            drifts.push(Drift::HeldByOther { node: report.node, token });
+        }
+        if let Some(OutsideView::Answered { node, token }) = seen.and_then(|seen| seen.outside.as_ref())
+            && (*node, *token) != (owner.node, owner.token)
+        {
+            drifts.push(Drift::OutsideSeesOther { node: *node, token: *token });
+        }
+    }
+    if misannounced > 0 {
+        drifts.push(Drift::AnnouncedDiffers { instances: misannounced });
+    }
+    drifts
+}

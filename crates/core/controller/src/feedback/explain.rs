@@ -1,0 +1,207 @@
+//! `explain`: the current state of an address, with structured reasons.
+
+use super::alarms;
+use super::explanation::{
+    CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,
+};
+use super::prediction;
+use crate::evidence::grade::{self, Impact};
+use crate::evidence::leader_term::Subject;
+use crate::evidence::site_health;
+use crate::evidence::view::View;
+use crate::moves::placement::{self, BlockedMove, PlacementDecision, Preference};
+use crate::moves::rules::{self, MoveUrgency};
+use crate::moves::{difference, journal, provider_calls};
+use crate::redis;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{FailoverStats, FloatingIpName, NodeId, OperationKind, Owner, Reason};
+
+/// Explains one address. Returns `None` for an unknown address.
+pub(crate) fn explain(
+    view: &View<'_>,
+    me: NodeId,
+    leads: bool,
+    name: &FloatingIpName,
+) -> Option<Explanation> {
+    let ip = view.ip(name)?;
+    let moving = moving(view, ip);
+    let tolerated = || {
+        let (heard, missing) = alarms::voters(view, me);
+        alarms::tolerated(heard.len(), heard.len() + missing.len())
+    };
+    Some(Explanation {
+        ip: name.clone(),
+        by_leader: leads,
+        owner: view.owner(name).map(|owner| explain_owner(view, ip, owner)),
+        quiet: if moving.is_some() { Vec::new() } else { no_move_reasons(view, leads, ip) },
+        moving,
+        failover: if leads { forecast(view, me, ip) } else { Forecast::Unknown },
+        candidates: candidates(view, ip),
+        tolerated_failures: leads.then(tolerated),
+    })
+}
+
+fn explain_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> OwnerExplanation {
+    let running = view.operation(&ip.name);
+    let mut operations = running.into_iter().chain(view.state.history.iter().rev().map(AsRef::as_ref));
+    let made_by =
+        operations.find(|operation| operation.ip == ip.name && operation.token == Some(owner.token));
+    let node = view.node(owner.node);
+    OwnerExplanation {
+        node: owner.node,
+        name: node.map(|node| node.name.clone()),
+        site: node.map(|node| node.site.clone()),
+        token: owner.token,
+        since: owner.since,
+        revoked: owner.revoked,
+        made_by: made_by.map(|operation| (operation.id, operation.kind, operation.reason)),
+        last_grant_age: view
+            .leader_term
+            .lease_manager
+            .last_grant(&ip.name, owner.token)
+            .map(|at| view.now.since(at)),
+        heard: view.fresh_report(owner.node).is_some(),
+    }
+}
+
+fn moving(view: &View<'_>, ip: &FloatingIpSpec) -> Option<MoveExplanation> {
+    let operation = view.operation(&ip.name)?;
+    Some(MoveExplanation {
+        operation: operation.id,
+        kind: operation.kind,
+        reason: operation.reason,
+        target: operation.target,
+        step: operation.current(),
+        waiting_for: journal::next(view, ip, operation).waiting_for,
+    })
+}
+
+/// Returns the reasons why the address is not being moved.
+fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
+    if !leads {
+        return vec![NoMoveReason::NotLeader];
+    }
+    if view.leader_term.is_busy(&Subject::Journal(ip.name.clone())) {
+        return vec![NoMoveReason::Proposing];
+    }
+    match placement::decide(view, ip) {
+        PlacementDecision::Stay(_) => stays(view, ip),
+        PlacementDecision::Listen(at) => vec![NoMoveReason::LeaderYoung { remaining: at.since(view.now) }],
+        PlacementDecision::CalledOff(_) => vec![NoMoveReason::AbortedByHand],
+        PlacementDecision::Move(_) if view.spec.policy.observe_only => vec![NoMoveReason::ObserveOnly],
+        PlacementDecision::Move(_) => vec![NoMoveReason::Proposing],
+        PlacementDecision::Blocked(blocked) => {
+            let BlockedMove { cause, rules, unfit } = *blocked;
+            vec![if rules.is_empty() {
+                NoMoveReason::NoCandidate { reason: cause.reason, unfit }
+            } else {
+                NoMoveReason::RulesForbid { reason: cause.reason, rules }
+            }]
+        }
+    }
+}
+
+fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
+    let Some(owner) = view.owner(&ip.name) else { return Vec::new() };
+    let pending = provider_calls::pending(view, ip).map(|why| NoMoveReason::FailoverPending { why });
+    let mut quiet: Vec<_> = pending.into_iter().collect();
+    let differences = difference::current(view, ip);
+    let timed = differences.into_iter().find(|found| !found.better.is_empty()).map(|found| found.finding);
+    if timed.is_none() && view.site_of(owner.node).is_some_and(|site| view.health(site).all_bad()) {
+        quiet.push(site_health::reason_to_stay(view, owner).unwrap_or(NoMoveReason::NoSiteBetter));
+    }
+    let has_better = timed.is_some();
+    let fault = timed.or_else(|| grade::fault(view, ip, owner.node));
+    quiet.extend(fault.map(|fault| NoMoveReason::OwnerBroken { why: fault.why, has_better }));
+    let last = view.leader_term.lease_manager.last_grant(&ip.name, owner.token);
+    let renews = last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew);
+    if !renews {
+        let remaining = view.silent_at(&ip.name, owner).max(view.now).since(view.now);
+        quiet.push(NoMoveReason::LeaseMayHold { remaining });
+    } else if quiet.is_empty() {
+        quiet.push(NoMoveReason::OwnerWell);
+    }
+    quiet
+}
+
+/// Predicts whether the service would survive the loss of the owner's host now.
+pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Forecast {
+    let owner = view.owner(&ip.name).map(|owner| owner.node);
+    let near = owner.and_then(|owner| view.site_of(owner));
+    let ranked = placement::ranked(view, ip, Preference { near, last: owner, ..Preference::default() });
+    let urgency = MoveUrgency { automatic: true, unserved: true, reason: Reason::OwnerSilent };
+    let (mut forbidden, mut why) = (Vec::new(), Vec::new());
+    if view.spec.policy.observe_only {
+        why.push("observe_only is set: moves are only logged".to_owned());
+    }
+    why.extend(provider_calls::no_caller_reason(view, ip));
+    why.extend(lost_quorum(view, me, owner));
+    why.extend(owner.and_then(|owner| redis::obstacle_after_loss_of(view, owner)));
+    let can_move = why.is_empty();
+    for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
+        // An unready node gets an address as a last resort, but that does not guarantee service.
+        let broken = || grade::fault(view, ip, node.id).filter(|fault| fault.impact != Impact::Served);
+        let broken =
+            || broken().map(|fault| format!("{} cannot serve {}: {}", node.name, ip.name, fault.why));
+        if let Some(unfit) = rules::unfit(view, ip, node).or_else(broken) {
+            why.push(unfit);
+            continue;
+        }
+        let candidate = placement::candidate(view, ip, node, OperationKind::Failover, urgency, &[]);
+        match candidate {
+            Some(candidate) if candidate.passes() && can_move => {
+                let failover_stats = FailoverStats::of(view.state);
+                return Forecast::Possible {
+                    target: node.id,
+                    after_crash: prediction::after_crash(view, &failover_stats),
+                    after_silence: prediction::after_silence(view, &failover_stats),
+                };
+            }
+            Some(candidate) => {
+                if forbidden.is_empty() {
+                    forbidden = candidate.rules;
+                }
+            }
+            None => why.push(format!("the incarnation of {} is not recorded yet", node.name)),
+        }
+    }
+    why.extend(forbidden.iter().filter(|rule| !rule.holds()).map(|rule| rule.detail.clone()));
+    if why.is_empty() {
+        why.push("no other node may own the address".to_owned());
+    }
+    Forecast::Impossible { rules: forbidden, why }
+}
+
+/// Returns the reason why the loss of the owner would also be the loss of the quorum.
+fn lost_quorum(view: &View<'_>, me: NodeId, owner: Option<NodeId>) -> Option<String> {
+    let (heard, missing) = alarms::voters(view, me);
+    let can_vote = |node: NodeId| !view.fresh_report(node).is_some_and(crate::NodeReport::may_miss_elections);
+    let left = heard.iter().filter(|node| Some(**node) != owner && can_vote(**node)).count();
+    let voters = heard.len() + missing.len();
+    (left <= voters / 2)
+        .then(|| format!("without the owner, {left} of {voters} voters would be left, which is no quorum"))
+}
+
+/// Returns all nodes that may own the address, ranked.
+fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation> {
+    let owner = view.owner(&ip.name).map(|owner| owner.node);
+    let near = owner.and_then(|owner| view.site_of(owner));
+    let ranked = placement::ranked(view, ip, Preference { near, first: owner, ..Preference::default() });
+    let mut rank = 0;
+    let explained = ranked.into_iter().map(|node| {
+        let unfit = rules::unfit(view, ip, node);
+        let own_rank = unfit.is_none().then_some(rank);
+        rank += u32::from(unfit.is_none());
+        let (grade, since) = grade::of(view, ip, node.id);
+        let grade_cause = grade::findings(view, ip, node.id).into_iter().next().map(|finding| finding.why);
+        CandidateExplanation {
+            node: node.id,
+            rank: own_rank,
+            unfit,
+            grade,
+            grade_cause,
+            grade_age: view.now.since(since),
+        }
+    });
+    explained.collect()
+}

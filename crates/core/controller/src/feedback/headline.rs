@@ -1,0 +1,113 @@
+//! The most important fact about the cluster. Every display shows this one, so that they cannot disagree.
+
+use super::explanation::Forecast;
+use super::notice::{Alarm, Drift};
+use super::{alarms, explain};
+use crate::evidence::grade::{self, Impact};
+use crate::evidence::view::View;
+use std::collections::BTreeSet;
+use twinsite_model::{FloatingIpName, NodeId};
+
+/// The leader's summary of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Summary {
+    /// The most important fact.
+    pub headline: Headline,
+    /// The candidates that are impaired or dead, with the address and the cause.
+    pub unable: Vec<(FloatingIpName, NodeId, String)>,
+}
+
+/// The most important fact about the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Headline {
+    /// Clients do not get the service at this address.
+    NotServed(FloatingIpName),
+    Moving(FloatingIpName, NodeId),
+    /// Users notice this alarm.
+    Alarm(Alarm),
+    /// Many probes of this address fail.
+    Lossy(FloatingIpName),
+    /// No fresh evidence from outside confirms the service.
+    Unconfirmed,
+    /// The loss of an owner's host would not be survived.
+    NoFailover,
+    /// Clients are served, with this many problems.
+    Problems(usize),
+    /// Clients are served, and a failover is possible.
+    Ready,
+    /// The cluster has no floating IP, and no problem.
+    Healthy,
+}
+
+/// The severity of a headline, the mildest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Nothing needs an operator.
+    Good,
+    /// The state is not known.
+    Unknown,
+    /// An operator should act soon.
+    Warning,
+    /// Users are affected.
+    Critical,
+}
+
+impl Headline {
+    pub const fn severity(&self) -> Severity {
+        match self {
+            Self::NotServed(_) | Self::Alarm(_) | Self::Lossy(_) => Severity::Critical,
+            Self::Moving(..) | Self::NoFailover | Self::Problems(_) => Severity::Warning,
+            Self::Unconfirmed => Severity::Unknown,
+            Self::Ready | Self::Healthy => Severity::Good,
+        }
+    }
+}
+
+pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
+    let unable = view.spec.floating_ips.iter().flat_map(|ip| {
+        view.spec
+            .candidates(ip)
+            .filter_map(move |node| Some((ip.name.clone(), node.id, grade::fault(view, ip, node.id)?.why)))
+    });
+    Summary { headline: headline(view, me), unable: unable.collect() }
+}
+
+fn headline(view: &View<'_>, me: NodeId) -> Headline {
+    let ips = &view.spec.floating_ips;
+    let settled = ips.iter().filter(|ip| view.operation(&ip.name).is_none());
+    let worst = settled.map(|ip| (grade::impact(view, ip), &ip.name)).min_by_key(|(impact, _)| *impact);
+    match (worst, ips.iter().find_map(|ip| view.operation(&ip.name))) {
+        (Some((Impact::NotServed, ip)), _) => return Headline::NotServed(ip.clone()),
+        (Some((Impact::PortSilent(port), ip)), _) => {
+            return Headline::Alarm(Alarm::Drift { ip: ip.clone(), what: Drift::PortSilent { port } });
+        }
+        (_, Some(operation)) => return Headline::Moving(operation.ip.clone(), operation.target),
+        (Some((Impact::Lossy, ip)), _) => return Headline::Lossy(ip.clone()),
+        _ => {}
+    }
+    if let Some(alarm) = view.leader_term.alarms.iter().find(|alarm| alarm.is_critical()) {
+        return Headline::Alarm(alarm.clone());
+    }
+    if !view.settled() || matches!(worst, Some((Impact::Unconfirmed, _))) {
+        return Headline::Unconfirmed;
+    }
+    if ips.iter().any(|ip| !matches!(explain::forecast(view, me, ip), Forecast::Possible { .. })) {
+        return Headline::NoFailover;
+    }
+    match problems(view, me) {
+        0 if ips.is_empty() => Headline::Healthy,
+        0 => Headline::Ready,
+        count => Headline::Problems(count),
+    }
+}
+
+/// Counts the alarms, the conditions that will become alarms, and the problems that raise none.
+fn problems(view: &View<'_>, me: NodeId) -> usize {
+    let alarms: BTreeSet<_> = alarms::conditions(view, me).union(&view.leader_term.alarms).cloned().collect();
+    let others = [
+        view.state.pause.is_some(),
+        view.spec.sites.iter().any(|site| view.health(&site.name).unhealthy > 0),
+        view.spec.nodes.iter().any(|node| !node.kind.votes() && view.fresh_report(node.id).is_none()),
+    ];
+    alarms.len() + others.into_iter().filter(|holds| *holds).count()
+}

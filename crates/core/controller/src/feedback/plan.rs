@@ -1,0 +1,145 @@
+//! `--plan`: a dry run of a move.
+
+use super::prediction::{self, Prediction};
+use crate::evidence::view::View;
+use crate::moves::rule_result::RuleResult;
+use crate::moves::{journal, manual_moves, placement};
+use crate::operator::OperatorRefusal;
+use std::time::Duration;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{FailoverStats, FloatingIpName, MoveKind, MoveRequest, NodeId, OperationKind, Step};
+
+/// Result of the dry run of a move.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan {
+    pub ip: FloatingIpName,
+    /// The kind of move.
+    pub kind: OperationKind,
+    /// The current owner.
+    pub from: Option<NodeId>,
+    /// The new owner; `None` if there is no candidate.
+    pub target: Option<NodeId>,
+    /// The steps, in order.
+    pub steps: Vec<MovePlanStep>,
+    /// The current rule results.
+    pub rules: Vec<RuleResult>,
+    /// Reason why the move would be rejected; `None` if it would begin.
+    pub refusal: Option<OperatorRefusal>,
+    /// Estimated time during which new connections would fail.
+    pub predicted_outage: Prediction,
+    /// Rooms whose participants would reconnect; `None` when the owner has not reported.
+    pub rooms: Option<u32>,
+    /// Tunnels that would reconnect; `None` when the owner has not reported.
+    pub tunnels: Option<u32>,
+}
+
+/// One step of a plan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MovePlanStep {
+    pub step: Step,
+    /// Description of the step.
+    pub what: String,
+    /// Maximum duration if no failure occurs.
+    pub at_most: Duration,
+}
+
+/// Plans a move. Fails if the request names an invalid address or target.
+pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, OperatorRefusal> {
+    let ip = view.ip(&request.ip);
+    let ip = ip.ok_or_else(|| OperatorRefusal::UnknownFloatingIp(request.ip.clone()))?;
+    let choice = manual_moves::choose(view, ip, request)?;
+    let running = view.operation(&ip.name).map(|running| OperatorRefusal::OperationRunning(running.id));
+    let owner = view.owner(&ip.name);
+    let load = owner.and_then(|owner| view.fresh_report(owner.node)).map(|report| report.load);
+    let fence = fence(view, ip, choice.kind, request);
+    let commit = commit(view);
+    let steps = steps(view, ip, choice.kind, &fence, commit);
+    Ok(Plan {
+        ip: ip.name.clone(),
+        kind: choice.kind,
+        from: owner.map(|owner| owner.node),
+        target: choice.target.as_ref().map(|target| target.node),
+        steps,
+        rules: choice.target.map(|target| target.rules).unwrap_or_default(),
+        refusal: running.or(choice.refusal),
+        predicted_outage: outage(view, choice.kind, fence.at_most + 2 * commit),
+        rooms: load.map(|load| load.rooms),
+        tunnels: load.map(|load| load.tunnels),
+    })
+}
+
+/// Predicts the outage. A planned move is estimated from earlier ones; a move from a silent owner waits for
+/// the rest of the lease.
+fn outage(view: &View<'_>, kind: OperationKind, by_timings: Duration) -> Prediction {
+    if kind.drains() {
+        prediction::planned(&FailoverStats::of(view.state), by_timings)
+    } else {
+        Prediction::by_timings(by_timings)
+    }
+}
+
+/// Time to commit and apply one command if no failure occurs.
+fn commit(view: &View<'_>) -> Duration {
+    view.timing.heartbeat
+}
+
+fn fence(view: &View<'_>, ip: &FloatingIpSpec, kind: OperationKind, request: &MoveRequest) -> MovePlanStep {
+    let step = |what: String, at_most| MovePlanStep { step: Step::Fence, what, at_most };
+    let Some(owner) = view.owner(&ip.name) else {
+        return step("no node owns the address".to_owned(), Duration::ZERO);
+    };
+    let name = view.name(owner.node);
+    if request.kind == (MoveKind::Forced { attested: true }) {
+        return step(format!("{name} was attested to be powered off"), Duration::ZERO);
+    }
+    match placement::owner_gone(view, ip, owner) {
+        Err(_) if view.fresh_report(owner.node).is_some() => {
+            let what = if kind.drains() { "releases" } else { "can no longer renew, and releases" };
+            step(format!("{name} {what} token {}", owner.token), commit(view) + view.timing.slack)
+        }
+        _ => {
+            let wait = view.leader_term.lease_manager.fence_at(&ip.name).max(view.now).since(view.now);
+            let wait = if view.leader_term.lease_manager.is_released(&ip.name, owner) {
+                Duration::ZERO
+            } else {
+                wait
+            };
+            step(format!("every lease of {name} has ended"), wait)
+        }
+    }
+}
+
+fn steps(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    kind: OperationKind,
+    fence: &MovePlanStep,
+    commit: Duration,
+) -> Vec<MovePlanStep> {
+    let observe = journal::observe_limit(view, ip.provider.is_routed());
+    let step = |step, what: &str, at_most| MovePlanStep { step, what: what.to_owned(), at_most };
+    let mut steps =
+        vec![step(Step::Decide, "the rules are checked again, and the decision is committed", commit)];
+    if kind.drains() {
+        let limit = view.spec.policy.drain_timeout.0;
+        steps.push(step(
+            Step::Drain,
+            "the owner accepts no new requests and finishes the running ones",
+            limit,
+        ));
+    }
+    steps.push(fence.clone());
+    steps.push(step(Step::Move, "the target gets the next token and the address", commit));
+    steps.push(step(Step::Observe, "the target reports that it holds the address", observe));
+    steps.push(step(
+        Step::Announce,
+        "the meeting instances announce the right address",
+        journal::announce_limit(view),
+    ));
+    steps.push(step(
+        Step::Verify,
+        "another node reaches the address and sees the new token",
+        view.timing.verify_timeout(),
+    ));
+    steps
+}

@@ -1,0 +1,13 @@
+//! Decides whether and where an address moves, and carries the move through its steps.
+
+pub(crate) mod breaker;
+mod crash_loop;
+pub(crate) mod difference;
+pub(crate) mod journal;
+pub(crate) mod manual_moves;
+pub(crate) mod next;
+pub(crate) mod placement;
+pub(crate) mod provider_calls;
+pub(crate) mod rule_result;
+pub(crate) mod rules;
+pub(crate) mod withdrawal;

@@ -1,0 +1,149 @@
+//! The one rule that moves an address from a running owner: an impaired or dead owner yields to a candidate with a better
+//! grade, after a delay and the back-off.
+
+use crate::evidence::grade::{self, Evidence, Finding, Grade, Outside};
+use crate::evidence::leader_term::DifferenceTimers;
+use crate::evidence::view::View;
+use crate::report::PathFault;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{DisabledRule, DisabledRules, Format, NodeId, Reason, WallTime};
+
+/// Delay for the host's own facts. A carrier may flap for less.
+const SHORT_DELAY: Duration = Duration::from_secs(1);
+/// Time within which all hosts notice that their common gateway is silent.
+const GATEWAY_DELAY: Duration = Duration::from_secs(9);
+/// Delay for a move that is only an attempt. Quiet clients show within it whether they are served.
+const ATTEMPT_DELAY: Duration = Duration::from_mins(1);
+/// Time until a node gets an address back after its first, second and later losses.
+const BACK_OFF: [Duration; 3] = [Duration::from_mins(1), Duration::from_mins(4), Duration::from_mins(10)];
+/// Time without a move that resets the back-off.
+const QUIET: Duration = Duration::from_hours(1);
+
+/// A fault of the owner, with the candidates that are better.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Difference {
+    pub(crate) finding: Finding,
+    pub(crate) better: Vec<NodeId>,
+}
+
+/// Returns the faults of the owner.
+pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
+    let Some(owner) = view.owner(&ip.name).filter(|owner| !owner.revoked) else { return Vec::new() };
+    let is_held = view.observed(owner.node, &ip.name).is_some_and(|seen| seen.held == Some(owner.token));
+    let may_move = |finding: &Finding| {
+        finding.grade <= Grade::Impaired
+            && (finding.evidence == Evidence::Site || (is_held && view.state.format >= Format::AVAILABILITY))
+    };
+    let differences = grade::findings(view, ip, owner.node).into_iter().filter(may_move).map(|finding| {
+        let is_better = |node: &NodeId| {
+            let found = grade::findings(view, ip, *node);
+            // A node serves all clients by the upstreams of the other site.
+            let mut found =
+                found.iter().filter(|it| it.evidence != Evidence::Site || finding.evidence == Evidence::Site);
+            found.all(|it| it.grade > finding.grade)
+                || DisabledRules::for_thread().has(DisabledRule::MovesWithoutDifference)
+        };
+        Difference { better: grade::others(view, ip, owner.node).filter(is_better).collect(), finding }
+    });
+    differences.collect()
+}
+
+/// Returns the timers of an address after a report; `None` if its owner has no fault.
+pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceTimers> {
+    let (owner, mut due) = (view.owner(&ip.name)?, BTreeMap::new());
+    for Difference { finding: Finding { evidence, .. }, better } in current(view, ip) {
+        let delay = delay(view, ip, evidence);
+        for node in grade::others(view, ip, owner.node) {
+            let at = match running(view, ip).and_then(|timers| timers.due.get(&(evidence, node))) {
+                Some(Some(at)) => *at,
+                // It has just had a fault too, and the owner's may end in a moment.
+                Some(None) => view.now + delay.max(view.timing.detection_time()),
+                None => view.now + delay,
+            };
+            due.insert((evidence, node), better.contains(&node).then_some(at));
+        }
+    }
+    (!due.is_empty()).then_some(DifferenceTimers { token: owner.token, due })
+}
+
+fn running<'a>(view: &View<'a>, ip: &FloatingIpSpec) -> Option<&'a DifferenceTimers> {
+    let token = view.owner(&ip.name)?.token;
+    view.leader_term.differences.get(&ip.name).filter(|timers| timers.token == token)
+}
+
+/// Returns the time for which a difference must last.
+fn delay(view: &View<'_>, ip: &FloatingIpSpec, evidence: Evidence) -> Duration {
+    let long = view.timing.detection_time();
+    match evidence {
+        _ if DisabledRules::for_thread().has(DisabledRule::DifferenceActsAtOnce) => Duration::ZERO,
+        Evidence::Path(PathFault::NoCarrier | PathFault::LostRoute | PathFault::NoRoute)
+            if !ip.provider.is_routed() =>
+        {
+            SHORT_DELAY
+        }
+        Evidence::UnlocatedSilence => ATTEMPT_DELAY,
+        // The long delay is never less than the time within which all nodes notice a shared fault.
+        Evidence::Path(PathFault::GatewaySilent) => long.max(GATEWAY_DELAY),
+        Evidence::Upstreams | Evidence::Site => long.max(view.index.probe_round()),
+        // A third of it has passed when an observer reports a loss.
+        Evidence::Loss => long / 3 * 2,
+        _ => long,
+    }
+}
+
+/// Returns a difference that has lasted long enough, preferably one that the back-off allows.
+///
+/// The owner and the candidate must both have reported after that time. An older report may predate a repair of the
+/// owner, or the same fault at the candidate.
+pub(crate) fn due(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Difference> {
+    let (timers, owner) = (running(view, ip)?, view.owner(&ip.name)?);
+    let reported_at = |node| view.leader_term.report(node).map(|(at, _)| at);
+    let lasting = current(view, ip).into_iter().filter_map(|mut found| {
+        found.better.retain(|node| {
+            let due = timers.due.get(&(found.finding.evidence, *node)).copied().flatten();
+            due.is_some() && reported_at(*node).min(reported_at(owner.node)) >= due
+        });
+        (!found.better.is_empty()).then_some(found)
+    });
+    lasting.min_by_key(|found| found.waits_until(view, ip))
+}
+
+/// Whether a difference is being timed. A new leader would restart its timer.
+pub(crate) fn is_timing(view: &View<'_>) -> bool {
+    let mut ends = view.leader_term.differences.values().flat_map(|timers| timers.due.values().flatten());
+    ends.any(|end| view.now < *end + view.timing.lease)
+}
+
+impl Difference {
+    /// Returns the time until which the back-off excludes every better candidate.
+    pub(crate) fn waits_until(&self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<WallTime> {
+        self.better.iter().map(|node| self.back_off(view, ip, *node)).min()?
+    }
+
+    /// Returns the end of a candidate's back-off, if it is still to come. The history of moves outlives a leader.
+    pub(crate) fn back_off(&self, view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<WallTime> {
+        let evidence = self.finding.evidence;
+        if evidence == Evidence::Path(PathFault::NoCarrier)
+            || DisabledRules::for_thread().has(DisabledRule::BackOffIgnored)
+        {
+            return None;
+        }
+        let moves = view.state.history.iter().rev().filter(|made| made.ip == ip.name && made.token.is_some());
+        let moves = moves.filter(|made| matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy));
+        let mut later = view.wall();
+        let recent: Vec<_> = moves
+            .filter_map(|made| Some((made.from.as_ref()?.node, made.ended?.0, made.reason)))
+            .take_while(|(_, at, _)| std::mem::replace(&mut later, *at).since(*at) < QUIET)
+            .collect();
+        let losses = || recent.iter().filter(|(from, ..)| *from == node);
+        let own =
+            losses().next().map(|(_, at, _)| at.plus(BACK_OFF[losses().count().min(BACK_OFF.len()) - 1]));
+        // Failing probes get one attempt if it costs calls to a provider, or connections that work.
+        let is_costly = evidence.is_from_observers()
+            && (ip.provider.is_routed() || Outside::of(view, ip).has_traffic_despite(&self.finding));
+        let attempt = recent.iter().find(|(.., reason)| is_costly && *reason == Reason::Unreachable);
+        own.max(attempt.map(|(_, at, _)| at.plus(QUIET))).filter(|until| view.wall() < *until)
+    }
+}

@@ -1,0 +1,397 @@
+//! The journal of a move: derives the next commands from the recorded step. The logic is level-triggered, so
+//! that a new leader can resume at any step.
+
+use super::next::NextAction;
+use super::placement::{self, Preference};
+use super::provider_calls::{self, Route};
+use super::rules::{self, MoveUrgency};
+use crate::evidence::grade::{self, Outside};
+use crate::evidence::view::View;
+use std::time::Duration;
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+use twinsite_model::{
+    BootTime, Command, Fence, FloatingIpName, Incarnation, NodeId, Operation, OperationKind, Outcome, Owner,
+    Reason, SafetyRule, Step, StepResult,
+};
+
+/// Timeout for the target to report that it holds the address. The move then continues anyway.
+pub(crate) fn observe_limit(view: &View<'_>, routed: bool) -> Duration {
+    let held = (2 * view.timing.lease).max(Duration::from_secs(2));
+    if routed { held.max(provider_calls::move_limit(view)) } else { held }
+}
+
+/// Timeout for the announcements to settle. The move then continues anyway.
+pub(crate) fn announce_limit(view: &View<'_>) -> Duration {
+    (2 * view.timing.lease).max(Duration::from_secs(2))
+}
+
+/// Returns the next action for a running operation.
+pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, operation: &Operation) -> NextAction {
+    let journal = Journal { view, ip, operation };
+    if operation.token.is_some() { journal.after_assignment() } else { journal.before_assignment() }
+}
+
+struct Journal<'a> {
+    view: &'a View<'a>,
+    ip: &'a FloatingIpSpec,
+    operation: &'a Operation,
+}
+
+impl Journal<'_> {
+    fn before_assignment(&self) -> NextAction {
+        let target = self.target_fit();
+        if let Fitness::Gone(why) = &target
+            && let Some(commands) = self.abort_or_retarget(why)
+        {
+            return NextAction::propose([commands]);
+        }
+        match self.operation.current() {
+            Some(Step::Drain) => self.drain(),
+            Some(Step::Fence) => self.fence(&target),
+            _ if self.operation.fence.is_none() => NextAction::propose([self.start(Step::Fence)]),
+            _ => self.assign(&target),
+        }
+    }
+
+    fn after_assignment(&self) -> NextAction {
+        if let Some(why) = self.new_owner_gone() {
+            let finish = self.operation.current().map(|step| self.finish(step, StepResult::TimedOut, &why));
+            return NextAction::propose(
+                finish.into_iter().chain([self.close(Outcome::Unverified)]).collect::<Vec<_>>(),
+            );
+        }
+        match self.operation.current() {
+            Some(Step::Observe) => self.observe(),
+            Some(Step::Announce) => self.announce(),
+            Some(Step::Verify) => self.verify(),
+            Some(step) => {
+                NextAction::propose([self.finish(step, StepResult::Skipped, "not part of this move")])
+            }
+            None if self.operation.step(Step::Announce).is_none() => {
+                NextAction::propose([self.start(Step::Announce)])
+            }
+            None => match self.operation.step(Step::Verify).and_then(|verify| verify.finished) {
+                None => NextAction::propose([self.start(Step::Verify)]),
+                Some((_, StepResult::Done)) => NextAction::propose([self.close(Outcome::Verified)]),
+                Some(_) => NextAction::propose([self.close(Outcome::Unverified)]),
+            },
+        }
+    }
+
+    /// Drain step of a planned move: the old owner finishes its running requests under its lease.
+    fn drain(&self) -> NextAction {
+        let begin_fence = |result, detail: &str| {
+            NextAction::propose([self.finish(Step::Drain, result, detail), self.start(Step::Fence)])
+        };
+        let Some(from) = &self.operation.from else {
+            return begin_fence(StepResult::Skipped, "there was no owner");
+        };
+        let silent_at = match placement::owner_gone(self.view, self.ip, from) {
+            Ok(gone) => return begin_fence(StepResult::Skipped, &gone.evidence.join("; ")),
+            Err(silent_at) => silent_at,
+        };
+        let report =
+            self.view.fresh_report(from.node).and_then(|report| report.floating_ips.get(&self.ip.name));
+        if report.is_some_and(|view| view.drained == Some(from.token)) {
+            return begin_fence(StepResult::Done, "nothing runs at the old owner any more");
+        }
+        let limit = self.since() + self.view.spec.policy.drain_timeout.0;
+        if self.view.now >= limit {
+            return begin_fence(StepResult::TimedOut, "something was still running at the old owner");
+        }
+        let owner = self.view.name(from.node);
+        NextAction::wait(Some(limit.min(silent_at)), format!("{owner} to finish its running requests"))
+    }
+
+    fn fence(&self, target: &Fitness) -> NextAction {
+        let (fence, detail) = match fenced(self.view, &self.ip.name, self.operation) {
+            Ok(fenced) => fenced,
+            Err((at, waiting_for)) => return NextAction::wait(Some(at), waiting_for),
+        };
+        let complete =
+            Command::CompleteFence { ip: self.ip.name.clone(), operation: self.operation.id, fence, detail };
+        match target {
+            Fitness::Fit => NextAction::propose([complete, self.assign_command()]),
+            Fitness::Unheard(_) | Fitness::Gone(_) => NextAction::propose([complete]),
+        }
+    }
+
+    fn assign(&self, target: &Fitness) -> NextAction {
+        match target {
+            Fitness::Fit => NextAction::propose([self.assign_command()]),
+            Fitness::Unheard(at) => NextAction::wait(Some(*at), "the target to report to the new leader"),
+            Fitness::Gone(why) => NextAction::wait(None, format!("a node that can take the address ({why})")),
+        }
+    }
+
+    fn observe(&self) -> NextAction {
+        let seen = self.view.fresh_report(self.operation.target);
+        let held = seen.and_then(|report| report.floating_ips.get(&self.ip.name)).and_then(|view| view.held);
+        let target = self.view.name(self.operation.target);
+        let routed = self.ip.provider.is_routed();
+        let limit = observe_limit(self.view, routed);
+        self.settle(Step::Observe, Some(Step::Announce), limit, || {
+            if held != self.operation.token {
+                Err(format!("{target} to hold the address"))
+            } else if !routed {
+                Ok(format!("{target} is seen to hold the address"))
+            } else if provider_calls::route(self.view, &self.ip.name) == Route::To(self.operation.target) {
+                Ok(format!("{target} is seen to hold the address, and the provider to route it there"))
+            } else {
+                let why = provider_calls::no_caller_reason(self.view, self.ip).map(|why| format!(" ({why})"));
+                Err(format!("the provider to route the address to {target}{}", why.unwrap_or_default()))
+            }
+        })
+    }
+
+    fn announce(&self) -> NextAction {
+        self.settle(Step::Announce, Some(Step::Verify), announce_limit(self.view), || {
+            match misannounced(self.view).first() {
+                None => Ok("every meeting instance that is read back announces what it should".to_owned()),
+                Some(line) => Err(line.clone()),
+            }
+        })
+    }
+
+    /// Verify step: waits until the farthest observer sees the new token, and reaches every port.
+    fn verify(&self) -> NextAction {
+        self.settle(Step::Verify, None, self.view.timing.verify_timeout(), || {
+            let can_look = |node: &NodeSpec| grade::can_probe(self.view, self.ip, node);
+            match Outside::of(self.view, self.ip).verifier() {
+                Some(node) => Ok(format!("{} reached the address and saw the new token", node.name)),
+                None if !self.view.spec.nodes.iter().any(can_look) => Ok(
+                    "the provider says so; every node has the address itself, and none can look from outside"
+                        .to_owned(),
+                ),
+                None => Err("another node to see the new token through the address".to_owned()),
+            }
+        })
+    }
+
+    /// Finishes a step when its condition holds or its time is up. Then starts the next step or closes the operation.
+    fn settle(
+        &self,
+        step: Step,
+        then: Option<Step>,
+        limit: Duration,
+        seen: impl FnOnce() -> Result<String, String>,
+    ) -> NextAction {
+        let limit = self.since() + limit;
+        let (result, detail) = match seen() {
+            Ok(detail) => (StepResult::Done, detail),
+            Err(missing) if self.view.now >= limit => {
+                (StepResult::TimedOut, format!("waited in vain for {missing}"))
+            }
+            Err(missing) => return NextAction::wait(Some(limit), missing),
+        };
+        let after = match (then, result) {
+            (Some(next), _) => self.start(next),
+            (None, StepResult::Done) => self.close(Outcome::Verified),
+            (None, _) => self.close(Outcome::Unverified),
+        };
+        NextAction::propose([self.finish(step, result, &detail), after])
+    }
+
+    /// Whether the target can still take the address.
+    fn target_fit(&self) -> Fitness {
+        let Some(node) = self.view.node(self.operation.target) else {
+            return Fitness::Gone("the target is not in the specification any more".to_owned());
+        };
+        let recorded = self.view.state.nodes.get(&node.id).map(|recorded| recorded.incarnation);
+        if recorded != Some(self.operation.target_incarnation) {
+            return Fitness::Gone(format!("{} lives another life", node.name));
+        }
+        let ended = self.view.leader_term.has_ended(node.id, self.operation.target_incarnation);
+        let draining = self.operation.current() == Some(Step::Drain);
+        // Abandon an unready target if the owner still serves, or if another candidate is ready.
+        // A move for a fault has compared the grades, and its former owner looks better as soon as it is fenced.
+        let is_for_fault = self.operation.reason == Reason::Unreachable;
+        let unready = if is_for_fault {
+            rules::unprepared(self.view, node)
+        } else {
+            rules::unready(self.view, self.ip, node)
+        };
+        let unready = unready
+            .filter(|_| draining || self.other_target(OldSite::Left).is_some_and(|(_, _, ready)| ready));
+        match rules::absent(self.view, node).or(unready) {
+            None => Fitness::Fit,
+            Some(_) if self.operation.overrides.contains(&SafetyRule::TargetReady) && !ended => Fitness::Fit,
+            Some(_) if !self.view.settled() && !ended && self.view.leader_term.report(node.id).is_none() => {
+                Fitness::Unheard(self.view.settled_at())
+            }
+            Some(why) => Fitness::Gone(why),
+        }
+    }
+
+    /// Handles a target that is lost before it gets the token. Aborts the move if the owner is healthy, and
+    /// picks another target otherwise.
+    fn abort_or_retarget(&self, why: &str) -> Option<Command> {
+        let drains = self.operation.current() == Some(Step::Drain);
+        if !self.view.settled() {
+            return None; // The new leader does not know yet which other nodes are available.
+        }
+        let other = self.other_target(OldSite::Left);
+        if drains || (other.is_none() && self.owner_is_healthy()) {
+            return Some(Command::AbortOperation {
+                ip: self.ip.name.clone(),
+                operation: self.operation.id,
+                detail: format!("the target is gone before the owner was touched: {why}"),
+            });
+        }
+        // The address is unserved and no other site has a candidate. The old site may have recovered, and
+        // trying it costs no service.
+        let (target, target_incarnation, _) = other.or_else(|| self.other_target(OldSite::Allowed))?;
+        Some(Command::Retarget {
+            ip: self.ip.name.clone(),
+            operation: self.operation.id,
+            target,
+            target_incarnation,
+            detail: why.to_owned(),
+        })
+    }
+
+    /// Whether the old owner could continue if the move were aborted.
+    fn owner_is_healthy(&self) -> bool {
+        let Some(from) = &self.operation.from else { return false };
+        self.operation.fence.is_none() && placement::owner_gone(self.view, self.ip, from).is_err()
+    }
+
+    /// Returns the best alternative target and whether it is ready. Prefers a node that passes all rules.
+    /// Falls back to any live node, because the address is already unserved.
+    fn other_target(&self, old_site: OldSite) -> Option<(NodeId, Incarnation, bool)> {
+        let view = self.view;
+        let old = self.operation.from.as_ref();
+        let leaves = self.operation.reason == Reason::SiteUnhealthy && old_site == OldSite::Left;
+        let old_site = old.and_then(|old| view.site_of(old.node));
+        let preference = Preference {
+            near: view.site_of(self.operation.target),
+            first: None,
+            last: old.map(|old| old.node),
+            ..Preference::default()
+        };
+        let urgency = MoveUrgency { automatic: false, unserved: true, reason: self.operation.reason };
+        let fit = placement::ranked(view, self.ip, preference).into_iter().filter(|node| {
+            let wrong_site = leaves && Some(&node.site) == old_site;
+            rules::absent(view, node).is_none() && !wrong_site
+        });
+        let candidates = fit.filter_map(|node| {
+            placement::candidate(
+                view,
+                self.ip,
+                node,
+                OperationKind::Placement,
+                urgency,
+                &self.operation.overrides,
+            )
+        });
+        let target = (self.operation.target, self.operation.target_incarnation);
+        let others = candidates.filter(|candidate| (candidate.node, candidate.incarnation) != target);
+        let candidates: Vec<_> = others.collect();
+        let best = candidates.iter().find(|candidate| candidate.passes()).or_else(|| candidates.first())?;
+        let ready = view.node(best.node).is_some_and(|node| rules::unready(view, self.ip, node).is_none());
+        Some((best.node, best.incarnation, ready))
+    }
+
+    /// Returns the evidence if the new owner has failed too. This move then ends, so that the next can begin.
+    fn new_owner_gone(&self) -> Option<String> {
+        let owner: Option<&Owner> = self.view.owner(&self.ip.name);
+        let Some(owner) = owner.filter(|owner| Some(owner.token) == self.operation.token) else {
+            return Some("the new owner is not the owner any more".to_owned());
+        };
+        let gone = placement::owner_gone(self.view, self.ip, owner).ok()?;
+        Some(gone.evidence.join("; "))
+    }
+
+    /// Returns the time at which this leader first saw the current step.
+    fn since(&self) -> BootTime {
+        self.view.leader_term.step_since(&self.ip.name).unwrap_or(self.view.now)
+    }
+
+    fn start(&self, step: Step) -> Command {
+        Command::StartStep { ip: self.ip.name.clone(), operation: self.operation.id, step }
+    }
+
+    fn assign_command(&self) -> Command {
+        Command::Assign { ip: self.ip.name.clone(), operation: self.operation.id }
+    }
+
+    fn finish(&self, step: Step, result: StepResult, detail: &str) -> Command {
+        assert!(!matches!(step, Step::Fence | Step::Move), "{step} ends by a command of its own");
+        Command::FinishStep {
+            ip: self.ip.name.clone(),
+            operation: self.operation.id,
+            step,
+            result,
+            detail: detail.to_owned(),
+        }
+    }
+
+    fn close(&self, outcome: Outcome) -> Command {
+        Command::CloseOperation { ip: self.ip.name.clone(), operation: self.operation.id, outcome }
+    }
+}
+
+/// Whether an address may return to the site that it left because of unhealthy upstreams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum OldSite {
+    /// The old site is excluded.
+    Left,
+    /// The address may stay at the old site, on any node.
+    Allowed,
+}
+
+/// Whether a target can still take the address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Fitness {
+    Fit,
+    /// This leader is new and has no report from the target. It waits until this time.
+    Unheard(BootTime),
+    Gone(String),
+}
+
+/// Returns how the old owner was fenced. If it is not fenced yet, returns the expected time and the awaited condition.
+pub(crate) fn fenced(
+    view: &View<'_>,
+    ip: &FloatingIpName,
+    operation: &Operation,
+) -> Result<(Fence, String), (BootTime, String)> {
+    let Some(from) = &operation.from else {
+        return Ok((Fence::NoOwner, "there was no owner".to_owned()));
+    };
+    let lease_manager = &view.leader_term.lease_manager;
+    if lease_manager.is_released(ip, from) {
+        return Ok((Fence::Released, format!("token {} was released", from.token)));
+    }
+    if view.leader_term.attested.get(ip) == Some(&operation.id) {
+        return Ok((Fence::Attested, format!("{} attested that the machine is off", operation.by)));
+    }
+    let at = lease_manager.fence_at(ip);
+    if view.now < at {
+        let what = format!("{} to release token {}, or its lease to end", view.name(from.node), from.token);
+        return Err((at, what));
+    }
+    if !view.leader_term.caught_up {
+        // An entry that is not applied yet may have allowed a longer lease.
+        return Err((at, "this leader to apply the entries committed before its election".to_owned()));
+    }
+    Ok((Fence::LeaseEnded, format!("every lease of token {} has ended", from.token)))
+}
+
+/// Whether a command revokes the owner's right to renew.
+pub(crate) fn revokes(command: &Command) -> bool {
+    matches!(command, Command::BeginOperation { .. } | Command::StartStep { step: Step::Fence, .. })
+}
+
+/// Returns one line for each instance that announces the wrong address.
+pub(crate) fn misannounced(view: &View<'_>) -> Vec<String> {
+    let heard = view.leader_term.reports().filter_map(|(_, report)| view.fresh_report(report.node));
+    let announced = heard.flat_map(|report| &report.announced);
+    // Each node of a site reports the same instance.
+    let mut listed = std::collections::BTreeSet::new();
+    let wrong = announced.filter_map(|seen| {
+        let expected = view.index.expected_announcement(&seen.upstream)?;
+        (expected != seen.address && listed.insert(&seen.upstream))
+            .then(|| format!("{} to announce {expected} (it announces {})", seen.upstream, seen.address))
+    });
+    wrong.collect()
+}

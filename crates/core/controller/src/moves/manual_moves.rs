@@ -1,0 +1,149 @@
+//! Moves requested by an operator: target selection and the reasons for a rejection.
+
+use super::placement::{self, Candidate, Preference};
+use super::rules::{self, MoveUrgency};
+use crate::evidence::leader_term::Subject;
+use crate::evidence::view::View;
+use crate::operator::OperatorRefusal;
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+use twinsite_model::{Command, MoveKind, MoveRequest, MoveTarget, OperationKind, Owner, Reason, SafetyRule};
+
+/// Result of the target selection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Choice {
+    pub(crate) kind: OperationKind,
+    /// The best candidate, even if the rules forbid it.
+    pub(crate) target: Option<Candidate>,
+    pub(crate) refusal: Option<OperatorRefusal>,
+}
+
+/// Returns the command that begins the move.
+pub(crate) fn begin(view: &View<'_>, request: &MoveRequest) -> Result<Command, OperatorRefusal> {
+    let ip = idle_address(view, request)?;
+    let choice = choose(view, ip, request)?;
+    if let Some(refusal) = choice.refusal {
+        return Err(refusal);
+    }
+    let target = choice.target.ok_or(OperatorRefusal::NoCandidate(Vec::new()))?;
+    Ok(Command::BeginOperation {
+        ip: ip.name.clone(),
+        kind: choice.kind,
+        reason: if choice.kind == OperationKind::Forced { Reason::Recovery } else { Reason::Operator },
+        evidence: vec!["a person asked for it".to_owned()],
+        from: view.owner(&ip.name).map(|owner| owner.token),
+        target: target.node,
+        target_incarnation: target.incarnation,
+        overrides: request.overrides.clone(),
+    })
+}
+
+/// Returns the requested address, unless a move of it is running or proposed.
+fn idle_address<'a>(view: &View<'a>, request: &MoveRequest) -> Result<&'a FloatingIpSpec, OperatorRefusal> {
+    let ip = view.ip(&request.ip);
+    let ip = ip.ok_or_else(|| OperatorRefusal::UnknownFloatingIp(request.ip.clone()))?;
+    if let Some(running) = view.operation(&ip.name) {
+        return Err(OperatorRefusal::OperationRunning(running.id));
+    }
+    if view.leader_term.is_busy(&Subject::Journal(ip.name.clone())) {
+        return Err(OperatorRefusal::Deciding(ip.name.clone()));
+    }
+    Ok(ip)
+}
+
+/// Selects the target and checks whether the move is allowed. Fails if the request names an invalid target.
+pub(crate) fn choose(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    request: &MoveRequest,
+) -> Result<Choice, OperatorRefusal> {
+    let owner = view.owner(&ip.name);
+    let wanted = matching_nodes(view, ip, request, owner)?;
+    let gone = owner.is_none_or(|owner| placement::owner_gone(view, ip, owner).is_ok());
+    let kind = match request.kind {
+        MoveKind::Switchover => OperationKind::Switchover,
+        MoveKind::Failover => OperationKind::Failover,
+        MoveKind::Forced { .. } => OperationKind::Forced,
+    };
+    let mut choice = Choice { kind, target: None, refusal: forbidden(view, owner, request.kind) };
+    let urgency = MoveUrgency { automatic: false, unserved: gone, reason: Reason::Operator };
+    let mut unfit = Vec::new();
+    for node in wanted {
+        let ready = request.overrides.contains(&SafetyRule::TargetReady);
+        let obstacle = if gone { rules::absent(view, node) } else { rules::unfit(view, ip, node) };
+        if let Some(why) = obstacle.filter(|_| !ready) {
+            unfit.push(why);
+            continue;
+        }
+        let candidate = placement::candidate(view, ip, node, kind, urgency, &request.overrides);
+        let Some(candidate) = candidate else {
+            unfit.push(format!("{} has never reported", node.name));
+            continue;
+        };
+        if candidate.passes() {
+            choice.target = Some(candidate);
+            return Ok(choice);
+        }
+        choice.target.get_or_insert(candidate);
+    }
+    if unfit.is_empty() && choice.target.is_none() {
+        let holder = owner
+            .map_or_else(String::new, |owner| format!("{} owns it already, and ", view.name(owner.node)));
+        unfit.push(format!("{holder}no other node may own it there; name another site with `--to`"));
+    }
+    choice.refusal = choice.refusal.or_else(|| {
+        Some(match &choice.target {
+            Some(best) => OperatorRefusal::RulesFailed(best.rules.clone()),
+            None => OperatorRefusal::NoCandidate(unfit),
+        })
+    });
+    Ok(choice)
+}
+
+/// Returns the nodes that match the requested target, best first. The owner is never included.
+fn matching_nodes<'a>(
+    view: &View<'a>,
+    ip: &FloatingIpSpec,
+    request: &MoveRequest,
+    owner: Option<&Owner>,
+) -> Result<Vec<&'a NodeSpec>, OperatorRefusal> {
+    let sites = view.spec.owner_sites(ip);
+    let owner = owner.map(|owner| owner.node);
+    let ranked = placement::ranked(view, ip, Preference { last: owner, ..Preference::default() });
+    let others = ranked.into_iter().filter(|node| Some(node.id) != owner);
+    match &request.to {
+        MoveTarget::Node(id) => {
+            let node = view.node(*id).ok_or(OperatorRefusal::UnknownNode(*id))?;
+            if Some(*id) == owner {
+                return Err(OperatorRefusal::AlreadyOwner(*id));
+            }
+            if !sites.contains(&&node.site) {
+                return Err(OperatorRefusal::UnknownSite(node.site.clone()));
+            }
+            Ok(vec![node])
+        }
+        MoveTarget::Site(site) if sites.contains(&site) => {
+            Ok(others.filter(|node| node.site == *site).collect())
+        }
+        MoveTarget::Site(site) => Err(OperatorRefusal::UnknownSite(site.clone())),
+        MoveTarget::Best => {
+            // Without an explicit target, prefer another site.
+            let site = owner.and_then(|owner| view.site_of(owner));
+            let (here, away): (Vec<_>, Vec<_>) = others.partition(|node| Some(&node.site) == site);
+            Ok(away.into_iter().chain(here).collect())
+        }
+    }
+}
+
+/// Returns the reason that forbids a move of this kind to any target.
+fn forbidden(view: &View<'_>, owner: Option<&Owner>, kind: MoveKind) -> Option<OperatorRefusal> {
+    let owner = owner?;
+    let heard = view.fresh_report(owner.node).is_some();
+    match kind {
+        MoveKind::Switchover => (!heard).then_some(OperatorRefusal::OwnerNotHeard(owner.node)),
+        MoveKind::Forced { .. } if owner.token.generation >= view.state.generation => {
+            Some(OperatorRefusal::NotRecovered)
+        }
+        MoveKind::Forced { attested: true } if heard => Some(OperatorRefusal::AttestedNodeHeard(owner.node)),
+        MoveKind::Failover | MoveKind::Forced { .. } => None,
+    }
+}

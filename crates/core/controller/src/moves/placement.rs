@@ -1,0 +1,523 @@
+//! Placement: decides which node should own an address, and why a move should begin.
+
+use super::crash_loop;
+use super::difference::{self, Difference};
+use super::rule_result::RuleResult;
+use super::rules::{self, MoveUrgency};
+use crate::evidence::grade::{self, Evidence, Impact};
+use crate::evidence::view::View;
+use crate::feedback::notice::Decision;
+use crate::lease::messages::ReleaseSource;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use twinsite_model::spec::{Failback, FloatingIpSpec, NodeSpec};
+use twinsite_model::{
+    BootTime, Command, DisabledRule, DisabledRules, FailedOwners, Incarnation, NodeId, OperationKind, Owner,
+    Reason, SafetyRule, SiteName, Step, StepRecord, StepResult,
+};
+
+/// Time for which non-urgent moves are suppressed after an operator aborted a move.
+pub(crate) const CALLED_OFF: Duration = Duration::from_mins(10);
+
+/// Maximum time that a service manager takes to restart a node after a crash.
+const RESTART: Duration = Duration::from_secs(10);
+
+/// A reason to move, with its evidence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Cause {
+    pub(crate) reason: Reason,
+    pub(crate) evidence: Vec<String>,
+    /// Whether the address is unserved, or soon will be.
+    pub(crate) unserved: bool,
+    /// The fault of a running owner, with the only candidates that may replace it.
+    difference: Option<Difference>,
+}
+
+impl Cause {
+    /// A reason to move an unserved address.
+    fn unserved(reason: Reason, line: String) -> Self {
+        Self { reason, evidence: vec![line], unserved: true, difference: None }
+    }
+
+    /// A reason to move an address from an owner that serves.
+    fn served(reason: Reason, line: String) -> Self {
+        Self { reason, evidence: vec![line], unserved: false, difference: None }
+    }
+
+    /// Whether the address, or one of its ports, serves no client.
+    fn is_outage(&self) -> bool {
+        self.unserved || self.difference.as_ref().is_some_and(|found| found.finding.impact < Impact::Lossy)
+    }
+}
+
+/// A node incarnation as the possible target of a move of this kind, with its rule results.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Candidate {
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) site: SiteName,
+    pub(crate) kind: OperationKind,
+    pub(crate) rules: Vec<RuleResult>,
+}
+
+impl Candidate {
+    /// Whether no rule forbids it.
+    pub(crate) fn passes(&self) -> bool {
+        self.rules.iter().all(RuleResult::holds)
+    }
+}
+
+/// A move to begin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ProposedMove {
+    pub(crate) cause: Cause,
+    pub(crate) target: Candidate,
+}
+
+/// A needed move that is blocked.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BlockedMove {
+    pub(crate) cause: Cause,
+    /// The rule results for the best candidate; empty if there is none.
+    pub(crate) rules: Vec<RuleResult>,
+    /// Reasons why the other nodes are not candidates.
+    pub(crate) unfit: Vec<String>,
+}
+
+/// Placement decision for an address without a running move.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum PlacementDecision {
+    /// No move is needed. Holds the earliest time at which that may change without new input.
+    Stay(Option<BootTime>),
+    /// A move is needed, but the leader waits for more reports until this time.
+    Listen(BootTime),
+    /// A non-urgent move is needed, but an operator aborted the last one.
+    CalledOff(BootTime),
+    /// Begin this move.
+    Move(Box<ProposedMove>),
+    /// A move is needed, but not possible.
+    Blocked(Box<BlockedMove>),
+}
+
+/// Preferences for ranking the candidates.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Preference<'a> {
+    /// The site to stay at.
+    pub(crate) near: Option<&'a SiteName>,
+    /// The node that comes before all others.
+    pub(crate) first: Option<NodeId>,
+    /// The node that comes after all others.
+    pub(crate) last: Option<NodeId>,
+    /// A program version that crashes its nodes. Nodes with other versions come first.
+    pub(crate) fatal_version: Option<&'a str>,
+}
+
+/// Decides the placement of an address without a running move.
+pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision {
+    let owner = view.owner(&ip.name);
+    let cause = match cause(view, ip, owner) {
+        Ok(cause) => cause,
+        Err(wake) => return PlacementDecision::Stay(wake),
+    };
+    if !view.settled() && !all_candidates_reported(view, ip) {
+        return PlacementDecision::Listen(view.settled_at());
+    }
+    if !cause.is_outage()
+        && let Some(at) = view.leader_term.called_off.get(&ip.name)
+        && view.now < *at + CALLED_OFF
+    {
+        return PlacementDecision::CalledOff(*at + CALLED_OFF);
+    }
+    if let Some(until) = owner
+        .filter(|_| cause.unserved)
+        .and_then(|owner| crash_loop::waits_until(view, ip, owner, cause.reason))
+    {
+        return PlacementDecision::Listen(until);
+    }
+    let cause = match owner {
+        Some(owner) => match after_crash(view, ip, owner, cause) {
+            Ok(cause) => cause,
+            Err(until) => return PlacementDecision::Listen(until),
+        },
+        None => cause,
+    };
+    match choose(view, ip, owner, &cause) {
+        Ok(target) if awaits_probes(view, ip, &target) => PlacementDecision::Listen(view.ready_at()),
+        Ok(target) => PlacementDecision::Move(Box::new(ProposedMove { cause, target })),
+        Err((rules, unfit)) => PlacementDecision::Blocked(Box::new(BlockedMove { cause, rules, unfit })),
+    }
+}
+
+/// Whether the move waits for nodes that may have started with the cluster and have not probed their upstreams yet.
+///
+/// The first placement waits for all of them. Otherwise the fastest node would get the address, and not the preferred site.
+fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bool {
+    let is_starting =
+        |node: &NodeSpec| view.fresh_report(node.id).is_some_and(|report| report.not_ready.is_some());
+    let is_unready = |node: &NodeSpec| {
+        is_starting(node)
+            || grade::drawback(view, ip, node.id).is_some_and(|found| found.evidence == Evidence::Upstreams)
+    };
+    let is_first = view.state.history.is_empty() && view.owner(&ip.name).is_none();
+    let lacks_verdicts = view.state.verdicts.len() < view.spec.upstreams.len();
+    let is_founding = is_first && (lacks_verdicts || view.spec.candidates(ip).any(is_unready));
+    view.now < view.ready_at() && (is_founding || view.node(target.node).is_some_and(is_starting))
+}
+
+/// Delays the move of a routed address after a crash, to wait for the node's restart. The new incarnation
+/// needs no provider call, which takes longer than a restart. Returns the end of the wait as the error.
+fn after_crash(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, cause: Cause) -> Result<Cause, BootTime> {
+    if !ip.provider.is_routed() || cause.reason != Reason::OwnerReleased {
+        return Ok(cause);
+    }
+    let recorded = view.state.nodes.get(&owner.node).map(|recorded| recorded.incarnation);
+    if recorded.is_some_and(|recorded| recorded > owner.incarnation) {
+        let line = format!("{} lives again after a crash", view.name(owner.node));
+        return Ok(Cause::unserved(Reason::OwnerRestarted, line));
+    }
+    let until = view.leader_term.lease_manager.last_grant(&ip.name, owner.token).map(|seen| seen + RESTART);
+    until.filter(|until| view.now < *until).map_or(Ok(cause), Err)
+}
+
+/// Whether every node that may own the address has reported or is known to have exited.
+fn all_candidates_reported(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
+    let sites = view.spec.owner_sites(ip);
+    let mut nodes = view.spec.nodes.iter().filter(|node| node.kind.may_own() && sites.contains(&&node.site));
+    nodes.all(|node| view.fresh_report(node.id).is_some() || view.has_ended(node.id))
+}
+
+/// Returns the reason to move the address. Otherwise returns the time at which one may arise without new input.
+fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<Cause, Option<BootTime>> {
+    let Some(owner) = owner else {
+        let reason = if view.state.generation.0 > 1 && view.state.history.is_empty() {
+            Reason::Recovery
+        } else {
+            Reason::NoOwner
+        };
+        return Ok(Cause::unserved(reason, "nobody owns the address".to_owned()));
+    };
+    let silent_at = match owner_gone(view, ip, owner) {
+        Ok(cause) => return Ok(cause),
+        Err(silent_at) => silent_at,
+    };
+    if let Some(cause) = owner_ineligible(view, ip, owner) {
+        return Ok(cause);
+    }
+    let cause = broken_owner(view, ip, owner).or_else(|| preference(view, ip, owner));
+    if let Some(cause) = cause {
+        return Ok(cause);
+    }
+    let attached_by =
+        view.leader_term.unattached.get(&ip.name).map(|(_, since)| *since + unattached_limit(view));
+    Err([Some(silent_at), attached_by].into_iter().flatten().min())
+}
+
+/// Returns the reason why the owner can no longer serve, or else the time at which it will count as silent.
+pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Result<Cause, BootTime> {
+    let name = view.name(owner.node);
+    match view.leader_term.lease_manager.released_by(&ip.name, owner) {
+        Some(ReleaseSource::Holder) => {
+            let line = format!("{name} has let go of token {}", owner.token);
+            return Ok(Cause::unserved(Reason::OwnerStopped, line));
+        }
+        Some(ReleaseSource::Guardian) => {
+            let line = format!("the guardian of {name} saw the holder of token {} end", owner.token);
+            return Ok(Cause::unserved(Reason::OwnerReleased, line));
+        }
+        None => {}
+    }
+    let recorded = view.state.nodes.get(&owner.node).map(|recorded| recorded.incarnation);
+    if recorded.is_some_and(|recorded| recorded > owner.incarnation) {
+        return Ok(Cause::unserved(Reason::OwnerRestarted, format!("{name} lives a later life")));
+    }
+    let silent_at = view.silent_at(&ip.name, owner);
+    if view.now >= silent_at {
+        let line = format!("no grant to {name} can be valid any more: it is silent, or hears nothing");
+        return Ok(Cause::unserved(Reason::OwnerSilent, line));
+    }
+    Err(silent_at)
+}
+
+/// Time for which an owner may have a lease without holding the address before it is replaced.
+pub(crate) fn unattached_limit(view: &View<'_>) -> Duration {
+    5 * view.timing.lease
+}
+
+fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
+    let name = view.name(owner.node);
+    let node = view.node(owner.node);
+    let eligible =
+        node.is_some_and(|node| node.kind.may_own() && view.spec.owner_sites(ip).contains(&&node.site));
+    if !eligible {
+        let line = format!("the specification does not let {name} own the address");
+        return Some(Cause::served(Reason::OwnerIneligible, line));
+    }
+    let (_, since) = view.leader_term.unattached.get(&ip.name)?;
+    (view.now >= *since + unattached_limit(view)).then(|| {
+        Cause::unserved(Reason::OwnerIneligible, format!("{name} holds the lease and not the address"))
+    })
+}
+
+/// Returns a cause if the owner has been worse than another candidate for long enough.
+fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
+    let difference = difference::due(view, ip)?;
+    let (name, why) = (view.name(owner.node), &difference.finding.why);
+    let cause = match difference.finding.evidence {
+        Evidence::Site => Cause::served(Reason::SiteUnhealthy, why.clone()),
+        _ => {
+            Cause::served(Reason::Unreachable, format!("{name} holds the address and cannot serve it: {why}"))
+        }
+    };
+    Some(Cause { difference: Some(difference), ..cause })
+}
+
+/// Returns a cause if the preferred site has been fully healthy for the configured time. This uses the wall
+/// clock, because safety does not depend on it.
+fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
+    let Failback::After(stable) = ip.failback else { return None };
+    let preferred = *view.spec.owner_sites(ip).first()?;
+    if view.site_of(owner.node)? == preferred {
+        return None;
+    }
+    let long_ago = |since| view.wall().since(since) >= stable.0;
+    if !long_ago(owner.since) {
+        return None;
+    }
+    let health = view.health(preferred);
+    let well = health.healthy == health.upstreams && long_ago(health.changed);
+    let mut nodes = view.spec.nodes.iter().filter(|node| node.site == *preferred && node.kind.may_own());
+    let node_well = nodes.any(|node| {
+        rules::unfit(view, ip, node).is_none()
+            && view.state.nodes.get(&node.id).is_some_and(|incarnation| long_ago(incarnation.since))
+    });
+    (well && node_well).then(|| {
+        Cause::served(
+            Reason::Preference,
+            format!("the preferred site {preferred} has been well for {stable}"),
+        )
+    })
+}
+
+/// Returns the nodes that may own the address, best first.
+///
+/// A drawback ranks a node behind the others. The rules decide whether it forbids a move.
+pub(crate) fn ranked<'a>(
+    view: &View<'a>,
+    ip: &FloatingIpSpec,
+    preference: Preference<'_>,
+) -> Vec<&'a NodeSpec> {
+    let sites = view.spec.owner_sites(ip);
+    let failures = failures(view, ip);
+    let failed = |node: &&NodeSpec| has_failed(view, &failures, node);
+    let failed_sites: BTreeSet<_> = view.spec.nodes.iter().filter(failed).map(|node| &node.site).collect();
+    let version = |node: &NodeSpec| view.state.nodes.get(&node.id).map(|recorded| recorded.version.as_str());
+    let rank = |node: &NodeSpec| {
+        let listed = sites.iter().position(|site| **site == node.site)?;
+        let away = preference.near.is_some_and(|near| *near != node.site);
+        Some((
+            (grade::drawback(view, ip, node.id).map(|found| Reverse(found.grade)), failed(&node)),
+            rules::unprepared(view, node).is_some(),
+            preference.fatal_version.is_some() && preference.fatal_version == version(node),
+            preference.last == Some(node.id),
+            view.health(&node.site).healthy < view.healthy_min(),
+            rules::lacks_store(view, node),
+            rules::is_degraded(view, node),
+            preference.first != Some(node.id),
+            // After a failure the other site is next: the fault may affect the whole site.
+            failed_sites.contains(&node.site),
+            away,
+            listed,
+            node.id,
+        ))
+    };
+    let owners = view.spec.nodes.iter().filter(|node| node.kind.may_own());
+    let mut ranked: Vec<_> = owners.filter_map(|node| Some((rank(node)?, node))).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, node)| node).collect()
+}
+
+/// Returns the failed owners. This includes the current owner if it is gone without having served, which the
+/// state records only with the next move.
+fn failures(view: &View<'_>, ip: &FloatingIpSpec) -> FailedOwners {
+    let Some(entry) = view.state.floating_ips.get(&ip.name) else { return FailedOwners::default() };
+    let mut failures = entry.failed_owners.clone();
+    let gone = |owner: &&Owner| {
+        owner_gone(view, ip, owner).is_ok() && !view.state.has_served(&ip.name, owner, view.wall())
+    };
+    if let Some(owner) = entry.owner.as_ref().filter(gone)
+        && !failures.contains(owner.node, owner.incarnation)
+    {
+        failures.add(owner, owner.since.max(failures.last));
+    }
+    failures
+}
+
+/// Whether the current incarnation of a node is among the failed owners.
+fn has_failed(view: &View<'_>, failures: &FailedOwners, node: &NodeSpec) -> bool {
+    let recorded = view.state.nodes.get(&node.id).map(|recorded| recorded.incarnation);
+    recorded.is_some_and(|recorded| failures.contains(node.id, recorded))
+        && !DisabledRules::for_thread().has(DisabledRule::FailedOwnersForgotten)
+}
+
+/// Returns the best target for a move with this cause. Otherwise returns the rule results of the best
+/// candidate, and the reasons that exclude the other nodes.
+fn choose(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    owner: Option<&Owner>,
+    cause: &Cause,
+) -> Result<Candidate, (Vec<RuleResult>, Vec<String>)> {
+    let owner_node = owner.map(|owner| owner.node);
+    let owner_site = owner_node.and_then(|node| view.site_of(node));
+    let leaves = cause.reason == Reason::SiteUnhealthy;
+    let preferred = view.spec.owner_sites(ip).first().copied();
+    let preference = Preference {
+        near: owner_site.filter(|_| !leaves && cause.reason != Reason::Preference),
+        // A restarted node gets its address back. An owner that failed in another way is the last choice.
+        first: owner_node.filter(|_| cause.reason == Reason::OwnerRestarted),
+        last: owner_node.filter(|_| cause.reason != Reason::OwnerRestarted),
+        fatal_version: owner.and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
+    };
+    let mut unfit = Vec::new();
+    let mut best = None;
+    for node in ranked(view, ip, preference) {
+        if (leaves && Some(&node.site) == owner_site)
+            || (cause.reason == Reason::Preference && Some(&node.site) != preferred)
+            || (cause.reason == Reason::OwnerIneligible && Some(node.id) == owner_node)
+            || cause.difference.as_ref().is_some_and(|found| !found.better.contains(&node.id))
+        {
+            continue;
+        }
+        let obstacle = match cause.difference {
+            _ if cause.unserved => rules::absent(view, node),
+            Some(_) => rules::absent(view, node).or_else(|| rules::unprepared(view, node)),
+            None => rules::unfit(view, ip, node),
+        };
+        let obstacle = obstacle
+            .or_else(|| misses_grants(view, owner, cause.reason, node))
+            .or_else(|| failed_lately(view, ip, cause, node));
+        if let Some(why) = obstacle {
+            unfit.push(why);
+            continue;
+        }
+        let kind = kind_of(cause.reason, owner_node == Some(node.id));
+        let urgency = MoveUrgency { automatic: true, unserved: cause.is_outage(), reason: cause.reason };
+        let Some(candidate) = candidate(view, ip, node, kind, urgency, &[]) else { continue };
+        if candidate.passes() {
+            return Ok(candidate);
+        }
+        best.get_or_insert(candidate.rules);
+    }
+    Err((best.unwrap_or_default(), unfit))
+}
+
+/// Returns the reason for skipping a node that recently failed to serve the address. All other nodes come
+/// first. An address that no node can hold is therefore retried in rounds, with a growing back-off.
+fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &NodeSpec) -> Option<String> {
+    if let Some(difference) = &cause.difference {
+        let until = difference.back_off(view, ip, node.id)?;
+        return Some(format!(
+            "the address has just moved for a fault, so {} gets it at {until} at the earliest",
+            node.name
+        ));
+    }
+    if cause.unserved && can_hold(view, ip, node) {
+        return None;
+    }
+    let failures = failures(view, ip);
+    let next = if cause.unserved { failures.next_hold() } else { failures.next_reach() };
+    (has_failed(view, &failures, node) && view.wall() < next).then(|| {
+        format!("{} was assigned the address but did not serve it; it is tried again at {next}", node.name)
+    })
+}
+
+/// Whether a node is ready, and either held the address at its last attempt or was repaired recently. An
+/// unserved address moves there without back-off, because the failure may be over and the attempt harms no
+/// client.
+fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
+    let mut attempts =
+        view.state.history.iter().rev().filter(|made| made.ip == ip.name && made.token.is_some());
+    let is_held = |step: &StepRecord| {
+        step.step == Step::Observe && matches!(step.finished, Some((_, StepResult::Done)))
+    };
+    let held =
+        attempts.find(|made| made.target == node.id).is_some_and(|made| made.steps.iter().any(is_held));
+    let repaired = view
+        .leader_term
+        .repaired
+        .get(&node.id)
+        .is_some_and(|at| view.now.since(*at) < view.timing.takeover_limit());
+    (held || repaired) && rules::unready(view, ip, node).is_none()
+}
+
+/// Skips an incarnation that lost the address because it receives no responses from the leader. It would lose
+/// the address again, even though its reports arrive.
+fn misses_grants(view: &View<'_>, owner: Option<&Owner>, reason: Reason, node: &NodeSpec) -> Option<String> {
+    let owner = owner.filter(|owner| owner.node == node.id && reason == Reason::OwnerSilent)?;
+    let report = view.fresh_report(node.id)?;
+    (report.incarnation == owner.incarnation)
+        .then(|| format!("{} receives no lease grants from the leader", node.name))
+}
+
+fn kind_of(reason: Reason, same_node: bool) -> OperationKind {
+    match reason {
+        Reason::NoOwner => OperationKind::Placement,
+        Reason::Recovery => OperationKind::Forced,
+        Reason::Preference => OperationKind::Failback,
+        // Returning an address to the same node is not a failover, so the pause and the breaker do not apply.
+        _ if same_node => OperationKind::Placement,
+        _ => OperationKind::Failover,
+    }
+}
+
+/// Evaluates a node as the target of a move. Returns `None` if its incarnation is not recorded.
+pub(crate) fn candidate(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    node: &NodeSpec,
+    kind: OperationKind,
+    urgency: MoveUrgency,
+    overrides: &[SafetyRule],
+) -> Option<Candidate> {
+    Some(Candidate {
+        node: node.id,
+        incarnation: view.state.nodes.get(&node.id)?.incarnation,
+        site: node.site.clone(),
+        kind,
+        rules: rules::evaluate(view, ip, node, kind, urgency, overrides),
+    })
+}
+
+impl ProposedMove {
+    /// Returns the decision for the notice to operators.
+    pub(crate) fn decision(&self, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Decision {
+        Decision {
+            ip: ip.name.clone(),
+            kind: self.target.kind,
+            reason: self.cause.reason,
+            from: owner.map(|owner| owner.token),
+            target: self.target.node,
+            evidence: self.cause.evidence.clone(),
+        }
+    }
+
+    /// Returns the command that begins the move.
+    pub(crate) fn command(
+        &self,
+        ip: &FloatingIpSpec,
+        owner: Option<&Owner>,
+        overrides: Vec<SafetyRule>,
+    ) -> Command {
+        Command::BeginOperation {
+            ip: ip.name.clone(),
+            kind: self.target.kind,
+            reason: self.cause.reason,
+            evidence: self.cause.evidence.clone(),
+            from: owner.map(|owner| owner.token),
+            target: self.target.node,
+            target_incarnation: self.target.incarnation,
+            overrides,
+        }
+    }
+}

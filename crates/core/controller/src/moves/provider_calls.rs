@@ -1,0 +1,250 @@
+//! Reconciles the provider's routing of an address with its committed owner, through provider calls (see
+//! `twinsite_model::state::provider_call`). The logic is level-triggered: it compares the observed routing with the owner,
+//! regardless of the cause of a difference. A new leader resumes from the journal.
+//!
+//! At most one call is in flight. The next call is assigned once the last one has ended and a node has
+//! queried the provider since. The provider may still be busy with that call, or with one made from its
+//! console. The newest view of any node counts, regardless of its age, so that a rate limit on reads blocks no move.
+
+use super::next::NextAction;
+use crate::evidence::view::View;
+use crate::report::{ProviderDigest, ProviderView, RoutingView};
+use std::time::Duration;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{
+    BootTime, Command, DisabledRule, DisabledRules, FloatingIpName, Format, NodeId, Owner, ProviderCall,
+    ProviderCallId, ProviderCallOutcome,
+};
+
+/// Pause between provider calls, so that a rejecting provider is not flooded. It is longer once every node has failed.
+fn pause(view: &View<'_>, is_any_able: bool) -> Duration {
+    view.timing.provider_call / if is_any_able { 4 } else { 1 }
+}
+
+/// Time allowed for a provider to move an address. A task takes about a minute, sometimes several.
+pub(crate) fn move_limit(view: &View<'_>) -> Duration {
+    12 * view.timing.provider_call
+}
+
+/// Returns the next action for the routing of an address.
+pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &DisabledRules) -> NextAction {
+    if view.state.format < Format::PROVIDER_CALLS || view.spec.policy.observe_only {
+        return NextAction::default();
+    }
+    let Some(entry) = view.state.floating_ips.get(&ip.name) else { return NextAction::default() };
+    match &entry.call {
+        Some(call) => track_call(view, &ip.name, call, faults),
+        None => match &entry.owner {
+            // The survivor of a forced recovery does not know which calls were made under newer tokens of the
+            // previous generation. An owner of that generation is replaced soon.
+            Some(owner) if !owner.revoked && owner.token.generation == view.state.generation => {
+                compare(view, &ip.name, owner, entry.last_call)
+            }
+            Some(_) | None => NextAction::default(),
+        },
+    }
+}
+
+fn track_call(
+    view: &View<'_>,
+    ip: &FloatingIpName,
+    call: &ProviderCall,
+    faults: &DisabledRules,
+) -> NextAction {
+    let end = |end| NextAction::propose([Command::EndProviderCall { ip: ip.clone(), call: call.id, end }]);
+    if let Some(outcome) = reported_outcome(view, ip, call) {
+        return end(outcome);
+    }
+    let since = view.leader_term.provider_call_since(ip).unwrap_or(view.now);
+    let over = since + view.timing.outlast(call.timeout);
+    if call.recalled {
+        // No call starts after the cancellation, and any earlier call has timed out on every clock.
+        if view.now >= over || faults.has(DisabledRule::ProviderCallNotAwaited) {
+            return end(ProviderCallOutcome::WaitedOut);
+        }
+        return NextAction::wait(
+            Some(over),
+            format!("all requests of provider call {} to time out", call.id),
+        );
+    }
+    let owned = view.owner(ip).is_some_and(|owner| owner.token == call.token && !owner.revoked);
+    let incarnations =
+        view.state.nodes.get(&call.by).is_some_and(|recorded| recorded.incarnation == call.incarnation);
+    let silent = view.settled() && view.fresh_report(call.by).is_none();
+    if !owned || !incarnations || silent || view.now >= over {
+        return NextAction::propose([Command::RecallProviderCall { ip: ip.clone(), call: call.id }]);
+    }
+    NextAction::wait(Some(over), format!("{} to call the provider", view.name(call.by)))
+}
+
+/// Returns the outcome reported by the assigned node. It stays valid regardless of the report's age.
+fn reported_outcome(
+    view: &View<'_>,
+    ip: &FloatingIpName,
+    call: &ProviderCall,
+) -> Option<ProviderCallOutcome> {
+    let (_, report) = view.leader_term.report(call.by)?;
+    let (id, end) = report.floating_ips.get(ip)?.call?;
+    (report.incarnation == call.incarnation && id == call.id).then_some(end)
+}
+
+/// Returns each node with a fresh report that has credentials and knows a routing, with that routing at its present age.
+fn routing_reports<'a>(
+    view: &'a View<'a>,
+    ip: &'a FloatingIpName,
+) -> impl Iterator<Item = (NodeId, RoutingView)> + use<'a> {
+    view.spec.nodes.iter().filter_map(move |node| {
+        let routing = view.fresh_report(node.id)?.floating_ips.get(ip)?.routing.as_ref()?;
+        let (arrived, _) = view.leader_term.report(node.id)?;
+        Some((node.id, routing.older_by(view.now.since(arrived))))
+    })
+}
+
+fn last_call(view: &View<'_>, ip: &FloatingIpName) -> ProviderCallId {
+    view.state.floating_ips.get(ip).map_or(ProviderCallId(0), |entry| entry.last_call)
+}
+
+/// Returns the newest routing that any node knows.
+fn newest(view: &View<'_>, ip: &FloatingIpName) -> Option<RoutingView> {
+    let known =
+        routing_reports(view, ip).map(|(_, seen)| seen).filter(|seen| seen.after <= last_call(view, ip));
+    known.max_by_key(RoutingView::rank)
+}
+
+fn is_unable(view: &View<'_>, ip: &FloatingIpName, node: NodeId) -> bool {
+    unable(view, ip).any(|(unable, _)| unable == node)
+}
+
+/// Returns the nodes that have credentials but could not move the address, each with the reason.
+pub(crate) fn unable<'a>(
+    view: &'a View<'a>,
+    ip: &'a FloatingIpName,
+) -> impl Iterator<Item = (NodeId, &'a str)> + use<'a> {
+    let nodes = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+    nodes.filter_map(move |report| match report.floating_ips.get(ip)?.provider.as_ref()? {
+        ProviderView::Able => None,
+        ProviderView::Unable { why } => Some((report.node, why.as_str())),
+    })
+}
+
+/// Returns the reason why no node can reach the provider of an address. Returns `None` if one can, or if the
+/// address is not routed.
+pub(crate) fn no_caller_reason(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
+    let is_reached = |(node, seen): (_, RoutingView)| seen.is_current() || !is_unable(view, &ip.name, node);
+    if !ip.provider.is_routed() || routing_reports(view, &ip.name).any(is_reached) {
+        return None;
+    }
+    let why: Vec<_> =
+        unable(view, &ip.name).map(|(node, why)| format!("{}: {why}", view.name(node))).collect();
+    let provider = ip.provider.as_str();
+    Some(if why.is_empty() {
+        format!("no node that is heard has credentials: write [provider.{provider}] in the node.toml of some")
+    } else {
+        format!("no node gets an answer of the provider: {}", why.join("; "))
+    })
+}
+
+/// Returns the reason why a move requested now would fail at the provider, or `None` if some node's credentials work.
+pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
+    if !ip.provider.is_routed() {
+        return None;
+    }
+    let mut able =
+        view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id)?.floating_ips.get(&ip.name));
+    if able.any(|known| known.routing.is_some() && known.provider == Some(ProviderView::Able)) {
+        return None;
+    }
+    no_caller_reason(view, ip).or_else(|| {
+        let why = unable(view, &ip.name).map(|(node, why)| format!("{}: {why}", view.name(node)));
+        Some(format!("no node's credentials can move the address: {}", why.collect::<Vec<_>>().join("; ")))
+    })
+}
+
+/// Returns the reason why an address is not yet routed to its committed owner, if that is the case.
+pub(crate) fn pending(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
+    let owner = view.owner(&ip.name).filter(|_| ip.provider.is_routed())?;
+    let routed = match route(view, &ip.name) {
+        Route::To(node) if node == owner.node => return None,
+        Route::To(node) => format!("the provider routes it to {}", view.name(node)),
+        Route::Elsewhere => "the provider routes it to no node".to_owned(),
+        Route::Unsettled => match no_caller_reason(view, ip) {
+            Some(why) => return Some(why),
+            None => "the provider is still busy, or has not been queried since the last call".to_owned(),
+        },
+    };
+    let unable = unable(view, &ip.name).map(|(node, why)| format!("; {}: {why}", view.name(node)));
+    Some(routed + &unable.collect::<String>())
+}
+
+/// The provider's routing of an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    To(NodeId),
+    /// Routed to a target outside the cluster.
+    Elsewhere,
+    /// Unknown: no node has queried the provider since the last call, or the provider is busy.
+    Unsettled,
+}
+
+/// Returns the routing of an address according to the newest query since the last provider call.
+pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
+    match newest(view, ip).filter(|seen| !seen.busy && seen.after == last_call(view, ip)) {
+        Some(seen) => seen.to.map_or(Route::Elsewhere, Route::To),
+        None => Route::Unsettled,
+    }
+}
+
+/// Returns the summary of all reports about providers.
+pub(crate) fn digest(view: &View<'_>) -> ProviderDigest {
+    let mut digest = ProviderDigest::default();
+    for ip in view.spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
+        let Some(seen) = newest(view, &ip.name) else { continue };
+        if let (true, Route::To(node)) = (seen.is_current(), route(view, &ip.name)) {
+            digest.routes.insert(ip.name.clone(), node);
+        }
+        digest.views.insert(ip.name.clone(), seen);
+    }
+    for (_, report) in view.leader_term.reports() {
+        digest.requests.merge(&report.provider_requests);
+    }
+    digest.requests.prune(view.wall());
+    digest
+}
+
+fn compare(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, last: ProviderCallId) -> NextAction {
+    let since = view.leader_term.provider_call_since(ip);
+    match route(view, ip) {
+        Route::To(node) if node == owner.node => return NextAction::default(),
+        Route::To(_) | Route::Elsewhere => {}
+        Route::Unsettled => {
+            // If no node can read, the last call counts as done after the usual duration of a move.
+            let is_unread = newest(view, ip).is_some_and(|seen| seen.after < last || !seen.is_current());
+            let overdue = since.filter(|_| is_unread).map(|since| since + move_limit(view));
+            if overdue.is_none_or(|overdue| view.now < overdue) {
+                return NextAction::wait(overdue, "the provider to report that its previous call is done");
+            }
+        }
+    }
+    // Rotate through the nodes, starting with the owner, so that a failing node is not chosen every time. A
+    // node that reports a problem is chosen only if there is no other.
+    let mut able: Vec<_> = routing_reports(view, ip).map(|(node, _)| node).collect();
+    let is_any_able = able.iter().any(|node| !is_unable(view, ip, *node));
+    able.retain(|node| !is_any_able || !is_unable(view, ip, *node));
+    let may_ask = since.map_or(BootTime::default(), |since| since + pause(view, is_any_able));
+    if last > ProviderCallId(0) && view.now < may_ask {
+        return NextAction::wait(Some(may_ask), "the minimum interval between provider calls to pass");
+    }
+    able.sort_by_key(|node| (*node != owner.node, *node));
+    let Some(by) = able.get(last.0 as usize % able.len().max(1)).copied() else {
+        return NextAction::default();
+    };
+    let Some(recorded) = view.state.nodes.get(&by) else { return NextAction::default() };
+    NextAction::propose([Command::SendProviderCall {
+        ip: ip.clone(),
+        by,
+        incarnation: recorded.incarnation,
+        token: owner.token,
+        to: owner.node,
+        timeout: view.timing.provider_call,
+    }])
+}

@@ -1,0 +1,233 @@
+//! The safety rules that guard every move. See `docs/how-it-works.md`.
+
+use super::rule_result::RuleResult;
+use super::{breaker, provider_calls};
+use crate::evidence::grade;
+use crate::evidence::view::View;
+use crate::redis;
+use crate::report::{FaultKind, StoreView};
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+use twinsite_model::{DisabledRule, DisabledRules, Format, OperationKind, Reason, SafetyRule};
+
+/// Urgency and origin of the move that the rules evaluate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MoveUrgency {
+    /// Whether the controller decided the move, rather than an operator.
+    pub(crate) automatic: bool,
+    /// Whether the address is unserved. Precautionary rules then only rank the candidates: a bad owner beats none.
+    pub(crate) unserved: bool,
+    /// Why the address moves.
+    pub(crate) reason: Reason,
+}
+
+/// Evaluates every rule for a move of this kind to this node.
+pub(crate) fn evaluate(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    target: &NodeSpec,
+    kind: OperationKind,
+    urgency: MoveUrgency,
+    overrides: &[SafetyRule],
+) -> Vec<RuleResult> {
+    let answer = |rule| match rule {
+        SafetyRule::TargetHealthy => target_healthy(view, target, urgency),
+        SafetyRule::TargetReachesStore
+            if kind.drains() && !urgency.unserved && redis::logins_are_unavailable(view) =>
+        {
+            (false, NO_LOGINS.to_owned())
+        }
+        SafetyRule::TargetReachesStore => target_reaches_store(view, target, urgency),
+        SafetyRule::TargetReady => target_ready(view, ip, target, urgency),
+        SafetyRule::NotPaused => not_paused(view, kind, urgency),
+        SafetyRule::BreakerClosed => breaker_closed(view, ip, kind, urgency),
+        SafetyRule::ProviderReady => provider_ready(view, ip, urgency),
+    };
+    let result = |rule| {
+        let (satisfied, detail) = answer(rule);
+        RuleResult { rule, satisfied, overridden: !satisfied && overrides.contains(&rule), detail }
+    };
+    SafetyRule::ALL.into_iter().map(result).collect()
+}
+
+const NO_LOGINS: &str = "the Redis of the logins does not respond, so every participant who reconnects would be thrown out; repair Redis first";
+/// Suffix for a finding that does not block the move, because the address is unserved.
+const BETTER_THAN_NOBODY: &str = "; allowed because the address is currently unserved";
+
+fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {
+    let site = &target.site;
+    let (healthy, wanted) = (view.health(site).healthy, view.healthy_min());
+    let found = format!("site {site} has {healthy} healthy upstreams; {wanted} are needed");
+    match healthy >= wanted {
+        true => (true, found),
+        false
+            if urgency.unserved && !DisabledRules::for_thread().has(DisabledRule::UnhealthySiteNeverOwns) =>
+        {
+            (true, found + BETTER_THAN_NOBODY)
+        }
+        false => (false, found),
+    }
+}
+
+fn target_ready(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    target: &NodeSpec,
+    urgency: MoveUrgency,
+) -> (bool, String) {
+    if let Some(why) = absent(view, target) {
+        return (false, why);
+    }
+    match unready(view, ip, target) {
+        Some(why) if urgency.unserved => (true, why + BETTER_THAN_NOBODY),
+        Some(why) => (false, why),
+        None => (true, format!("{} is heard and ready", target.name)),
+    }
+}
+
+/// Whether a node does not reach the session store although another node does.
+pub(crate) fn lacks_store(view: &View<'_>, target: &NodeSpec) -> bool {
+    let store = |node: &NodeSpec| view.fresh_report(node.id).map(|report| &report.store);
+    matches!(store(target), Some(StoreView::Unreachable { .. }))
+        && view.spec.nodes.iter().any(|node| store(node) == Some(&StoreView::Reachable))
+}
+
+/// Whether a node has a lesser fault. Failing requests and overload do not count, because only a node with clients can have them.
+/// Neither does the history of another node.
+pub(crate) fn is_degraded(view: &View<'_>, node: &NodeSpec) -> bool {
+    let report = view.fresh_report(node.id);
+    report.is_some_and(|report| {
+        report
+            .faults
+            .keys()
+            .any(|kind| !matches!(kind, FaultKind::Requests | FaultKind::Overload | FaultKind::History))
+    })
+}
+
+fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {
+    let store = |node: &NodeSpec| view.fresh_report(node.id).map(|report| &report.store);
+    match store(target) {
+        Some(StoreView::Embedded) => (true, "the session store is embedded".to_owned()),
+        Some(StoreView::Reachable) => (true, format!("{} reaches the session store", target.name)),
+        Some(StoreView::Unreachable { detail }) => {
+            if lacks_store(view, target) {
+                let found = format!("{} does not reach the session store: {detail}", target.name);
+                if urgency.unserved { (true, found + BETTER_THAN_NOBODY) } else { (false, found) }
+            } else {
+                (true, "no node reaches the session store, so the store itself is down".to_owned())
+            }
+        }
+        None => (false, format!("{} is not heard", target.name)),
+    }
+}
+
+/// Returns the reason why a node should not take an address now.
+pub(crate) fn unfit(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> Option<String> {
+    absent(view, node).or_else(|| unready(view, ip, node))
+}
+
+/// Returns the reason why a node cannot be given any address now.
+pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
+    let name = &node.name;
+    if !node.kind.may_own() {
+        return Some(format!("{name} may not own addresses"));
+    }
+    let used = view.state.format;
+    if let Some((_, report)) = view.leader_term.report(node.id).filter(|(_, report)| report.format_max < used)
+    {
+        let reads = report.format_max.0;
+        return Some(format!(
+            "{name} reads format {reads} at most, and the cluster uses {}: upgrade it",
+            used.0
+        ));
+    }
+    let Some(report) = view.fresh_report(node.id) else { return Some(format!("{name} is not heard")) };
+    if report.draining {
+        return Some(format!("{name} is being emptied"));
+    }
+    None
+}
+
+/// Returns the reason why a live node would probably not serve this address. Such a node remains the last resort.
+pub(crate) fn unready(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> Option<String> {
+    unprepared(view, node).or_else(|| {
+        Some(format!("{} cannot serve {}: {}", node.name, ip.name, grade::drawback(view, ip, node.id)?.why))
+    })
+}
+
+/// Returns the reason why a live node would probably not take any address.
+pub(crate) fn unprepared(view: &View<'_>, node: &NodeSpec) -> Option<String> {
+    let name = &node.name;
+    if let Some(why) = &view.fresh_report(node.id)?.not_ready {
+        return Some(format!("{name} is not ready: {why}"));
+    }
+    view.lags(node.id).then(|| format!("{name} is heard, and does not hear what is agreed"))
+}
+
+fn not_paused(view: &View<'_>, kind: OperationKind, urgency: MoveUrgency) -> (bool, String) {
+    match &view.state.pause {
+        Some(pause) if view.wall() < pause.until => {
+            let detail = format!(
+                "paused by {} until {}: {}",
+                pause.by,
+                pause.until,
+                twinsite_diagnostics::one_line(&pause.reason)
+            );
+            if !urgency.automatic || kind == OperationKind::Placement {
+                (true, format!("{detail} (applies to automatic moves only)"))
+            } else if urgency.reason == Reason::OwnerStopped {
+                (true, format!("{detail} (does not apply, because the owner released the address cleanly)"))
+            } else {
+                (false, detail)
+            }
+        }
+        _ => (true, "not paused".to_owned()),
+    }
+}
+
+/// After too many failovers, blocks the moves that can wait: those away from an owner that is alive, holds
+/// the address and is reachable.
+fn breaker_closed(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    kind: OperationKind,
+    urgency: MoveUrgency,
+) -> (bool, String) {
+    let policy = &view.spec.policy;
+    let counted = breaker::counted(view.state, policy, view.wall()) + view.leader_term.failovers_under_way();
+    let detail = format!(
+        "{counted} automatic failovers within {}; {} are allowed",
+        policy.failover_window, policy.failovers_max
+    );
+    let open = counted >= policy.failovers_max as usize;
+    if !open || !urgency.automatic || !matches!(kind, OperationKind::Failover | OperationKind::Failback) {
+        return (true, detail);
+    }
+    let owner = view.owner(&ip.name);
+    // A limit of zero is an operator's decision, so it blocks every automatic failover.
+    let can_wait = view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover
+        || policy.failovers_max == 0
+        || DisabledRules::for_thread().has(DisabledRule::LostOwnerWaitsForBreaker)
+        || urgency.reason.leaves_living_owner()
+        || (urgency.reason == Reason::Unreachable && !urgency.unserved);
+    let same_loss = owner.is_some_and(|owner| view.state.is_counted(owner, urgency.reason, view.wall()));
+    if can_wait && !same_loss {
+        (false, format!("{detail}: `twinsite breaker reset` allows more"))
+    } else {
+        (true, format!("{detail}; the limit does not apply to an owner that is gone"))
+    }
+}
+
+/// Draining an address that no node can then move at the provider would cause an outage. An unserved address
+/// is exempt: its move is committed, and completes as soon as the provider responds.
+fn provider_ready(view: &View<'_>, ip: &FloatingIpSpec, urgency: MoveUrgency) -> (bool, String) {
+    match provider_calls::unmovable(view, ip) {
+        Some(why) if urgency.unserved => {
+            (true, format!("{why}; allowed because the address is currently unserved"))
+        }
+        Some(why) => (false, why),
+        None if ip.provider.is_routed() => {
+            (true, format!("{} responds and can move the address", ip.provider.as_str()))
+        }
+        None => (true, "no provider is needed to move it".to_owned()),
+    }
+}

@@ -1,0 +1,279 @@
+//! The cluster specification: the configuration that operators write in `cluster.toml` and all nodes replicate.
+//!
+//! The types here define the syntax; [`validate`] checks the semantics. Durations are written as text with a
+//! unit (`"250ms"`, `"3s"`, `"10m"`).
+
+mod acme;
+mod certificate;
+pub mod diff;
+mod drills;
+mod dynamic;
+mod floating_ip;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod health;
+pub mod media;
+mod parse;
+mod policy;
+mod proxy;
+mod redis;
+mod routes;
+mod server;
+mod sessions;
+mod timing;
+mod topology;
+mod upstream;
+pub mod validate;
+mod values;
+
+pub use acme::{
+    AcmeCertificateSpec, AcmeSpec, AuthoritySpec, ChallengeKind, DnsProviderKind, ExternalAccountSpec,
+    KeyType, LETS_ENCRYPT, is_public_host,
+};
+pub use certificate::CertificateSpec;
+pub use drills::{BlockedWindow, Day, DayTime, DayTimeError, DrillsSpec};
+pub use dynamic::{DYNAMIC_ADDRESSES_MAX, ResolvedAddresses};
+pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
+pub use health::{HealthSpec, PROBES_PER_SECOND_MAX, ProbeKind, ProbeOverrides, ProbeSettings};
+pub use media::{MediaPlan, MediaSpec};
+pub use parse::{SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, to_toml};
+pub use policy::PolicySpec;
+pub use proxy::ProxySpec;
+pub use redis::{RedisSentinelSpec, RedisServerSpec, RedisSpec};
+pub use routes::basic_auth::BasicAuthSpec;
+pub use routes::conditions::MatchSpec;
+pub use routes::error_page::ErrorPageSpec;
+pub use routes::files::{FileCondition, FileEncoding, FilesSpec};
+pub use routes::headers::{HeaderEdits, HeaderName, HeaderNameError, HeaderReplacement};
+pub use routes::path::{PathGlob, PathGlobError, clean_path, fold_case, matches_wildcards, normalize_path};
+pub use routes::pattern::{Pattern, PatternError};
+pub use routes::regex::{RegexError, RegexPattern};
+pub use routes::rewrite::{RewriteAction, RewriteSpec};
+pub use routes::route::{Balance, Compression, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky};
+pub use routes::template::{Part, Template, TemplateError, Variable};
+pub use server::{SERVER_NAME_LENGTH_MAX, ServerName, ServerNameError};
+pub use sessions::{SessionStoreKind, SessionsSpec};
+pub use timing::TimingOverrides;
+pub use topology::{AnnounceMode, NodeKind, NodeSpec, SiteSpec};
+pub use upstream::{ProxyProtocol, UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec, unix_socket};
+pub use values::cidr::Cidr;
+pub use values::duration::HumanDuration;
+pub use values::port_range::PortRange;
+pub use values::sizes::{LIST_ENTRIES_MAX, REGEXES_MAX, TEXT_BYTES_MAX};
+pub use values::status::{StatusPattern, StatusPatternError};
+
+use crate::format::Format;
+use crate::ids::{ClusterName, FloatingIpName, NodeId, NodeName, SiteName, UpstreamName};
+use crate::timing::{Profile, Timing};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The newest version of the specification's format that this program reads.
+pub const SPEC_VERSION: u32 = 1;
+/// Maximum number of nodes before [`Format::SCALE`].
+pub(crate) const NODES_BEFORE_SCALE: usize = 100;
+
+/// The configuration that all nodes of a cluster share.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterSpec {
+    /// The version of this format; 1.
+    pub version: u32,
+    /// The cluster's name.
+    pub cluster: ClusterName,
+    /// The set of timings to use.
+    #[serde(default)]
+    pub profile: Profile,
+    /// Individual timings that override the profile's.
+    #[serde(default, skip_serializing_if = "TimingOverrides::is_empty")]
+    pub timing: TimingOverrides,
+    /// The sites, in order of preference.
+    #[serde(rename = "site")]
+    pub sites: Vec<SiteSpec>,
+    /// The nodes.
+    #[serde(rename = "node")]
+    pub nodes: Vec<NodeSpec>,
+    /// The instances of the meeting server.
+    #[serde(rename = "upstream", default)]
+    pub upstreams: Vec<UpstreamSpec>,
+    /// The floating IPs.
+    #[serde(rename = "floating_ip", default)]
+    pub floating_ips: Vec<FloatingIpSpec>,
+    /// The server certificates. A client gets the first one that matches the requested name, or else the first in the list.
+    #[serde(rename = "certificate", default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<CertificateSpec>,
+    /// Automatic HTTPS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acme: Option<AcmeSpec>,
+    /// The routes, tried in order.
+    #[serde(rename = "route", default)]
+    pub routes: Vec<RouteSpec>,
+    /// How upstreams are probed.
+    #[serde(default)]
+    pub health: HealthSpec,
+    /// Ports for media.
+    #[serde(default, skip_serializing_if = "MediaSpec::is_default")]
+    pub media: MediaSpec,
+    /// Where session placement is kept.
+    #[serde(default)]
+    pub sessions: SessionsSpec,
+    /// The Redis that meeting servers share.
+    #[serde(default, skip_serializing_if = "RedisSpec::is_default")]
+    pub redis: RedisSpec,
+    /// Limits on the controller's automatic actions.
+    #[serde(default)]
+    pub policy: PolicySpec,
+    /// Limits of the proxy.
+    #[serde(default)]
+    pub proxy: ProxySpec,
+    /// Drills on this cluster.
+    #[serde(default, skip_serializing_if = "DrillsSpec::is_default")]
+    pub drills: DrillsSpec,
+}
+
+impl ClusterSpec {
+    /// The timings in force: the profile's, with the overrides.
+    pub fn timing(&self) -> Timing {
+        let base = Timing::of(self.profile);
+        let over = &self.timing;
+        let pick = |own: Option<HumanDuration>, profile: Duration| own.map_or(profile, |d| d.0);
+        Timing {
+            heartbeat: pick(over.heartbeat, base.heartbeat),
+            election_min: pick(over.election_min, base.election_min),
+            election_max: pick(over.election_max, base.election_max),
+            renew: pick(over.renew, base.renew),
+            lease: pick(over.lease, base.lease),
+            slack: pick(over.slack, base.slack),
+            provider_call: pick(over.provider_call, base.provider_call),
+            drift_ppm: over.drift_ppm.unwrap_or(base.drift_ppm),
+        }
+    }
+
+    /// Returns the oldest format that supports all settings in use.
+    pub(crate) fn required_format(&self) -> Format {
+        if self.is_of_format_15() {
+            Format::GATEWAY
+        } else if self.floating_ips.iter().any(FloatingIpSpec::is_of_format_14) {
+            Format::FOUNDING
+        } else if self.nodes.len() > NODES_BEFORE_SCALE {
+            Format::SCALE
+        } else if self
+            .routes
+            .iter()
+            .filter_map(|route| route.respond.as_ref())
+            .any(|it| it.body.has_line_break())
+        {
+            Format::API
+        } else if self.is_of_format_11() {
+            Format::WEB
+        } else if self.is_of_format_10() {
+            Format::MEETINGS
+        } else if !self.redis.is_default() {
+            Format::REDIS
+        } else if self.is_of_format_7() {
+            Format::TWO_SITES
+        } else if self.is_of_format_6() {
+            Format::EDGE
+        } else if self.routes.iter().any(RouteSpec::is_of_format_5) || !self.proxy.trusted_proxies.is_empty()
+        {
+            Format::ROUTES
+        } else if !self.drills.is_default() {
+            Format::DRILLS
+        } else {
+            Format::FIRST
+        }
+    }
+
+    /// Whether it uses a setting of [`Format::GATEWAY`].
+    fn is_of_format_15(&self) -> bool {
+        self.routes.iter().any(|route| route.basic_auth.is_some() || !route.error_pages.is_empty())
+            || self.upstreams.iter().any(UpstreamSpec::is_of_format_15)
+            || upstream::address_holders(&self.upstreams).count() < self.upstreams.len()
+    }
+
+    /// Whether it uses a setting of [`Format::WEB`].
+    fn is_of_format_11(&self) -> bool {
+        self.acme.is_some()
+            || self.upstreams.iter().any(|upstream| upstream.dynamic)
+            || self.routes.iter().any(RouteSpec::is_of_format_11)
+    }
+
+    /// Whether it uses a setting of [`Format::MEETINGS`].
+    fn is_of_format_10(&self) -> bool {
+        self.health.is_of_format_10()
+            || self.upstreams.iter().any(|upstream| !upstream.health.is_empty())
+            || self.routes.iter().any(|route| route.sticky.is_some() || route.room_path.is_some())
+    }
+
+    /// Whether it uses a setting of [`Format::TWO_SITES`].
+    fn is_of_format_7(&self) -> bool {
+        !self.media.is_default()
+            || self.nodes.iter().any(|node| node.required_format() == Format::TWO_SITES)
+            || self.floating_ips.iter().any(FloatingIpSpec::is_of_format_7)
+            || self.upstreams.iter().any(|upstream| upstream.media_ports.is_some())
+            || self.sites.iter().any(|site| site.announced_name.is_some())
+    }
+
+    /// Whether it uses a setting of [`Format::EDGE`].
+    fn is_of_format_6(&self) -> bool {
+        !self.certificates.is_empty()
+            || !self.proxy.proxy_protocol_from.is_empty()
+            || self.speaks_tls()
+            || self.upstreams.iter().any(|upstream| upstream.required_format() == Format::EDGE)
+            || self.health.is_of_format_6()
+            || self.proxy.retry_percent != ProxySpec::default().retry_percent
+    }
+
+    /// Whether any node serves clients over TLS.
+    pub fn speaks_tls(&self) -> bool {
+        self.nodes.iter().any(|node| !node.https.is_empty())
+            || self.floating_ips.iter().any(|ip| !ip.tls_ports.is_empty())
+    }
+
+    /// The node with this id.
+    pub fn node(&self, id: NodeId) -> Option<&NodeSpec> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    pub fn node_named(&self, name: &NodeName) -> Option<&NodeSpec> {
+        self.nodes.iter().find(|node| node.name == *name)
+    }
+
+    /// The site with this name.
+    pub fn site(&self, name: &SiteName) -> Option<&SiteSpec> {
+        self.sites.iter().find(|site| site.name == *name)
+    }
+
+    /// The upstream with this name.
+    pub fn upstream(&self, name: &UpstreamName) -> Option<&UpstreamSpec> {
+        self.upstreams.iter().find(|upstream| upstream.name == *name)
+    }
+
+    /// The floating IP with this name.
+    pub fn floating_ip(&self, name: &FloatingIpName) -> Option<&FloatingIpSpec> {
+        self.floating_ips.iter().find(|ip| ip.name == *name)
+    }
+
+    /// The nodes that may own a floating IP.
+    pub fn candidates<'a>(&'a self, ip: &'a FloatingIpSpec) -> impl Iterator<Item = &'a NodeSpec> {
+        let sites = self.owner_sites(ip);
+        self.nodes.iter().filter(move |node| node.kind.may_own() && sites.contains(&&node.site))
+    }
+
+    /// The sites that may own a floating IP, the preferred one first.
+    pub fn owner_sites<'a>(&'a self, ip: &'a FloatingIpSpec) -> Vec<&'a SiteName> {
+        if ip.sites.is_empty() {
+            self.sites.iter().filter(|site| !site.witness).map(|site| &site.name).collect()
+        } else {
+            ip.sites.iter().collect()
+        }
+    }
+}
+
+/// Writes a specification, or a part of one, as the log keeps it.
+#[allow(clippy::expect_used)] // see the message
+pub fn to_json(part: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(part)
+        .expect("every key of a specification is text, and no part of it fails to be written")
+}

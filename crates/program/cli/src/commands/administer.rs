@@ -1,0 +1,10 @@
+//! Commands that create and recover a cluster, and manage its members and certificates.
+
+pub mod bootstrap;
+pub(crate) mod certificates;
+pub(crate) mod certificates_arguments;
+mod certificates_withdraw;
+pub(crate) mod members;
+pub(crate) mod recover;
+pub(crate) mod restore_guard;
+pub(crate) mod server_certificates;

@@ -1,0 +1,449 @@
+//! `twinsite init`, `invite`, `join` and `certificates issue`: creates a cluster and adds hosts and users to it.
+
+use super::certificates_arguments::CertifyArguments;
+use crate::bootstrap::{
+    ClusterFolder, FloatingIpDraft, GeneratedFiles, HOST_FILES, Invitation, InvitationToken, MeetingService,
+    SiteValues, SpecDraft, accept, update_text, write_atomically,
+};
+use crate::client_file::client;
+use crate::commands::arguments::{ClientArguments, duration};
+use crate::commands::connect::{client_file, connect};
+use crate::error::{CliError, Exit};
+use crate::output;
+use clap::{Args, ValueEnum};
+use std::fs::{self, DirBuilder};
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use twinsite_api::Client;
+use twinsite_diagnostics::shell_path;
+use twinsite_model::spec::{self, ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
+use twinsite_model::{ClusterName, Generation, InterfaceName, NodeName, PersonName, Principal, Profile};
+use twinsite_node_config::config::{parse_cluster, read_cluster, read_cluster_text};
+
+/// Default port on which an invitation listens.
+const INVITATION_PORT: u16 = 7_109;
+
+/// `init`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite init --site gra=10.1.0.1,10.1.0.2 --site sbg=10.2.0.1,10.2.0.2 --witness wit=10.3.0.1 \\
+    --instance gra=10.1.0.1:3443 --announce gra=192.0.2.10 \\
+    --instance sbg=10.2.0.1:3443 --announce sbg=198.51.100.10 \\
+    --floating-ip 203.0.113.10 --interface eth0 --https meet.example.org
+  twinsite init --site gra=10.1.0.1 --site sbg=10.2.0.1 --witness wit=10.3.0.1 --floating-ip 198.51.100.7 \\
+    --provider ovh --server gra=ns3000001.ip-203-0-113.eu --server sbg=ns3000002.ip-203-0-113.eu
+  twinsite init --spec meet/cluster.toml             after editing the file
+
+Run it on the operator's machine, and protect the folder: its CA key can grant cluster membership. Running
+it again updates the hosts' folders to match the specification, and keeps all keys and every node.toml.")]
+pub struct InitArguments {
+    /// Name of the cluster
+    #[arg(long, default_value = "meet", value_name = "NAME")]
+    pub cluster: ClusterName,
+    /// Serving site and the addresses of its hosts; repeat for each site, the preferred one first
+    #[arg(long = "site", value_name = "SITE=IP,...", required_unless_present = "spec")]
+    pub sites: Vec<SiteValues<IpAddr>>,
+    /// Witness at a third location; it votes but serves no traffic
+    #[arg(long, value_name = "SITE=IP")]
+    pub witness: Option<SiteValues<IpAddr>>,
+    /// Meeting instances of a site; repeat for each site
+    #[arg(long = "instance", value_name = "SITE=IP:PORT,...")]
+    pub instances: Vec<SiteValues<SocketAddr>>,
+    /// Public address that a site's instances announce for media; repeat for each site
+    #[arg(long = "announce", value_name = "SITE=IP")]
+    pub announced: Vec<SiteValues<IpAddr>>,
+    /// Floating IP that clients connect to
+    #[arg(long, value_name = "IP")]
+    pub floating_ip: Option<IpAddr>,
+    /// Method that moves the floating IP: the owner itself on a shared network, or a provider that routes it
+    #[arg(long, value_enum, default_value_t = ProviderArgument::Netlink, requires = "floating_ip")]
+    pub provider: ProviderArgument,
+    /// Network interface for the floating IP [default with a routing provider: lo]
+    #[arg(long, value_name = "NAME", requires = "floating_ip")]
+    pub interface: Option<InterfaceName>,
+    /// Provider's names for a site's servers, in the same order as in --site
+    #[arg(long = "server", value_name = "SITE=NAME,...", requires = "floating_ip")]
+    pub servers: Vec<SiteValues<ServerName>>,
+    /// Serve these host names by HTTPS, with certificates from Let's Encrypt; this accepts its terms of service
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',', requires = "floating_ip")]
+    pub https: Vec<String>,
+    /// Meeting service that the routes and probes are written for
+    #[arg(long, value_enum, default_value_t, requires = "instances")]
+    pub service: MeetingService,
+    /// Redis that stores room placement [default: the cluster's replicated state]
+    #[arg(long, value_name = "URL")]
+    pub redis: Option<String>,
+    /// Timing profile: `lan` if the sites are about a millisecond apart
+    #[arg(long, value_enum, default_value_t = InitProfileArgument::Wan)]
+    pub profile: InitProfileArgument,
+    /// Use an existing specification instead of the options above
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service"])]
+    pub spec: Option<PathBuf>,
+    /// Your name, as recorded in the journal
+    #[arg(long, default_value = "admin", value_name = "NAME")]
+    pub me: PersonName,
+    /// Cluster folder to write [default: the cluster's name, or the folder of --spec]
+    #[arg(long, value_name = "FOLDER")]
+    pub out: Option<PathBuf>,
+}
+
+/// Method that moves the floating IP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ProviderArgument {
+    /// The owner adds the address itself; needs a local network or one that spans the sites (a vRack)
+    Netlink,
+    /// OVH routes the address to one server
+    Ovh,
+    /// Hetzner routes the address to one server
+    HetznerRobot,
+    /// Your own program changes the routing
+    Exec,
+}
+
+/// Timing profile, chosen by the latency between the sites.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum InitProfileArgument {
+    /// Sites about a millisecond apart
+    Lan,
+    /// Sites further apart
+    Wan,
+}
+
+/// `invite`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite invite sbg-1 --folder meet --listen 10.1.0.1
+  twinsite invite sbg-1 --folder meet --listen 10.1.0.1:7109 --for 1h
+
+Prints the command to run on the new host, and waits for that host. The host generates its own private key.")]
+pub struct InviteArguments {
+    /// Node to invite, as named in `cluster.toml`
+    #[arg(value_name = "NODE")]
+    pub node: NodeName,
+    /// Cluster folder created by `twinsite init`
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+    /// Local address to listen on; the new host must be able to reach it [default port: 7109]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = address)]
+    pub listen: SocketAddr,
+    /// Time to wait for the host to join
+    #[arg(long = "for", value_name = "TIME", default_value = "15m", value_parser = duration)]
+    pub patience: HumanDuration,
+}
+
+/// `join`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite join 10.1.0.1:7109/mB1d...                the command that `twinsite invite` prints
+  twinsite join 10.1.0.1:7109/mB1d... && systemctl enable --now twinsite-guardian twinsite-node")]
+pub struct JoinArguments {
+    /// Single-use token printed by `twinsite invite`
+    #[arg(value_name = "TOKEN")]
+    pub token: InvitationToken,
+    /// Folder to write the node's files to
+    #[arg(long, value_name = "FOLDER", default_value = "/etc/twinsite")]
+    pub to: PathBuf,
+    /// Overwrite the files of a node previously set up on this host
+    #[arg(long)]
+    pub replace: bool,
+}
+
+/// `backup`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite backup --folder meet                      after each change of the specification, or every night
+
+Updates the folder to the cluster's current specification. Keep a copy of the folder away from the hosts. It
+includes the CA key, and `twinsite restore` needs no other input.")]
+pub struct BackupArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Cluster folder created by `twinsite init`
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+}
+
+/// `restore`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite restore --folder meet                     then copy the files and start the hosts
+
+Use this only if all hosts have lost their data. If one still has it, `twinsite recover` on that host loses
+less. The new cluster starts in the next generation, so that Redis and the meeting instances accept it as
+newer.")]
+pub struct RestoreArguments {
+    /// Cluster folder as saved by the last `twinsite backup`
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+}
+
+pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
+    let with_port = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, INVITATION_PORT));
+    with_port
+        .or_else(|_| text.parse())
+        .map_err(|_| "write an address of this machine, like 10.1.0.1".to_owned())
+}
+
+/// `twinsite init`.
+pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
+    let mut folder = match (&arguments.out, &arguments.spec) {
+        (Some(out), _) => ClusterFolder::at(out),
+        (None, Some(spec)) => {
+            ClusterFolder::at(spec.parent().filter(|at| !at.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+        }
+        (None, None) => ClusterFolder::at(arguments.cluster.as_str()),
+    };
+    folder.lists_instances = arguments.service.instances_announce();
+    let (file, text, is_new) = match &arguments.spec {
+        Some(file) => (file.clone(), read_cluster_text(file)?, false),
+        None => (
+            folder.spec_file(),
+            draft(arguments).to_toml().map_err(|error| CliError::Usage(error.to_string()))?,
+            true,
+        ),
+    };
+    let spec = parse_cluster(&file, &text)?;
+    if is_new {
+        folder.write_initial_spec(&text)?;
+    }
+    let founded = folder.generate(&spec, &text, &arguments.me)?;
+    if let Some(former) = folder.store_spec(&text)? {
+        output::line(&format!("the folder's former specification is now {}", former.display()))?;
+    }
+    for warning in validate::warnings(&spec) {
+        output::line(&format!("warning: {warning}"))?;
+    }
+    print_next_steps(&file, &spec, &founded)?;
+    Ok(Exit::Done)
+}
+
+fn draft(arguments: &InitArguments) -> SpecDraft {
+    let floating = arguments.floating_ip.map(|address| FloatingIpDraft {
+        address,
+        provider: match arguments.provider {
+            ProviderArgument::Netlink => ProviderKind::Netlink,
+            ProviderArgument::Ovh => ProviderKind::Ovh,
+            ProviderArgument::HetznerRobot => ProviderKind::HetznerRobot,
+            ProviderArgument::Exec => ProviderKind::Exec,
+        },
+        interface: arguments.interface.clone(),
+        servers: arguments.servers.clone(),
+    });
+    SpecDraft {
+        cluster: arguments.cluster.clone(),
+        profile: match arguments.profile {
+            InitProfileArgument::Lan => Profile::Lan,
+            InitProfileArgument::Wan => Profile::Wan,
+        },
+        sites: arguments.sites.clone(),
+        witness: arguments.witness.clone(),
+        instances: arguments.instances.clone(),
+        announced: arguments.announced.clone(),
+        floating,
+        redis: arguments.redis.clone(),
+        service: arguments.service,
+        https: arguments.https.clone(),
+    }
+}
+
+/// Prints a summary and the commands to run next.
+fn print_next_steps(file: &Path, spec: &ClusterSpec, founded: &GeneratedFiles) -> Result<(), CliError> {
+    output::line(&format!(
+        "cluster {}: {} hosts. Review {}, which holds the whole specification.\n\n\
+         Copy each host's files to it; they include its private key:\n",
+        spec.cluster,
+        founded.hosts.len(),
+        file.display()
+    ))?;
+    for (node, files) in &founded.hosts {
+        output::line(&format!("  {}", copy_command(files, node.peer.ip())))?;
+    }
+    output::line(
+        "\nor let each host generate its own key: run `twinsite invite NODE --listen IP`, then run the printed command on that host.\n\n\
+         Then, on every host:\n\n\
+         \x20 twinsite check --config /etc/twinsite/node.toml\n\
+         \x20 systemctl enable --now twinsite-guardian twinsite-node\n",
+    )?;
+    let client = shell_path(&founded.client);
+    output::line(&format!("and on this machine:\n\n  twinsite status --client {client}"))?;
+    if let Some(acme) = &spec.acme {
+        output::line(&format!(
+            "  twinsite certificate list --client {client}\n\n\
+             The cluster orders its HTTPS certificates at {}, and accepts that authority's terms of service.",
+            acme.directory
+        ))?;
+    }
+    Ok(())
+}
+
+/// `twinsite backup`.
+pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let folder = ClusterFolder::at(&arguments.folder);
+    let (spec, revision) = sync_folder(&folder, &client).await?;
+    output::line(&format!(
+        "{} now holds the specification of cluster {} at revision {revision}; keep a copy of {} outside the cluster's sites",
+        folder.spec_file().display(),
+        spec.cluster,
+        arguments.folder.display()
+    ))?;
+    Ok(Exit::Done)
+}
+
+/// `twinsite restore`.
+pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
+    let folder = ClusterFolder::at(&arguments.folder);
+    let spec = read_folder_spec(&folder)?;
+    let text = read_cluster_text(&folder.spec_file())?;
+    let founded = folder.generate(
+        &spec,
+        &text,
+        &PersonName::new("admin").map_err(|error| CliError::Usage(error.to_string()))?,
+    )?;
+    let generation = folder.start_next_generation(&spec)?;
+    output::line(&format!("cluster {} starts again in generation {generation}.\n", spec.cluster))?;
+    output::line("Every host must have an empty /var/lib/twinsite. Then:\n")?;
+    print_next_steps(&folder.spec_file(), &spec, &founded)?;
+    Ok(Exit::Done)
+}
+
+/// `twinsite invite`.
+pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
+    let folder = ClusterFolder::at(&arguments.folder);
+    let mut spec = read_folder_spec(&folder)?;
+    if spec.node_named(&arguments.node).is_none()
+        && let Ok(client) = client_file(&folder, None).and_then(|file| client(&file))
+        && let Ok((known, _)) = sync_folder(&folder, &client).await
+    {
+        spec = known; // the node was added to the cluster, but not to the folder
+    }
+    hand_over_files(&folder, &spec, &arguments.node, arguments.listen, arguments.patience).await
+}
+
+/// Updates the folder to the cluster's committed specification.
+pub async fn sync_folder(folder: &ClusterFolder, client: &Client) -> Result<(ClusterSpec, u64), CliError> {
+    let state = client.state().await?.state.unwrap_or_default();
+    let spec =
+        spec::from_json(state.spec_json.as_bytes()).map_err(|error| CliError::Usage(error.to_string()))?;
+    let text = spec::to_toml(&spec)
+        .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
+    let text = read_cluster_text(&folder.spec_file())
+        .ok()
+        .and_then(|known| update_text(&known, &spec))
+        .unwrap_or(text);
+    folder.save_backup(&text, Generation(state.generation))?;
+    Ok((spec, state.revision))
+}
+
+/// Waits for a host to join and sends it its files, generated from the folder's current specification.
+pub async fn hand_over_files(
+    folder: &ClusterFolder,
+    spec: &ClusterSpec,
+    name: &NodeName,
+    listen: SocketAddr,
+    timeout: HumanDuration,
+) -> Result<Exit, CliError> {
+    let authority = folder.existing_authority(spec)?;
+    if spec.node_named(name).is_some() {
+        folder.generate_hosts(spec, &read_cluster_text(&folder.spec_file())?)?;
+    }
+    let files = folder.files_of(spec, name)?;
+    let Some(node) = spec.node_named(name) else {
+        return Err(CliError::Usage(format!("there is no node {name}")));
+    };
+    let invitation = Invitation::new(&authority, listen).await?;
+    output::line(&format!(
+        "On {}, as root, within {}:\n\n  twinsite join {}\n",
+        node.name,
+        timeout,
+        invitation.token()
+    ))?;
+    let (from, certificate) = invitation.wait(&authority, node, files, timeout.0).await?;
+    folder.record_issued(&Principal::Node(node.id), &certificate)?;
+    output::line(&format!("{} has its files (requested from {})", node.name, from.ip()))?;
+    Ok(Exit::Done)
+}
+
+/// `twinsite join`.
+pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
+    let to = &arguments.to;
+    let config = to.join("node.toml");
+    if config.exists() && !arguments.replace {
+        return Err(CliError::Refused(format!(
+            "{} exists: a node was set up here before; --replace overwrites its files",
+            config.display()
+        )));
+    }
+    let write = |path: &Path, source| CliError::Write { path: path.to_owned(), source };
+    // Check that the folder is writable before using up the token.
+    let credentials = to.join("credentials");
+    let home = DirBuilder::new().recursive(true).mode(0o700).create(&credentials);
+    home.map_err(|source| write(&credentials, source))?;
+    let probe = to.join("node.toml.new");
+    write_atomically(&probe, "", 0o600)
+        .and_then(|()| fs::remove_file(&probe))
+        .map_err(|source| write(to, source))?;
+    let files = accept(&arguments.token).await?;
+    // The file names come from another machine, so write only the known ones.
+    for (name, mode) in HOST_FILES {
+        if let Some(text) = files.get(name) {
+            let path = to.join(name);
+            write_atomically(&path, text, mode).map_err(|source| write(&path, source))?;
+        }
+    }
+    output::line(&format!(
+        "{} files are in {}. Next:\n\n  twinsite check --config {}\n  systemctl enable --now twinsite-guardian twinsite-node",
+        files.len(),
+        to.display(),
+        shell_path(&config)
+    ))?;
+    Ok(Exit::Done)
+}
+
+/// `twinsite certificates issue`.
+pub fn certify(arguments: &CertifyArguments) -> Result<Exit, CliError> {
+    let folder = ClusterFolder::at(&arguments.folder);
+    let spec = read_folder_spec(&folder)?;
+    let home = folder.certify(&spec, arguments.role, &arguments.name)?;
+    output::line(&format!(
+        "created credentials for {} {} of cluster {} in {}",
+        arguments.role,
+        arguments.name,
+        spec.cluster,
+        home.display()
+    ))?;
+    Ok(Exit::Done)
+}
+
+pub(crate) fn read_folder_spec(folder: &ClusterFolder) -> Result<ClusterSpec, CliError> {
+    Ok(read_cluster(&folder.spec_file())?)
+}
+
+/// Returns the shell command that copies a host's files to it.
+pub(crate) fn copy_command(files: &Path, host: IpAddr) -> String {
+    let target = match host {
+        IpAddr::V4(_) => format!("root@{host}:/etc/twinsite/"),
+        IpAddr::V6(_) => format!("'root@[{host}]:/etc/twinsite/'"),
+    };
+    format!("scp -r {} {target}", shell_path(&files.join(".")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_commands_are_quoted() {
+        let command = |files, host: &str| copy_command(Path::new(files), host.parse().unwrap());
+        assert_eq!(command("meet/gra-1", "10.1.0.1"), "scp -r meet/gra-1/. root@10.1.0.1:/etc/twinsite/");
+        assert_eq!(command("a;b $(id)", "fd00::1"), "scp -r 'a;b $(id)/.' 'root@[fd00::1]:/etc/twinsite/'");
+    }
+
+    #[test]
+    fn an_ipv6_host_may_have_brackets() {
+        let hosts = |text: &str| text.parse::<SiteValues<IpAddr>>().unwrap().members;
+        assert_eq!(hosts("gra=[fd00::1], fd00::2"), hosts("gra=fd00::1,fd00::2"));
+    }
+}

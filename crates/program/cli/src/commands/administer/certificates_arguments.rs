@@ -1,0 +1,115 @@
+//! Arguments of `twinsite certificates`.
+
+use crate::commands::arguments::ClientArguments;
+use clap::{Args, Subcommand};
+use std::path::PathBuf;
+use twinsite_model::{PersonName, Role};
+
+/// `certificates`.
+#[derive(Debug, Subcommand)]
+pub enum CertificatesCommand {
+    /// List certificates that nodes use, that the cluster folder issued, or that were withdrawn
+    #[command(after_help = "Examples:
+  twinsite certificates list
+  twinsite certificates list --folder meet         include user certificates from the cluster folder")]
+    List(CertificateListArguments),
+    /// Issue a client certificate for a user or program, as viewer, operator or admin
+    Issue(CertifyArguments),
+    /// Renew the certificates of all nodes and users; running nodes load theirs without a restart
+    Renew(RenewArguments),
+    /// Revoke one certificate, or all of a holder, so that every node rejects them
+    Withdraw(WithdrawArguments),
+    /// Load newly copied certificate files into this host's running node
+    Install(InstallArguments),
+}
+
+/// `certificates list`.
+#[derive(Debug, Args)]
+pub struct CertificateListArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Also list the certificates issued from this cluster folder, created by `twinsite init` [default: only
+    /// those known to the cluster]
+    #[arg(long, value_name = "FOLDER")]
+    pub folder: Option<PathBuf>,
+}
+
+/// `certificates renew`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite certificates renew --folder meet          all nodes and users
+  twinsite certificates renew gra-1 ada --folder meet
+
+Run it on the machine with the cluster folder; the CA key never leaves it. `twinsite status` warns 60 days
+before the first certificate expires. The old certificates stay valid until they expire.")]
+pub struct RenewArguments {
+    /// Connection options [default: an admin certificate from the folder]
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Renew only the certificates of these nodes and users
+    #[arg(value_name = "NAME")]
+    pub names: Vec<String>,
+    /// Cluster folder created by `twinsite init`
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+}
+
+/// `certificates withdraw`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite certificates withdraw ada --reason 'stolen laptop'
+  twinsite certificates list --folder meet           shows serial numbers
+  twinsite certificates withdraw 4f1c09ab...         only this certificate
+
+This cannot be undone. Issue a new certificate with `twinsite certificates issue` or `twinsite certificates renew
+NAME`.")]
+pub struct WithdrawArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Name of a user or node, for all its certificates; or one serial number, in hexadecimal
+    #[arg(value_name = "NAME|SERIAL")]
+    pub target: String,
+    /// Cluster folder that issued the certificates [default: the folder that contains your certificate, or else `meet`]
+    #[arg(long, value_name = "FOLDER")]
+    pub folder: Option<PathBuf>,
+    /// Reason to record in the journal
+    #[arg(long, default_value = "")]
+    pub reason: String,
+    /// Withdraw an unknown serial number, or a certificate that a node is using; that node is then cut off
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// `certificates install`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite certificates install                      as root, after copying files to /etc/twinsite/credentials
+
+systemd passes credentials to a service only at start-up. This command loads newer ones without a restart.")]
+pub struct InstallArguments {
+    /// Node configuration file
+    #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]
+    pub config: PathBuf,
+}
+
+/// `certificates issue`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite certificates issue eva --role viewer --folder meet     has read-only access
+  twinsite certificates issue ada --role operator --folder meet   may move addresses, drain, pause, rehearse
+  twinsite certificates issue bob --role admin --folder meet      may also change specification and members
+
+Give the printed folder to the user, who passes `--client FOLDER/client.toml` to every command.")]
+pub struct CertifyArguments {
+    /// Name of the user or program, as recorded in the journal
+    #[arg(value_name = "NAME")]
+    pub name: PersonName,
+    /// Role that sets the certificate's permissions
+    #[arg(long, value_name = "viewer|operator|admin")]
+    pub role: Role,
+    /// Cluster folder created by `twinsite init`
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+}

@@ -1,0 +1,163 @@
+//! `twinsite certificates withdraw`. The cluster knows only the certificates of its nodes; its folder lists the others.
+
+use super::certificates_arguments::WithdrawArguments;
+use crate::bootstrap::ClusterFolder;
+use crate::client_file::{ClientFile, client};
+use crate::commands::connect::{agreed_spec, client_file};
+use crate::error::{CliError, Exit};
+use crate::output;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::path::Path;
+use twinsite_api::v1;
+use twinsite_model::{CertificateSerial, ClusterSpec, NodeId, Principal};
+use twinsite_node_config::certificate_status::CertificateStatus;
+use twinsite_node_config::live_credentials;
+
+pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError> {
+    let named = arguments.client.client.as_deref();
+    let file = match &arguments.folder {
+        Some(folder) => client_file(&ClusterFolder::at(folder), named)?,
+        None => ClientFile::find(named)?,
+    };
+    let client = client(&file)?;
+    let (cluster, spec) = (client.certificates().await?, agreed_spec(&client).await?);
+    let known = KnownCertificates::collect(cluster, &spec, &file, arguments.folder.as_deref())?;
+    let serials = known.select(&arguments.target, arguments.force)?;
+    let mut revision = 0;
+    for serial in &serials {
+        revision = client.withdraw_certificate(serial, &arguments.reason).await?.0;
+        if !arguments.client.json {
+            output::line(&match known.holders.get(serial) {
+                Some(holder) => {
+                    format!("{serial} is withdrawn: no node accepts it any more; its holder is {holder}")
+                }
+                None => format!("{serial} is withdrawn, but no known certificate has this serial number"),
+            })?;
+        }
+    }
+    for (serial, holder) in known.remaining(&serials) {
+        anstream::eprintln!("warning: {holder} also has the certificate {serial}, which is not withdrawn");
+    }
+    if arguments.client.json {
+        let describe = |serial: &CertificateSerial| json!({ "serial": serial.as_str(), "holder": known.holders.get(serial) });
+        let withdrawn: Vec<_> = serials.iter().map(describe).collect();
+        output::json(&json!({ "revision": revision, "withdrawn": withdrawn }))?;
+    }
+    Ok(Exit::Done)
+}
+
+/// The certificates of the nodes, of the caller, and of the cluster folder.
+struct KnownCertificates {
+    /// The holder of each, such as `node gra-1` or `operator ada`.
+    holders: BTreeMap<CertificateSerial, String>,
+    own: Option<CertificateSerial>,
+    cluster: v1::ListCertificatesResponse,
+    has_folder: bool,
+}
+
+impl KnownCertificates {
+    fn collect(
+        cluster: v1::ListCertificatesResponse,
+        spec: &ClusterSpec,
+        file: &ClientFile,
+        folder: Option<&Path>,
+    ) -> Result<Self, CliError> {
+        let credentials = live_credentials::of_command(&file.tls)?;
+        let folder = find_folder(folder, &file.tls.cert, credentials.cert())?;
+        let own = CertificateStatus::of(&credentials).ok();
+        let node_holder = |id| Principal::Node(id).to_string();
+        let mut all: Vec<_> =
+            cluster.nodes.iter().map(|node| (node.serial.clone(), node_holder(NodeId(node.node)))).collect();
+        if let Some(folder) = &folder {
+            all.extend(folder.issued(spec)?.into_iter().map(|issued| (issued.serial, issued.holder)));
+        }
+        if let Some(own) = &own
+            && let Some(holder) = own.names.iter().find_map(|uri| Principal::of_uri(&spec.cluster, uri))
+        {
+            all.push((own.serial.to_string(), holder.to_string()));
+        }
+        let holders = all.into_iter().filter_map(|(serial, holder)| {
+            let node = spec.nodes.iter().find(|node| node_holder(node.id) == holder);
+            Some((serial.parse().ok()?, node.map_or(holder, |node| format!("node {}", node.name))))
+        });
+        Ok(Self {
+            holders: holders.collect(),
+            own: own.map(|own| own.serial),
+            cluster,
+            has_folder: folder.is_some(),
+        })
+    }
+
+    /// Returns the certificates to withdraw. The caller's own comes last, because no call succeeds after it.
+    fn select(&self, target: &str, force: bool) -> Result<Vec<CertificateSerial>, CliError> {
+        // Only the folder lists all certificates of a name.
+        let named = self.holders.iter().filter(|(_, holder)| self.has_folder && name(holder) == target);
+        let mut serials: Vec<_> = named.map(|(serial, _)| serial.clone()).collect();
+        if serials.is_empty() {
+            serials.push(self.serial(target, force)?);
+        }
+        let mut nodes = self.cluster.nodes.iter();
+        if !force
+            && let Some(node) = nodes.find(|node| serials.iter().any(|serial| serial.as_str() == node.serial))
+        {
+            return Err(CliError::Refused(format!(
+                "{0} uses this certificate now and would be cut off: run `twinsite certificates renew {0}` and then withdraw {1}, or use --force",
+                node.node_name, node.serial
+            )));
+        }
+        serials.sort_by_key(|serial| Some(serial) == self.own.as_ref());
+        Ok(serials)
+    }
+
+    fn serial(&self, target: &str, force: bool) -> Result<CertificateSerial, CliError> {
+        let remedy = if self.has_folder {
+            "copy it from `twinsite certificates list --folder FOLDER`"
+        } else {
+            "name the cluster's folder with --folder"
+        };
+        // A name such as `ada` is hexadecimal too.
+        let has_digit = target.bytes().any(|byte| byte.is_ascii_digit());
+        match target.parse::<CertificateSerial>() {
+            Ok(serial) if self.holders.contains_key(&serial) || (force && has_digit) => Ok(serial),
+            Ok(serial) if has_digit => Err(CliError::Refused(format!(
+                "no known certificate has the serial number {serial}: {remedy}, or use --force"
+            ))),
+            _ => Err(CliError::Usage(format!(
+                "{target:?} is neither a known name nor a serial number: {remedy}"
+            ))),
+        }
+    }
+
+    /// Returns the other certificates of the same name that are not withdrawn.
+    fn remaining(&self, serials: &[CertificateSerial]) -> Vec<(&CertificateSerial, &String)> {
+        let wanted = serials.first().and_then(|serial| self.holders.get(serial)).map(|holder| name(holder));
+        let is_withdrawn = |serial: &CertificateSerial| {
+            serials.contains(serial) || self.cluster.withdrawn.iter().any(|one| one.serial == serial.as_str())
+        };
+        self.holders
+            .iter()
+            .filter(|(serial, holder)| Some(name(holder)) == wanted && !is_withdrawn(serial))
+            .collect()
+    }
+}
+
+/// Returns a holder without its role.
+fn name(holder: &str) -> &str {
+    holder.split_once(' ').map_or(holder, |(_, name)| name)
+}
+
+/// Finds the folder that issued the caller's certificate. Another cluster's folder would give wrong serial numbers.
+fn find_folder(
+    named: Option<&Path>,
+    path: &Path,
+    certificate: &[u8],
+) -> Result<Option<ClusterFolder>, CliError> {
+    let open = |root: &Path| Some(ClusterFolder::at(root)).filter(|folder| folder.has_signed(certificate));
+    let Some(root) = named else {
+        return Ok(path.ancestors().skip(1).chain([Path::new("meet")]).find_map(open));
+    };
+    open(root).map(Some).ok_or_else(|| CliError::Usage(format!(
+        "{} does not hold the authority of your certificate: name the folder that `twinsite init` created for this cluster", root.display()
+    )))
+}

@@ -1,0 +1,220 @@
+//! `twinsite apply`: shows the changes in a specification file, then commits them.
+
+use super::reverted::{self, RevertedChange, SpecHistoryEntry};
+use super::spec_arguments::ApplyArguments;
+use crate::commands::arguments::ClientArguments;
+use crate::commands::confirm;
+use crate::commands::connect::connect;
+use crate::commands::outcome::done;
+use crate::error::{CliError, Exit};
+use crate::format::ago;
+use crate::output;
+use serde_json::json;
+use twinsite_api::{ApiError, Client, ErrorReason, v1};
+use twinsite_model::spec::diff::{Change, changes};
+use twinsite_model::spec::{self, ClusterSpec, validate};
+use twinsite_model::{Format, Revision, WallTime};
+use twinsite_node_config::config::read_cluster;
+
+/// Maximum number of attempts at a cluster without object revisions, when unrelated state changes keep advancing the revision.
+const TRIES: usize = 10;
+
+/// Shows the changes and applies them, unless this is a dry run.
+pub(crate) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
+    let wanted = read_cluster(&arguments.file)?;
+    let client = connect(&arguments.client)?;
+    let proposed = SpecProposal { wanted: &wanted, undoes: RevertPolicy::ByAccident { ask: !arguments.yes } };
+    propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
+}
+
+/// A specification that an operator wants to apply.
+pub(crate) struct SpecProposal<'a> {
+    pub wanted: &'a ClusterSpec,
+    /// Whether it may undo earlier changes.
+    pub undoes: RevertPolicy,
+}
+
+/// How to treat changes that undo an earlier one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RevertPolicy {
+    /// The operator intends to undo the change.
+    OnPurpose,
+    /// The file may be older than the change that it undoes.
+    ByAccident {
+        /// Whether to ask for confirmation at a terminal.
+        ask: bool,
+    },
+}
+
+/// Shows the changes that a specification makes and commits them, unless this is a dry run.
+pub(crate) async fn propose_spec(
+    client: &Client,
+    arguments: &ClientArguments,
+    proposed: &SpecProposal<'_>,
+    dry_run: bool,
+) -> Result<Exit, CliError> {
+    let wanted = proposed.wanted;
+    let (former, seen) = committed_spec(client).await?;
+    let revision = seen.state;
+    let found = changes(&former, wanted);
+    // A JSON dry run keeps the same output format when there are no changes.
+    if found.is_empty() && !(dry_run && arguments.json) {
+        return done(arguments, revision, "nothing changes: this is what the cluster has agreed on");
+    }
+    let reverted = match proposed.undoes {
+        RevertPolicy::OnPurpose => Vec::new(),
+        RevertPolicy::ByAccident { .. } => reverted::find(&earlier_specs(client).await, &former, &found),
+    };
+    let warnings: Vec<_> = validate::warnings(wanted).iter().map(ToString::to_string).collect();
+    if dry_run {
+        let checked = client.check_spec(&json_of(wanted)).await?;
+        let refusal = Some(checked.refusal).filter(|refusal| !refusal.is_empty());
+        // An older cluster returns only the refusal.
+        let (found, warnings) = if checked.spec_revision == 0 {
+            (found, warnings)
+        } else {
+            let change = |v1::SpecChange { key, before, after }| Change { key, before, after };
+            (checked.changes.into_iter().map(change).collect(), checked.warnings)
+        };
+        return preview(arguments, &Preview { revision, found, reverted, warnings, refusal });
+    }
+    if !arguments.json {
+        list(&found, &reverted, &warnings)?;
+        let uses = proposed.undoes == RevertPolicy::ByAccident { ask: true } && confirm::is_interactive();
+        if uses && !reverted.is_empty() && !confirm::ask("Apply anyway?")? {
+            return Err(CliError::Refused("cancelled; the specification is unchanged".to_owned()));
+        }
+    }
+    let applied = apply(client, &former, wanted, seen).await?;
+    done(arguments, applied, &format!("applied: {}", format_change_count(&found)))
+}
+
+/// The revisions at which a specification was read.
+struct ReadRevisions {
+    state: Revision,
+    /// The specification's own revision; `None` if the cluster is too old to check it.
+    spec: Option<Revision>,
+}
+
+/// Returns the committed specification and the revisions at which it was read.
+async fn committed_spec(client: &Client) -> Result<(ClusterSpec, ReadRevisions), CliError> {
+    let state = client.state().await?.state.unwrap_or_default();
+    let spec = spec::from_json(state.spec_json.as_bytes())
+        .map_err(|error| CliError::Usage(format!("cannot parse the cluster's specification: {error}")))?;
+    let own = (state.format >= Format::API.0).then_some(Revision(state.spec_revision));
+    Ok((spec, ReadRevisions { state: Revision(state.revision), spec: own }))
+}
+
+/// Returns the earlier specifications that the cluster keeps and this version can parse. Errors are ignored,
+/// because the result only feeds a warning.
+async fn earlier_specs(client: &Client) -> Vec<SpecHistoryEntry> {
+    let specs = client.specs().await.unwrap_or_default();
+    let read = |earlier: v1::EarlierSpec| {
+        let spec = spec::from_json(earlier.spec_json.as_bytes()).ok()?;
+        Some(SpecHistoryEntry { spec, replaced_by: earlier.replaced_by, until: WallTime(earlier.until_ms) })
+    };
+    specs.earlier.into_iter().filter_map(read).collect()
+}
+
+/// The result of `--dry-run`.
+struct Preview {
+    revision: Revision,
+    found: Vec<Change>,
+    reverted: Vec<RevertedChange>,
+    warnings: Vec<String>,
+    refusal: Option<String>,
+}
+
+fn preview(arguments: &ClientArguments, preview: &Preview) -> Result<Exit, CliError> {
+    let Preview { revision, found, reverted, warnings, refusal } = preview;
+    if arguments.json {
+        let changes = found
+            .iter()
+            .map(|change| json!({ "key": change.key, "before": change.before, "after": change.after }));
+        let reverts = reverted
+            .iter()
+            .map(|reverted| json!({ "by": reverted.by, "at_ms": reverted.at.0, "keys": reverted.keys }));
+        output::json(&json!({
+            "revision": revision.0,
+            "changes": changes.collect::<Vec<_>>(),
+            "warnings": warnings,
+            "reverts": reverts.collect::<Vec<_>>(),
+            "refusal": refusal,
+        }))?;
+        return Ok(if refusal.is_some() { Exit::Refused } else { Exit::Done });
+    }
+    list(found, reverted, warnings)?;
+    if let Some(refusal) = refusal {
+        return Err(CliError::Refused(format!("`apply` would refuse this: {refusal}")));
+    }
+    output::line(&format!("{}; nothing was changed (--dry-run)", format_change_count(found)))?;
+    Ok(Exit::Done)
+}
+
+/// Prints the changes and warnings as text.
+fn list(found: &[Change], reverted: &[RevertedChange], warnings: &[String]) -> Result<(), CliError> {
+    for change in found {
+        output::line(&change.to_string())?;
+    }
+    for warning in warnings {
+        anstream::eprintln!("warning: {warning}");
+    }
+    for RevertedChange { by, at, keys } in reverted {
+        anstream::eprintln!("warning: this undoes what {by} applied {} ago: {}", ago(at.0), keys.join(", "));
+    }
+    if !reverted.is_empty() {
+        anstream::eprintln!(
+            "If your file predates that change, start from `twinsite spec show > cluster.toml`."
+        );
+    }
+    Ok(())
+}
+
+fn format_change_count(found: &[Change]) -> String {
+    match found.len() {
+        1 => "1 change".to_owned(),
+        more => format!("{more} changes"),
+    }
+}
+
+/// Applies exactly the changes that were shown. Fails if the specification has changed since then.
+async fn apply(
+    client: &Client,
+    former: &ClusterSpec,
+    wanted: &ClusterSpec,
+    seen: ReadRevisions,
+) -> Result<Revision, CliError> {
+    let json = json_of(wanted);
+    let overtaken = || {
+        let problem = "someone else changed the specification meanwhile, so your changes were not \
+                       applied; review them with --dry-run and apply again";
+        CliError::Usage(problem.to_owned())
+    };
+    if let Some(revision) = seen.spec {
+        let applied = client.replace_spec(json, revision).await;
+        return applied.map_err(|error| if is_stale(&error) { overtaken() } else { error.into() });
+    }
+    let mut revision = seen.state;
+    for _ in 0..TRIES {
+        match client.apply_spec(json.clone(), Some(revision)).await {
+            Err(error) if is_stale(&error) => {}
+            applied => return Ok(applied?),
+        }
+        let (now, at) = committed_spec(client).await?;
+        if now != *former {
+            return Err(overtaken());
+        }
+        revision = at.state;
+    }
+    let problem = "not applied, because the cluster state keeps changing; try again in a moment";
+    Err(CliError::Usage(problem.to_owned()))
+}
+
+fn json_of(spec: &ClusterSpec) -> String {
+    String::from_utf8_lossy(&spec::to_json(spec)).into_owned()
+}
+
+/// Whether the request failed only because of a revision mismatch.
+fn is_stale(error: &ApiError) -> bool {
+    error.reason == ErrorReason::RevisionMismatch
+}

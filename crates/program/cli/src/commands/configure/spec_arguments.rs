@@ -1,0 +1,70 @@
+//! Arguments of `twinsite apply` and `twinsite spec`.
+
+use crate::commands::arguments::{ClientArguments, QueryArguments};
+use clap::{Args, Subcommand};
+use std::path::PathBuf;
+
+/// `apply`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite apply cluster.toml --dry-run
+  twinsite apply cluster.toml")]
+pub struct ApplyArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// File with the complete specification, such as `cluster.toml`
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// Only show the changes, and whether the cluster would accept them
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Apply without confirmation, even if the file reverts changes applied since it was written
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+/// `spec`.
+#[derive(Debug, Subcommand)]
+pub enum SpecCommand {
+    /// Print the specification in the format of `cluster.toml`
+    #[command(after_help = "Examples:
+  twinsite spec show > cluster.toml
+  twinsite spec show --revision 1234")]
+    Show(SpecArguments),
+    /// List earlier versions of the specification
+    #[command(after_help = "Examples:
+  twinsite spec history
+  twinsite spec history --json | jq .earlier")]
+    History(QueryArguments),
+    /// Restore an earlier specification and show the changes
+    #[command(after_help = "Examples:
+  twinsite spec rollback --dry-run
+  twinsite spec rollback --revision 1234")]
+    Rollback(RollbackArguments),
+}
+
+/// `spec show`.
+#[derive(Debug, Args)]
+pub struct SpecArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Show the earlier specification that was applied at this revision
+    #[arg(long, value_name = "REVISION")]
+    pub revision: Option<u64>,
+}
+
+/// `spec rollback`.
+#[derive(Debug, Args)]
+pub struct RollbackArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Revision to restore, as listed by `twinsite spec history` [default: the previous specification]
+    #[arg(long, value_name = "REVISION")]
+    pub revision: Option<u64>,
+    /// Only show the changes
+    #[arg(long)]
+    pub dry_run: bool,
+}

@@ -1,0 +1,110 @@
+//! `twinsite spec`: shows the committed specification and its history, and rolls it back.
+
+use super::apply::{RevertPolicy, SpecProposal, propose_spec};
+use super::spec_arguments::{RollbackArguments, SpecArguments, SpecCommand};
+use crate::commands::arguments::QueryArguments;
+use crate::commands::connect::connect;
+use crate::commands::inspect::quorum::read;
+use crate::error::{CliError, Exit};
+use crate::format::ago;
+use crate::output;
+use serde_json::{Value, json};
+use twinsite_api::v1;
+use twinsite_model::ClusterSpec;
+use twinsite_model::spec::{self, diff};
+
+/// Runs `twinsite spec`.
+pub(crate) async fn run(command: &SpecCommand) -> Result<Exit, CliError> {
+    match command {
+        SpecCommand::Show(arguments) => show(arguments).await,
+        SpecCommand::History(arguments) => history(arguments).await,
+        SpecCommand::Rollback(arguments) => rollback(arguments).await,
+    }
+}
+
+async fn show(arguments: &SpecArguments) -> Result<Exit, CliError> {
+    let (specs, exit) = read(&connect(&arguments.client)?, async |client| client.specs().await).await?;
+    let json = match arguments.revision {
+        Some(revision) if revision != specs.spec_revision => &find(&specs, revision)?.spec_json,
+        _ => &specs.spec_json,
+    };
+    let spec = parse(json)?;
+    if arguments.client.json {
+        output::line(&twinsite_diagnostics::printable_document(&String::from_utf8_lossy(&spec::to_json(
+            &spec,
+        ))))?;
+    } else {
+        let text = spec::to_toml(&spec)
+            .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
+        let printable = twinsite_diagnostics::printable_document(&text);
+        // A string in single quotes has no escapes, and a saved copy must keep its meaning.
+        let is_same = || printable.parse::<toml::Table>().ok() == text.parse().ok();
+        let escapes = std::io::IsTerminal::is_terminal(&std::io::stdout()) || printable == text || is_same();
+        output::line(if escapes { printable.trim_end() } else { text.trim_end() })?;
+    }
+    Ok(exit)
+}
+
+async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
+    let (specs, exit) = read(&connect(&arguments.client)?, async |client| client.specs().await).await?;
+    if arguments.client.json {
+        let earlier = specs.earlier.iter().map(|earlier| {
+            json!({
+                "revision": earlier.revision,
+                "until_ms": earlier.until_ms,
+                "replaced_by": earlier.replaced_by,
+                "spec": serde_json::from_str::<Value>(&earlier.spec_json).unwrap_or_default(),
+            })
+        });
+        let earlier: Vec<_> = earlier.collect();
+        output::json(&json!({ "revision": specs.spec_revision, "earlier": earlier }))?;
+        return Ok(exit);
+    }
+    let mut table = output::table(&["REVISION", "REPLACED", "BY", "WHAT WAS CHANGED THEN"]);
+    let mut next = specs.spec_json.clone();
+    let mut rows = Vec::new();
+    for earlier in specs.earlier.iter().rev() {
+        let changed = diff::changes(&parse(&earlier.spec_json)?, &parse(&next)?);
+        let first = changed.first().map(|change| change.key.clone()).unwrap_or_default();
+        let more = changed.len().saturating_sub(1);
+        let what = if more == 0 { first } else { format!("{first} and {more} more") };
+        let replaced = format!("{} ago", ago(earlier.until_ms));
+        rows.push([earlier.revision.to_string(), replaced, earlier.replaced_by.clone(), what]);
+        next.clone_from(&earlier.spec_json);
+    }
+    for row in rows.into_iter().rev() {
+        table.add_row(row);
+    }
+    table.add_row([specs.spec_revision.to_string(), "in force".to_owned(), String::new(), String::new()]);
+    output::line(&table.to_string())?;
+    Ok(exit)
+}
+
+async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let specs = client.specs().await?;
+    let wanted = match arguments.revision {
+        Some(revision) => find(&specs, revision)?,
+        None => specs.earlier.last().ok_or_else(|| {
+            CliError::Usage(
+                "the cluster has no earlier specification, because its first one was never replaced"
+                    .to_owned(),
+            )
+        })?,
+    };
+    let proposed = SpecProposal { wanted: &parse(&wanted.spec_json)?, undoes: RevertPolicy::OnPurpose };
+    propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
+}
+
+fn find(specs: &v1::ListSpecsResponse, revision: u64) -> Result<&v1::EarlierSpec, CliError> {
+    specs.earlier.iter().find(|earlier| earlier.revision == revision).ok_or_else(|| {
+        CliError::Usage(format!(
+            "--revision {revision}: the cluster has no specification with this revision; see `twinsite spec history`"
+        ))
+    })
+}
+
+fn parse(json: &str) -> Result<ClusterSpec, CliError> {
+    spec::from_json(json.as_bytes())
+        .map_err(|error| CliError::Usage(format!("cannot parse a specification from the cluster: {error}")))
+}

@@ -1,0 +1,11 @@
+//! Commands that show the state of a cluster.
+
+pub mod bundle;
+pub(crate) mod console;
+pub(crate) mod events;
+pub(crate) mod explain;
+pub(crate) mod quorum;
+pub(crate) mod rto;
+pub(crate) mod status;
+pub(crate) mod top;
+pub(crate) mod upstream_text;

@@ -1,0 +1,161 @@
+//! `events` and `watch`: past moves and live changes.
+
+use super::quorum::read;
+use crate::commands::arguments::{QueryArguments, WatchArguments};
+use crate::commands::connect::connect;
+use crate::error::{CliError, Exit};
+use crate::{format, output};
+use serde_json::{Value, json};
+use twinsite_api::convert::event_to_pb;
+use twinsite_api::describe::{NodeNames, describe_event};
+use twinsite_api::json::event_fields;
+use twinsite_api::{WatchMessage, v1};
+use twinsite_drill::engine::DrillEvent;
+use twinsite_model::{Event, Revision, WallTime};
+
+/// Formats a change as one line.
+pub(crate) fn line(names: &NodeNames, item: &DrillEvent) -> String {
+    format!("{}  r{:<6} {}", item.at, item.revision, describe_event(names, &item.event))
+}
+
+/// `twinsite watch`.
+pub(crate) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let mut names = match client.state().await {
+        Ok(answer) => answer.state.as_ref().map(NodeNames::of).unwrap_or_default(),
+        Err(_) => NodeNames::default(),
+    };
+    let mut messages = client.watch(arguments.since.map(Revision)).await?;
+    let mut had_quorum = true;
+    while let Some(message) = messages.recv().await {
+        let is_first_warning = std::mem::replace(&mut had_quorum, message != WatchMessage::NoQuorum);
+        match message {
+            WatchMessage::Snapshot(state) => {
+                names = NodeNames::of(&state);
+                if arguments.client.json {
+                    output::json(&json!({ "snapshot": { "revision": state.revision } }))?;
+                } else {
+                    output::line(&format!(
+                        "{}  r{:<6} watching",
+                        format::time(state.wall_ms),
+                        state.revision
+                    ))?;
+                }
+            }
+            WatchMessage::Change { revision, at, events } if arguments.client.json => {
+                let events: Vec<_> = events.iter().map(|event| event_json(&names, event)).collect();
+                output::json(&json!({ "revision": revision.0, "at": at.to_string(), "events": events }))?;
+            }
+            WatchMessage::Change { revision, at, events } => print(&names, revision, at, events)?,
+            WatchMessage::Bookmark(revision) if arguments.client.json => {
+                output::json(&json!({ "bookmark": { "revision": revision.0 } }))?;
+            }
+            WatchMessage::NoQuorum if is_first_warning => {
+                anstream::eprintln!(
+                    "NO QUORUM at the watched node: changes are delayed until a node with a quorum responds"
+                );
+            }
+            WatchMessage::Bookmark(_) | WatchMessage::NoQuorum => {}
+        }
+    }
+    Err(CliError::Unreachable("the watch ended: this certificate is no longer authorised".to_owned()))
+}
+
+fn print(names: &NodeNames, revision: Revision, at: WallTime, events: Vec<Event>) -> Result<(), CliError> {
+    for event in events {
+        output::line(&line(names, &DrillEvent { revision, at, event }))?;
+    }
+    Ok(())
+}
+
+fn event_json(names: &NodeNames, event: &Event) -> Value {
+    let kind = format!("{event:?}");
+    let kind = kind.split([' ', '(', '{']).next().unwrap_or_default().to_owned();
+    let mut value = json!({ "type": kind, "text": describe_event(names, event) });
+    if let Some((kind, fields)) = event_fields(&event_to_pb(names, event)) {
+        (value["kind"], value["fields"]) = (json!(kind), fields);
+    }
+    if let Event::OwnerChanged { ip, owner } = event {
+        value["floating_ip"] = json!(ip.as_str());
+        value["owner"] = json!({ "node": names.name(owner.node), "token": owner.token.to_string() });
+    }
+    value
+}
+
+/// `twinsite events`.
+pub(crate) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let (operations, exit) = read(&client, async |client| client.operations().await).await?;
+    if arguments.client.json {
+        output::json(&Value::Array(operations.iter().map(operation_json).collect()))?;
+        return Ok(exit);
+    }
+    if operations.is_empty() {
+        output::line("no moves yet")?;
+    }
+    for operation in &operations {
+        output::line(&operation_text(operation))?;
+    }
+    Ok(exit)
+}
+
+/// Formats a move with its reason and the duration of each step.
+pub(crate) fn operation_text(operation: &v1::Operation) -> String {
+    let from = operation.from.as_ref().map_or("nobody", |owner| owner.node_name.as_str());
+    let by = if operation.by.is_empty() { String::new() } else { format!(" by {}", operation.by) };
+    let mut text = format!(
+        "{}  {} {} of {}: {from} -> {} ({}{by}), {}",
+        format::time(operation.steps.first().map_or(0, |step| step.started_ms)),
+        format::kind(operation.kind()),
+        operation.id,
+        operation.floating_ip,
+        operation.target_name,
+        format::reason(operation.reason()),
+        format::outcome(operation.outcome()),
+    );
+    for line in &operation.evidence {
+        text.push_str(&format!("\n    saw      {line}"));
+    }
+    for step in &operation.steps {
+        // An older node leaves the last step open.
+        let finished = if step.finished_ms > 0 { step.finished_ms } else { operation.ended_ms };
+        let took = finished.checked_sub(step.started_ms);
+        let took = took.map_or_else(|| "...".to_owned(), |took| format!("{took} ms"));
+        let result = format::result(step.result());
+        text.push_str(&format!(
+            "\n    {:<9}{took:>8}  {result:<9} {}",
+            format::step(step.step()),
+            step.detail
+        ));
+    }
+    text
+}
+
+/// Formats a move as JSON.
+pub(crate) fn operation_json(operation: &v1::Operation) -> Value {
+    let steps = operation.steps.iter().map(|step| {
+        json!({
+            "step": format::step(step.step()),
+            "started_ms": step.started_ms,
+            "finished_ms": (step.finished_ms > 0).then_some(step.finished_ms),
+            "result": format::result(step.result()),
+            "detail": step.detail,
+        })
+    });
+    json!({
+        "id": operation.id,
+        "floating_ip": operation.floating_ip,
+        "kind": format::kind(operation.kind()),
+        "reason": format::reason(operation.reason()),
+        "evidence": operation.evidence,
+        "from": operation.from.as_ref().map(|owner| owner.node_name.clone()),
+        "to": operation.target_name,
+        "by": operation.by,
+        "overrides": operation.overrides,
+        "fence": format::fence(operation.fence()),
+        "token": operation.token.as_ref().map(|token| format::token(Some(token))),
+        "outcome": format::outcome(operation.outcome()),
+        "ended_ms": (operation.ended_ms > 0).then_some(operation.ended_ms),
+        "steps": steps.collect::<Vec<_>>(),
+    })
+}

@@ -1,0 +1,503 @@
+//! `status`: prints the cluster's state, most important facts first. It also works without a quorum.
+
+use super::quorum::{NodeSurvey, ask};
+use super::upstream_text::{announcement, upstream_json, upstreams_text};
+use crate::commands::arguments::StatusArguments;
+use crate::commands::connect::{connect, is_out_of_reach};
+use crate::commands::drill::live_text;
+use crate::error::{CliError, Exit};
+use crate::{format, output};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::time::Duration;
+use twinsite_api::{Client, WatchMessage, v1};
+
+/// Debounce interval: changes within this time cause one redraw.
+const SETTLE: Duration = Duration::from_millis(100);
+
+/// The note for an address that no node probes through a router.
+pub(crate) const SEGMENT_ONLY: &str = "no node probes it from beyond the router, so a fault there can stay unseen; \
+                                       put the witness there, or set the floating IP's `probe_target`";
+
+/// `twinsite status`.
+pub(crate) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let exit = show(&client, arguments).await?;
+    if !arguments.watch {
+        return Ok(exit);
+    }
+    let mut changes = client.watch(None).await?;
+    let mut had_quorum = exit == Exit::Done;
+    while let Some(message) = changes.recv().await {
+        let has_quorum = message != WatchMessage::NoQuorum;
+        let is_same = std::mem::replace(&mut had_quorum, has_quorum) == has_quorum;
+        if is_same && matches!(message, WatchMessage::Bookmark(_) | WatchMessage::NoQuorum) {
+            continue;
+        }
+        tokio::time::sleep(SETTLE).await;
+        while changes.try_recv().is_ok() {}
+        output::line("")?;
+        show(&client, arguments).await?;
+    }
+    Ok(exit)
+}
+
+async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliError> {
+    let look = fetch_snapshot(client, arguments.local, arguments.client.client.as_deref()).await?;
+    if arguments.client.json {
+        output::json(&look.json())?;
+    } else {
+        output::line(&look.text())?;
+    }
+    Ok(if look.answer.has_quorum { Exit::Done } else { Exit::NoQuorum })
+}
+
+/// The data that `status` prints, with its source.
+struct StatusSnapshot {
+    answer: v1::GetStateResponse,
+    state: v1::State,
+    health: v1::ClusterHealth,
+    explanations: Vec<v1::Explanation>,
+    /// Local states of all nodes, if the cluster did not answer.
+    survey: Option<NodeSurvey>,
+    /// Warnings about certificates that expire soon.
+    certificates: Vec<String>,
+}
+
+async fn fetch_snapshot(
+    client: &Client,
+    local: bool,
+    file: Option<&Path>,
+) -> Result<StatusSnapshot, CliError> {
+    let agreed = if local { None } else { Some(ask(client, async |client| client.state().await).await) };
+    let (answer, survey) = match agreed {
+        Some(Ok(Ok(answer))) => (answer, None),
+        Some(Ok(Err(error))) if !is_out_of_reach(&error) => return Err(error.into()),
+        Some(Err(survey)) => (survey.best.1.clone(), Some(survey)),
+        Some(Ok(Err(_))) | None => {
+            let survey = NodeSurvey::take(client).await?;
+            (survey.best.1.clone(), Some(survey))
+        }
+    };
+    let state = answer.state.clone().unwrap_or_default();
+    let health = answer.health.clone().unwrap_or_default();
+    let (mut explanations, mut certificates) = (Vec::new(), Vec::new());
+    if answer.has_quorum && (local || survey.is_none()) {
+        certificates = crate::commands::administer::certificates::expiry_warnings(client, file).await;
+        for ip in &state.floating_ips {
+            // The explanation is optional, so it is omitted during a leader change.
+            explanations.extend(client.explain(Some(&ip.name)).await.ok());
+        }
+    }
+    let survey = survey.filter(|survey| !local || !survey.has_quorum());
+    Ok(StatusSnapshot { answer, state, health, explanations, survey, certificates })
+}
+
+impl StatusSnapshot {
+    fn json(&self) -> Value {
+        json!({
+            "cluster": self.state.cluster,
+            "headline": self.health.headline.as_ref().map(|headline| json!({
+                "severity": headline.severity().name(),
+                "text": headline.text,
+            })),
+            "alarms": self.health.alarms.iter().map(|alarm| json!({
+                "name": alarm.name,
+                "severity": alarm.severity().name(),
+                "title": alarm.title,
+            })).collect::<Vec<_>>(),
+            "revision": self.answer.revision,
+            "generation": self.state.generation,
+            "leader": (!self.health.leader_name.is_empty()).then_some(&self.health.leader_name),
+            "term": self.health.term,
+            "quorum": self.answer.has_quorum,
+            "age_ms": self.answer.quorum_age_ms,
+            "answered_by": self.health.node_name,
+            "missing": self.survey.as_ref().map(NodeSurvey::missing).unwrap_or_default(),
+            "tolerated_failures": self.health.tolerated_failures,
+            "paused_until_ms": self.state.pause.as_ref().map(|pause| pause.until_ms),
+            "certificates_due": self.certificates,
+            "drill": self.state.drill.as_ref().map(live_text::drill_json),
+            "redis": self.state.redis.as_ref().map(crate::commands::operate::redis::redis_json),
+            "last_drill": self.state.last_drill.as_ref().map(live_text::drill_json),
+            "floating_ips": self.state.floating_ips.iter().map(|ip| self.ip_json(ip)).collect::<Vec<_>>(),
+            "nodes": self.state.nodes.iter().map(|node| self.node_json(node)).collect::<Vec<_>>(),
+            "upstreams": self.state.upstreams.iter().map(upstream_json).collect::<Vec<_>>(),
+        })
+    }
+
+    fn ip_json(&self, ip: &v1::FloatingIpState) -> Value {
+        let truth = self.truth(&ip.name);
+        let forecast = self.forecast(&ip.name);
+        json!({
+            "name": ip.name,
+            "address": ip.address,
+            "ports": ip.ports,
+            "owner": ip.owner.as_ref().map(|owner| json!({
+                "node": owner.node_name,
+                "site": owner.site,
+                "token": format::token(owner.token.as_ref()),
+                "since_ms": owner.since_ms,
+            })),
+            "held_by": truth.held_by.iter().map(|holder| json!({
+                "node": holder.node_name,
+                "token": format::token(holder.token.as_ref()),
+            })).collect::<Vec<_>>(),
+            "outside": truth.outside.iter().map(|probe| json!({
+                "asked_by": probe.asked_by,
+                "node": probe.node.map(|_| &probe.node_name),
+                "token": probe.token.as_ref().map(|token| format::token(Some(token))),
+                "silent": (!probe.silent.is_empty()).then_some(&probe.silent),
+                "beyond_router": probe.beyond_router,
+                "lossy": probe.lossy,
+            })).collect::<Vec<_>>(),
+            "segment_only": truth.segment_only,
+            "provider": truth.provider.iter().map(provider_json).collect::<Vec<_>>(),
+            "unable": truth.unable.iter().map(|unable| json!({
+                "node": unable.node_name,
+                "why": unable.why,
+            })).collect::<Vec<_>>(),
+            "pending": self.pending(&ip.name),
+            "stranger": (!truth.stranger.is_empty()).then_some(&truth.stranger),
+            "media": truth.media.iter().map(|probe| json!({
+                "asked_by": probe.asked_by,
+                "reached": probe.reached,
+                "lost": probe.lost.iter().map(|lost| &lost.upstream).collect::<Vec<_>>(),
+            })).collect::<Vec<_>>(),
+            "agree": self.disagreements(ip).is_empty(),
+            "moving": ip.operation.as_ref().map(super::events::operation_json),
+            "failover": forecast.and_then(|forecast| forecast.possible.map(|possible| json!({
+                "possible": possible,
+                "to": (!forecast.target_name.is_empty()).then_some(&forecast.target_name),
+                "after_crash_ms": possible.then_some(forecast.after_crash_ms),
+                "after_silence_ms": possible.then_some(forecast.after_silence_ms),
+                "after_crash_moves": possible.then_some(forecast.after_crash_moves),
+                "after_silence_moves": possible.then_some(forecast.after_silence_moves),
+                "why_not": forecast.why_not,
+            }))),
+        })
+    }
+
+    fn node_json(&self, node: &v1::NodeState) -> Value {
+        let member = self.health.members.iter().find(|member| member.id == node.id);
+        json!({
+            "id": node.id,
+            "name": node.name,
+            "site": node.site,
+            "kind": node.kind,
+            "version": node.version,
+            "incarnation": node.incarnation,
+            "votes": member.is_some_and(|member| member.votes),
+            "leads": member.is_some_and(|member| member.leads),
+            "heard": self.is_up(node.id),
+        })
+    }
+
+    /// Whether a node is up, according to the leader or else to the surveyed nodes.
+    fn is_up(&self, node: u64) -> Option<bool> {
+        let by_leader = || self.health.members.iter().find(|member| member.id == node)?.heard;
+        self.survey.as_ref().map_or_else(by_leader, |survey| Some(survey.is_up(node)))
+    }
+
+    fn truth(&self, ip: &str) -> v1::FloatingIpTruth {
+        self.health.truths.iter().find(|truth| truth.floating_ip == ip).cloned().unwrap_or_default()
+    }
+
+    /// Returns why an address is not routed to its committed owner, if that is the case.
+    fn pending(&self, ip: &str) -> Option<&str> {
+        let explained = self.explanations.iter().find(|explanation| explanation.floating_ip == ip)?;
+        let pending = explained.quiet.iter().find(|quiet| quiet.code == "failover-pending")?;
+        Some(&pending.text)
+    }
+
+    fn forecast(&self, ip: &str) -> Option<&v1::Forecast> {
+        self.explanations.iter().find(|explanation| explanation.floating_ip == ip)?.failover.as_ref()
+    }
+
+    fn text(&self) -> String {
+        let mut text = String::new();
+        if let Some(survey) = &self.survey {
+            text.push_str(&format!("{}\n", survey.notice()));
+        }
+        let leader = if self.health.leader_name.is_empty() || !self.answer.has_quorum {
+            "nobody"
+        } else {
+            &self.health.leader_name
+        };
+        let tolerates = self.health.tolerated_failures.filter(|_| self.answer.has_quorum);
+        let tolerates = tolerates.map_or_else(String::new, |count| match count {
+            0 => "; TOLERATES NO FURTHER FAILURE".to_owned(),
+            1 => "; tolerates 1 more failure".to_owned(),
+            count => format!("; tolerates {count} more failures"),
+        });
+        text.push_str(&format!(
+            "cluster {}, revision {}; {leader} leads{tolerates}\n",
+            self.state.cluster, self.answer.revision
+        ));
+        if let Some(headline) = &self.health.headline {
+            let severity = headline.severity().name().to_uppercase();
+            text.push_str(&format!("{severity}: {}\n", twinsite_diagnostics::one_line(&headline.text)));
+        }
+        for alarm in &self.health.alarms {
+            text.push_str(&format!("  ALARM      {}\n", twinsite_diagnostics::one_line(&alarm.title)));
+        }
+        for line in &self.certificates {
+            text.push_str(&format!("{line}\n"));
+        }
+        for ip in &self.state.floating_ips {
+            text.push('\n');
+            text.push_str(&self.ip_text(ip));
+        }
+        for difference in self.misannounced() {
+            text.push_str(&format!("  DIFFERS    {difference}\n"));
+        }
+        if let Some(redis) = &self.state.redis {
+            text.push_str(&format!(
+                "\nredis  {}\n",
+                crate::commands::operate::redis::summary(redis, &self.health.redis_problems)
+            ));
+        }
+        if let Some(pause) = &self.state.pause {
+            let until = format::time(pause.until_ms);
+            text.push_str(&format!(
+                "\nPAUSED until {until} by {}: {}\n",
+                pause.by,
+                twinsite_diagnostics::one_line(&pause.reason)
+            ));
+        }
+        if let Some(drill) = live_text::status_line(&self.state) {
+            text.push_str(&format!("\n{drill}\n"));
+        }
+        text.push('\n');
+        text.push_str(&self.nodes_text());
+        text.push_str("\n\n");
+        text.push_str(&upstreams_text(&self.state.upstreams));
+        text
+    }
+
+    /// Formats the owner according to each source, and any disagreements.
+    fn ip_text(&self, ip: &v1::FloatingIpState) -> String {
+        let truth = self.truth(&ip.name);
+        let owner = ip.owner.as_ref().map_or_else(
+            || "nobody".to_owned(),
+            |owner| {
+                let token = format::token(owner.token.as_ref());
+                format!(
+                    "{} at {} (token {token}, for {})",
+                    owner.node_name,
+                    owner.site,
+                    format::ago(owner.since_ms)
+                )
+            },
+        );
+        let mut text = format!("{} {}\n  agreed     {owner}\n", ip.name, ip.address);
+        let list = |items: Vec<String>, none: &str| {
+            if items.is_empty() { none.to_owned() } else { items.join(", ") }
+        };
+        let unknown = if self.health.truths.is_empty() { "unknown to this node" } else { "nobody" };
+        let held = truth
+            .held_by
+            .iter()
+            .map(|holder| format!("{} (token {})", holder.node_name, format::token(holder.token.as_ref())));
+        text.push_str(&format!("  kernel     {}\n", list(held.collect(), unknown)));
+        let mut seen = std::collections::BTreeMap::<String, Vec<&str>>::new();
+        for probe in &truth.outside {
+            let what = if probe.node.is_some() {
+                format!("{} (token {})", probe.node_name, format::token(probe.token.as_ref()))
+            } else {
+                probe.silent.clone()
+            };
+            seen.entry(what).or_default().push(&probe.asked_by);
+        }
+        let seen = seen.into_iter().map(|(what, by)| format!("{what}, seen by {}", by.join(" ")));
+        text.push_str(&format!("  outside    {}\n", list(seen.collect(), unknown)));
+        if truth.segment_only {
+            text.push_str(&format!("  note       {SEGMENT_ONLY}\n"));
+        }
+        text.push_str(&provider_text(&truth.provider));
+        for unable in &truth.unable {
+            text.push_str(&format!("  UNABLE     {} could not serve it: {}\n", unable.node_name, unable.why));
+        }
+        if let Some(pending) = self.pending(&ip.name) {
+            text.push_str(&format!("  PENDING    {pending}\n"));
+        }
+        let mut announced = std::collections::BTreeMap::<(&str, &str), u32>::new();
+        for upstream in &self.state.upstreams {
+            *announced.entry((&upstream.site, &upstream.announced_ip)).or_default() += 1;
+        }
+        let announced = announced.into_iter().map(|((site, address), count)| {
+            let address = if address.is_empty() { "unknown" } else { address };
+            format!("{address} at {site} ({count})")
+        });
+        text.push_str(&format!("  announced  {}\n", list(announced.collect(), "nothing")));
+        let media = truth.media.iter().map(|probe| {
+            let lost = probe.lost.iter().map(|lost| format!("{}: {}", lost.upstream, lost.detail));
+            let lost = std::iter::once(format!("{} reached", probe.reached)).chain(lost).collect::<Vec<_>>();
+            format!("{} from {}", lost.join(", "), probe.asked_by)
+        });
+        if !truth.media.is_empty() {
+            text.push_str(&format!("  media      {}\n", media.collect::<Vec<_>>().join("; ")));
+        }
+        for difference in self.disagreements(ip) {
+            text.push_str(&format!("  DIFFERS    {difference}\n"));
+        }
+        if !truth.stranger.is_empty() {
+            text.push_str(&format!(
+                "  CONFLICT   a host that is no node answers for it too, hardware address {}\n",
+                truth.stranger
+            ));
+        }
+        if let Some(operation) = &ip.operation {
+            text.push_str(&format!("  MOVING     {}\n", super::events::operation_text(operation)));
+        }
+        if let Some(forecast) =
+            self.forecast(&ip.name).and_then(|forecast| Some((forecast, forecast.possible?)))
+        {
+            text.push_str(&match forecast {
+                (forecast, true) => format!(
+                    "  failover   possible now, to {}{}: about {} ms after a crash ({}), {} ms after silence ({})\n",
+                    forecast.target_name,
+                    self.site_suffix(forecast.target),
+                    forecast.after_crash_ms,
+                    format::prediction_basis(forecast.after_crash_moves),
+                    forecast.after_silence_ms,
+                    format::prediction_basis(forecast.after_silence_moves),
+                ),
+                (forecast, false) => {
+                    format!("  FAILOVER   NOT POSSIBLE NOW: {}\n", forecast.why_not.join("; "))
+                }
+            });
+        }
+        text
+    }
+
+    /// Returns ` at SITE` for a known node, or an empty string.
+    fn site_suffix(&self, node: u64) -> String {
+        let node = self.state.nodes.iter().find(|known| known.id == node);
+        node.map_or_else(String::new, |node| format!(" at {}", node.site))
+    }
+
+    /// Lists the sources that disagree with the committed owner.
+    fn disagreements(&self, ip: &v1::FloatingIpState) -> Vec<String> {
+        let truth = self.truth(&ip.name);
+        let agreed = ip.owner.as_ref().map(|owner| owner.node);
+        let held = truth.held_by.iter().filter(|holder| Some(holder.node) != agreed);
+        let held = held.map(|holder| format!("{} holds the address, but is not the owner", holder.node_name));
+        let answered = truth.outside.iter().filter(|probe| probe.node.is_some() && probe.node != agreed);
+        let answered =
+            answered.map(|probe| format!("{} got a response from {}", probe.asked_by, probe.node_name));
+        let silent = truth.outside.iter().filter(|probe| probe.node.is_none() && agreed.is_some());
+        let silent = silent.map(|probe| format!("{} got no answer: {}", probe.asked_by, probe.silent));
+        let lossy = truth.outside.iter().filter(|probe| probe.lossy);
+        let lossy = lossy.map(|probe| format!("many large probes of {} fail", probe.asked_by));
+        held.chain(answered).chain(silent).chain(lossy).collect()
+    }
+
+    /// Lists the instances whose announced address differs from the one expected for the current owners.
+    fn misannounced(&self) -> Vec<String> {
+        let wrong = self.state.upstreams.iter().filter_map(|upstream| {
+            let (v1::UpstreamState { name, expected_ip, .. }, announced) = (upstream, announcement(upstream));
+            let differs = !announced.is_empty() && !expected_ip.is_empty() && announced != *expected_ip;
+            differs.then(|| format!("{name} announces {announced}, and should announce {expected_ip}"))
+        });
+        wrong.collect()
+    }
+
+    fn nodes_text(&self) -> String {
+        let mut table = output::table(&["NODE", "SITE", "KIND", "PART", "HEARD", "VERSION", "UP FOR"]);
+        for node in &self.state.nodes {
+            let member = self.health.members.iter().find(|member| member.id == node.id);
+            let part = match member {
+                Some(member) if member.leads => "leader",
+                Some(member) if member.votes => "voter",
+                Some(_) => "learner",
+                None => "not a member",
+            };
+            let heard = match self.is_up(node.id) {
+                Some(true) => "yes",
+                Some(false) => "NO",
+                None => "?",
+            };
+            let up = format::ago(node.since_ms);
+            table.add_row([&*node.name, &node.site, &node.kind, part, heard, &node.version, &up]);
+        }
+        table.to_string()
+    }
+}
+
+/// Formats the newest routing, and the nodes that failed to move the address.
+fn provider_text(sights: &[v1::ProviderSight]) -> String {
+    let mut text = String::new();
+    let known = sights.iter().filter(|sight| sight.answered || sight.age_ms.is_some());
+    if let Some(sight) = known.min_by_key(|sight| sight.age_ms) {
+        let to = if sight.node.is_some() { &*sight.node_name } else { "no node" };
+        let busy = if sight.busy { " (being changed)" } else { "" };
+        let by = if sight.read_by.is_empty() { &sight.asked_by } else { &sight.read_by };
+        let age = sight.age_ms.map(|age| format!(" {} s ago", age / 1_000)).unwrap_or_default();
+        text.push_str(&format!("  provider   routes it to {to}{busy}, seen by {by}{age}\n"));
+    }
+    for sight in sights.iter().filter(|sight| !sight.trouble.is_empty()) {
+        text.push_str(&format!("  PROVIDER   {} could not move it: {}\n", sight.asked_by, sight.trouble));
+    }
+    text
+}
+
+fn provider_json(sight: &v1::ProviderSight) -> Value {
+    json!({
+        "asked_by": sight.asked_by,
+        "answered": sight.answered,
+        "node": sight.node.map(|_| &sight.node_name),
+        "busy": sight.busy,
+        "read_by": (!sight.read_by.is_empty()).then_some(&sight.read_by),
+        "age_ms": sight.age_ms,
+        "trouble": (!sight.trouble.is_empty()).then_some(&sight.trouble),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::screens::{SampleCluster, assert_screen};
+    use twinsite_api::v1::ProviderSight;
+
+    fn screen(SampleCluster { state, health, explanation }: SampleCluster) -> String {
+        let answer =
+            v1::GetStateResponse { revision: state.revision, has_quorum: true, ..Default::default() };
+        let explanations = vec![explanation];
+        StatusSnapshot { answer, state, health, explanations, survey: None, certificates: Vec::new() }.text()
+    }
+
+    #[test]
+    fn a_healthy_cluster_shows_its_owner_and_the_forecast() {
+        assert_screen("status-healthy", &screen(SampleCluster::healthy()));
+    }
+
+    #[test]
+    fn a_degraded_cluster_shows_each_problem() {
+        assert_screen("status-degraded", &screen(SampleCluster::degraded()));
+    }
+
+    #[test]
+    fn provider_lines_show_routing_and_errors() {
+        let sight = |asked_by: &str, node: Option<u64>, trouble: &str| ProviderSight {
+            asked_by: asked_by.to_owned(),
+            node,
+            node_name: node.map(|node| format!("gra-{node}")).unwrap_or_default(),
+            answered: trouble.is_empty(),
+            busy: false,
+            trouble: trouble.to_owned(),
+            read_by: "wit-1".to_owned(),
+            age_ms: node.map(|_| 12_345),
+        };
+        let all = [
+            sight("gra-1", Some(1), ""),
+            sight("wit-1", Some(1), ""),
+            sight("sbg-1", None, "the key has ended"),
+        ];
+        assert_eq!(
+            provider_text(&all),
+            "  provider   routes it to gra-1, seen by wit-1 12 s ago\n  PROVIDER   sbg-1 could not move it: the key has ended\n"
+        );
+        assert_eq!(provider_text(&[]), "");
+    }
+}

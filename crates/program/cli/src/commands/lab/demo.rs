@@ -1,0 +1,149 @@
+//! `twinsite demo`: runs a whole cluster on this machine, to explore and to break on purpose.
+
+use crate::commands::arguments::DemoArguments;
+use crate::commands::inspect::console;
+use crate::error::{CliError, Exit};
+use crate::local_cluster::{self, LocalCluster};
+use crate::progress::ProgressLine;
+use crate::signals::Interrupts;
+use crate::{output, scenarios};
+use std::sync::Arc;
+use twinsite_console::ConsoleServer;
+use twinsite_drill::client::DrillApi;
+use twinsite_drill::engine;
+use twinsite_drill::scenario::Scenario;
+use twinsite_lab::lab::LabNetwork;
+use twinsite_lab::layout::{ClusterShape, Family, NetworkMode};
+use twinsite_lab::process::{Cluster, ClusterOptions, Launcher};
+use twinsite_model::Profile;
+
+/// `twinsite demo`.
+pub(crate) fn run(arguments: &DemoArguments) -> Result<Exit, CliError> {
+    if arguments.list {
+        return scenarios::list("SCENARIO", arguments.json);
+    }
+    let console = console::bind(0)?;
+    let lab = enter_lab(arguments)?;
+    crate::commands::block_on(run_cluster(arguments, lab, console))
+}
+
+/// Creates the lab, if requested, and enters its client namespace. Must run before the runtime starts threads.
+fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<LabNetwork>>, CliError> {
+    if !arguments.lab {
+        return Ok(None);
+    }
+    let scenario = arguments.scenario.as_deref().map(scenarios::load).transpose()?;
+    let shape = shape(arguments, scenario.as_ref().map(|chosen| &chosen.scenario));
+    local_cluster::enter_lab(&shape).map(Some)
+}
+
+/// Returns the cluster's size and address family.
+fn shape(arguments: &DemoArguments, scenario: Option<&Scenario>) -> ClusterShape {
+    let shape = scenario.map_or_else(ClusterShape::default, Scenario::shape);
+    let family = if arguments.ipv6 { Family::Ipv6 } else { shape.family };
+    ClusterShape { family, ..shape }
+}
+
+/// Starts the cluster. Then prints its changes until Ctrl-C, or runs a scenario and exits.
+async fn run_cluster(
+    arguments: &DemoArguments,
+    lab: Option<Arc<LabNetwork>>,
+    console: ConsoleServer,
+) -> Result<Exit, CliError> {
+    let scenario =
+        arguments.scenario.as_deref().map(scenarios::load).transpose()?.map(|chosen| chosen.scenario);
+    let as_client = lab.as_ref().map(|lab| format!("{} ", lab.as_client())).unwrap_or_default();
+    let launcher = Launcher::new(std::env::current_exe().map_err(CliError::Output)?);
+    let (redis, embedded) = (arguments.redis.as_deref(), arguments.embedded);
+    let store = local_cluster::store(redis, embedded, scenario.as_ref(), &launcher)?;
+    if let Some(scenario) = &scenario {
+        // Reject an unsuitable scenario before any process starts.
+        let ground = if lab.is_some() { NetworkMode::Lab } else { NetworkMode::Loopback };
+        engine::suits(scenario, ground, &store)?;
+    }
+    let options = ClusterOptions {
+        store,
+        launcher,
+        directory: arguments.directory.clone(),
+        profile: local_cluster::profile(arguments.profile.map(Profile::from), scenario.as_ref()),
+        shape: shape(arguments, scenario.as_ref()),
+        lab,
+    };
+    let progress = ProgressLine::new();
+    let mut interrupts = Interrupts::new();
+    let mut local = tokio::select! {
+        started = LocalCluster::start(options, &progress) => started?,
+        () = interrupts.next() => return Ok(Exit::Refused), // dropping the future stops all started processes
+    };
+    let (welcome, file) = (introduction(&local.cluster, &as_client, &console.url()), local.file.clone());
+    let outcome = tokio::select! {
+        outcome = run_or_follow(arguments, scenario.as_ref(), &mut local, &progress, &welcome) => outcome,
+        error = console::serve(console, &file) => Err(error),
+        () = interrupts.next() => Ok(Exit::Done),
+    };
+    progress.show("ending all processes");
+    local.stop().await;
+    progress.end();
+    outcome
+}
+
+async fn run_or_follow(
+    arguments: &DemoArguments,
+    scenario: Option<&Scenario>,
+    local: &mut LocalCluster,
+    progress: &ProgressLine,
+    welcome: &str,
+) -> Result<Exit, CliError> {
+    let LocalCluster { cluster, api, .. } = local;
+    let Some(scenario) = scenario else {
+        return follow(api, progress, welcome).await;
+    };
+    let options = engine::DrillOptions { runs: arguments.runs, ..engine::DrillOptions::default() };
+    let mut on_progress = |at: engine::DrillProgress| {
+        progress.show(&format!("{} run {}/{}: {}", scenario.name.get_ref(), at.run, at.runs, at.now));
+    };
+    let report = engine::run(scenario, cluster, api, &options, &mut on_progress).await?;
+    progress.end();
+    if arguments.json {
+        let text = report.to_json().map_err(|error| CliError::Output(error.into()))?;
+        output::line(&text)?;
+    } else {
+        report.write_text(&mut anstream::stdout()).map_err(CliError::Output)?;
+    }
+    Ok(report.verdict.into())
+}
+
+/// Prints suggested commands, then every change.
+async fn follow(api: &DrillApi, progress: &ProgressLine, welcome: &str) -> Result<Exit, CliError> {
+    let mut changes = local_cluster::watch(api).await?;
+    let names = api.names().await;
+    progress.end();
+    output::line(welcome)?;
+    while let Some(change) = changes.recv().await {
+        output::line(&crate::commands::inspect::events::line(&names, &change))?;
+    }
+    Err(CliError::Unreachable("lost the connection to the cluster's API".to_owned()))
+}
+
+/// Returns the welcome text. `as_client` is the prefix that runs a command where the cluster is reachable.
+fn introduction(cluster: &Cluster, as_client: &str, console: &str) -> String {
+    let layout = cluster.layout();
+    format!(
+        "All healthy: {cluster}.\n\n\
+         The floating address is http://{floating}\n\
+         The console is at {console}\n\n\
+         Try, in another terminal:\n\
+         \x20 {as_client}curl -s -H 'x-twinsite-trace: 1' -i http://{floating}/health\n\
+         \x20 twinsite status\n\
+         \x20 twinsite switchover --plan\n\
+         \x20 twinsite switchover --to {elsewhere}\n\
+         \x20 twinsite explain\n\
+         or kill a process: the processes' folders and logs are in {directory}\n\n\
+         (`twinsite` is {program}.) Events appear below; Ctrl-C ends everything.\n",
+        cluster = local_cluster::describe(layout),
+        floating = layout.floating,
+        elsewhere = local_cluster::other_site(layout),
+        directory = cluster.directory().display(),
+        program = local_cluster::this_program(),
+    )
+}

@@ -1,0 +1,12 @@
+//! Commands that move addresses, rooms and the primary Redis, or control the automation.
+
+pub(crate) mod automation;
+pub(crate) mod maintenance_arguments;
+pub(crate) mod moves;
+pub mod notify;
+pub(crate) mod redis;
+pub(crate) mod redis_arguments;
+pub(crate) mod sessions;
+pub(crate) mod sessions_arguments;
+mod sessions_move;
+pub(crate) mod upstreams;

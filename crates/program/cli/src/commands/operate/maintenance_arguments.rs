@@ -1,0 +1,133 @@
+//! Arguments of `twinsite upstream` and `twinsite members`.
+
+use crate::commands::administer::bootstrap::address as invitation_address;
+use crate::commands::arguments::{ClientArguments, QueryArguments, duration};
+use clap::{Args, Subcommand};
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use twinsite_model::spec::HumanDuration;
+use twinsite_model::{NodeName, UpstreamName};
+
+/// `upstream`.
+#[derive(Debug, Subcommand)]
+pub enum UpstreamCommand {
+    /// List upstreams with the cluster's verdict and the evidence
+    #[command(after_help = "Examples:
+  twinsite upstream list
+  twinsite upstream list --json")]
+    List(QueryArguments),
+    /// Drain an upstream: existing rooms stay, new rooms go to other instances
+    #[command(after_help = "Examples:
+  twinsite upstream drain gra-meet-1
+  twinsite upstream drain gra-meet-1 --deadline 2h")]
+    Drain(DrainArguments),
+    /// End a drain, so that the upstream accepts new rooms again
+    #[command(after_help = "Examples:
+  twinsite upstream undrain gra-meet-1")]
+    Undrain(DrainArguments),
+}
+
+/// `upstream drain` and `undrain`.
+#[derive(Debug, Args)]
+pub struct DrainArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Name of the upstream
+    pub upstream: UpstreamName,
+    /// Time from now by which the upstream should be empty
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub deadline: Option<HumanDuration>,
+}
+
+/// `members`.
+#[derive(Debug, Subcommand)]
+pub enum MembersCommand {
+    /// List members with their Raft role, reachability and log position
+    #[command(after_help = "Examples:
+  twinsite members list
+  twinsite members list --json")]
+    List(QueryArguments),
+    /// Add a node; it joins as a learner and becomes a voter once it has caught up
+    Add(AddArguments),
+    /// Remove a node permanently; its id cannot be reused
+    #[command(after_help = "Examples:
+  twinsite members remove sbg-2
+
+Refused if the remaining reachable voters would not form a quorum. At a terminal, the command asks for
+confirmation before it removes the owner of a floating IP.")]
+    Remove(RemoveArguments),
+    /// Replace a dead host with a new machine, which gets a new id, certificate and files
+    Replace(ReplaceArguments),
+    /// Transfer the leadership to a node
+    #[command(after_help = "Examples:
+  twinsite members lead wit-1")]
+    Lead(MemberArguments),
+}
+
+/// `members add`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite members add node.toml-fragment.toml     a file with one [[node]] table as in cluster.toml")]
+pub struct AddArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// File with one [[node]] table, as in cluster.toml
+    pub file: PathBuf,
+}
+
+/// `members remove`.
+#[derive(Debug, Args)]
+pub struct RemoveArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Node to remove, by name or id
+    pub node: String,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+/// `members replace`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite members replace gra-1 --folder meet --listen 10.1.0.9       the new host fetches its files
+  twinsite members replace gra-1 --folder meet --address 10.1.0.7      the new host has another address
+
+Run it on the machine with the cluster folder. The new host needs the package and an empty
+/var/lib/twinsite. After an interruption, run the same command again to resume.")]
+pub struct ReplaceArguments {
+    /// Connection options [default: an admin certificate from the folder]
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Node whose host is lost
+    #[arg(value_name = "NODE")]
+    pub node: NodeName,
+    /// Cluster folder created by `twinsite init`
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+    /// Address of the new host [default: the old host's address]
+    #[arg(long, value_name = "IP")]
+    pub address: Option<IpAddr>,
+    /// Wait on this local address for the new host to join and fetch its files [default port: 7109]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = invitation_address)]
+    pub listen: Option<SocketAddr>,
+    /// Time to wait for the new host to join
+    #[arg(long = "for", value_name = "TIME", default_value = "15m", value_parser = duration)]
+    pub patience: HumanDuration,
+    /// Remove the old node even if it is reachable
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+/// `members lead`.
+#[derive(Debug, Args)]
+pub struct MemberArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Node that becomes leader, by name or id
+    pub node: String,
+}

@@ -1,0 +1,181 @@
+//! `switchover`, `failover` and `abort`: plans, starts, follows and aborts manual moves.
+
+use crate::commands::arguments::{AbortArguments, MoveArguments};
+use crate::commands::connect::connect;
+use crate::commands::inspect::events::{operation_json, operation_text};
+use crate::commands::inspect::explain::rule_json;
+use crate::commands::outcome::done;
+use crate::error::{CliError, Exit};
+use crate::{format, output};
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::Instant;
+use twinsite_api::client::MoveReceipt;
+use twinsite_api::v1::r#move::To;
+use twinsite_api::{Client, v1};
+use twinsite_model::{FloatingIpName, MoveKind, OperationId};
+
+/// Polling interval for a running move.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Maximum time to follow a move. The move itself continues afterwards.
+const FOLLOW_MAX: Duration = Duration::from_mins(10);
+
+/// `twinsite switchover` and `twinsite failover`.
+pub(crate) async fn run(kind: MoveKind, arguments: &MoveArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let wanted = v1::Move {
+        floating_ip: arguments.ip.as_ref().map(ToString::to_string).unwrap_or_default(),
+        to: destination(&client, arguments.to.as_deref()).await?,
+        overrides: arguments.overrides.clone(),
+        plan_only: arguments.plan,
+    };
+    let begun = client.move_ip(kind, wanted).await?;
+    if let Some(plan) = &begun.plan {
+        return show_plan(plan, arguments.client.json);
+    }
+    let MoveReceipt { operation: Some(operation), .. } = begun else {
+        if arguments.client.json {
+            output::json(&json!({ "operation": null, "revision": begun.revision.0 }))?;
+        } else {
+            output::line("no move was needed")?;
+        }
+        return Ok(Exit::Done);
+    };
+    if arguments.no_wait {
+        if arguments.client.json {
+            output::json(&json!({ "operation": operation.0 }))?;
+        } else {
+            output::line(&format!("operation {operation} started; `twinsite events` shows its progress"))?;
+        }
+        return Ok(Exit::Done);
+    }
+    follow(&client, operation, arguments.client.json).await
+}
+
+/// `twinsite abort`.
+pub(crate) async fn abort(arguments: &AbortArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let revision = client.abort(arguments.ip.as_ref().map(FloatingIpName::as_str), &arguments.reason).await?;
+    done(&arguments.client, revision, "the move is aborted; `twinsite events` shows its last step")
+}
+
+/// Resolves a name to a node or a site.
+async fn destination(client: &Client, to: Option<&str>) -> Result<Option<To>, CliError> {
+    let Some(to) = to else { return Ok(None) };
+    let state = client.state().await?.state.unwrap_or_default();
+    if state.nodes.iter().any(|node| node.name == to) {
+        return Ok(Some(To::Node(to.to_string())));
+    }
+    if state.nodes.iter().any(|node| node.site == to) {
+        return Ok(Some(To::Site(to.to_string())));
+    }
+    let mut known: Vec<_> =
+        state.nodes.iter().flat_map(|node| [node.site.as_str(), node.name.as_str()]).collect();
+    known.sort_unstable();
+    known.dedup();
+    Err(CliError::Usage(format!(
+        "--to {to}: there is no such site or node; known names: {}",
+        known.join(", ")
+    )))
+}
+
+/// Follows a move until it ends, even if nodes fail meanwhile.
+async fn follow(client: &Client, id: OperationId, json: bool) -> Result<Exit, CliError> {
+    let deadline = Instant::now() + FOLLOW_MAX;
+    let mut printed_steps = 0;
+    loop {
+        match client.operation(id).await {
+            Ok(operation) if operation.outcome() != v1::Outcome::Unspecified => {
+                if json {
+                    output::json(&operation_json(&operation))?;
+                } else {
+                    output::line(&operation_text(&operation))?;
+                }
+                let good = operation.outcome() == v1::Outcome::Verified;
+                return Ok(if good { Exit::Done } else { Exit::Refused });
+            }
+            Ok(operation) => {
+                for step in operation.steps.iter().skip(printed_steps).filter(|_| !json) {
+                    anstream::eprintln!("{} ...", format::step(step.step()));
+                }
+                printed_steps = operation.steps.len();
+            }
+            Err(error) if error.retryable() => {}
+            Err(error) => return Err(error.into()),
+        }
+        if Instant::now() >= deadline {
+            let problem = format!("operation {id} is still running; `twinsite events` shows its progress");
+            return Err(CliError::Unreachable(problem));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+fn show_plan(plan: &v1::Plan, json: bool) -> Result<Exit, CliError> {
+    let refused = !plan.refusal.is_empty();
+    if json {
+        output::json(&json!({
+            "floating_ip": plan.floating_ip,
+            "kind": format::kind(plan.kind()),
+            "from": plan.from_name,
+            "to": plan.target_name,
+            "steps": plan.steps.iter().map(|step| json!({
+                "step": format::step(step.step()),
+                "what": step.what,
+                "at_most_ms": step.at_most_ms,
+            })).collect::<Vec<_>>(),
+            "rules": plan.rules.iter().map(rule_json).collect::<Vec<_>>(),
+            "refusal": refused.then_some(&plan.refusal),
+            "predicted_outage_ms": plan.predicted_outage_ms,
+            "predicted_from_moves": plan.predicted_from_moves,
+            "rooms": plan.rooms,
+            "tunnels": plan.tunnels,
+        }))?;
+    } else {
+        output::line(&plan_text(plan))?;
+    }
+    Ok(if refused { Exit::Refused } else { Exit::Done })
+}
+
+/// What a reconnect costs the participants of a meeting.
+const CALL_EFFECTS: [&str; 3] = [
+    "  calls     sound and picture stop for about 2 s, and screen sharing ends",
+    "            edumeet 3 also mutes people in larger rooms, and forgets granted roles and raised hands",
+    "            after an hour in a call, it does not let them back into a locked room",
+];
+
+pub(crate) fn plan_text(plan: &v1::Plan) -> String {
+    let or_nobody = |name: &str| if name.is_empty() { "nobody".to_owned() } else { name.to_owned() };
+    let mut lines = vec![format!(
+        "{} of {}: {} -> {} (a plan: nothing is done)",
+        format::kind(plan.kind()),
+        plan.floating_ip,
+        or_nobody(&plan.from_name),
+        or_nobody(&plan.target_name)
+    )];
+    for step in &plan.steps {
+        let (step_word, what, at_most) = (format::step(step.step()), &step.what, step.at_most_ms);
+        lines.push(format!("  {step_word:<10}{what} (at most {at_most} ms)"));
+    }
+    for rule in &plan.rules {
+        let mark = match (rule.satisfied, rule.overridden) {
+            (true, _) => "holds",
+            (false, true) => "OVERRIDDEN",
+            (false, false) => "FAILS",
+        };
+        lines.push(format!("  rule      {:<22}{mark:<11}{}", rule.rule, rule.detail));
+    }
+    lines.push(format!(
+        "  outage    about {} ms for new connections ({})",
+        plan.predicted_outage_ms,
+        format::prediction_basis(plan.predicted_from_moves)
+    ));
+    if let (Some(rooms), Some(tunnels)) = (plan.rooms, plan.tunnels) {
+        lines.push(format!("  people    {tunnels} connections in {rooms} rooms would reconnect"));
+        lines.extend(CALL_EFFECTS.iter().filter(|_| rooms > 0).map(ToString::to_string));
+    }
+    if !plan.refusal.is_empty() {
+        lines.push(format!("  REFUSED   {}", plan.refusal));
+    }
+    lines.join("\n")
+}

@@ -1,0 +1,41 @@
+//! `twinsite upstream`.
+
+use super::maintenance_arguments::{DrainArguments, UpstreamCommand};
+use crate::commands::connect::connect;
+use crate::commands::inspect::quorum::read;
+use crate::commands::inspect::upstream_text::{upstream_json, upstreams_text};
+use crate::commands::outcome::done;
+use crate::error::{CliError, Exit};
+use crate::output;
+use serde_json::Value;
+
+/// `twinsite upstream`.
+pub(crate) async fn upstream(command: &UpstreamCommand) -> Result<Exit, CliError> {
+    match command {
+        UpstreamCommand::List(arguments) => {
+            let (answer, exit) =
+                read(&connect(&arguments.client)?, async |client| client.state().await).await?;
+            let upstreams = answer.state.unwrap_or_default().upstreams;
+            if arguments.client.json {
+                output::json(&Value::Array(upstreams.iter().map(upstream_json).collect()))?;
+            } else {
+                output::line(&upstreams_text(&upstreams))?;
+            }
+            Ok(exit)
+        }
+        UpstreamCommand::Drain(arguments) => drain(arguments, true).await,
+        UpstreamCommand::Undrain(arguments) => drain(arguments, false).await,
+    }
+}
+
+async fn drain(arguments: &DrainArguments, draining: bool) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let timeout = arguments.deadline.map(|deadline| deadline.0);
+    let revision = client.set_drain(&arguments.upstream, draining, timeout).await?;
+    let text = if draining {
+        format!("{} drains: live rooms stay, and new rooms go to other instances", arguments.upstream)
+    } else {
+        format!("{} takes new rooms again", arguments.upstream)
+    };
+    done(&arguments.client, revision, &text)
+}

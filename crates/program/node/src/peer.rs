@@ -1,0 +1,33 @@
+//! Messages between nodes outside the consensus: observations, renewals, releases and room placements.
+
+mod alarms;
+mod caller_header;
+mod certificates;
+mod client;
+mod drill_wire;
+#[cfg(test)]
+mod fuzz;
+mod notifications;
+mod path_wire;
+mod provider_wire;
+mod public_addresses;
+mod report_wire;
+mod server;
+#[cfg(test)]
+pub(crate) mod tests;
+mod wire;
+
+pub use alarms::OpenAlarm;
+pub use certificates::{CertificateDeps, CertificateStatus, on_store};
+pub use client::{PeerClient, PeerError, PingResult};
+pub use drill_wire::{DrillStartRequest, EndedDrill};
+pub use server::{PeerServerDeps, serve};
+
+/// Metadata that marks a refusal of a node that was removed from the cluster.
+const REMOVED: &str = "twinsite-removed";
+
+/// The wire types, generated from `proto/twinsite/internal/v1/node.proto`.
+mod pb {
+    #![allow(unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
+    include!("../generated/twinsite.internal.v1.rs");
+}

@@ -1,0 +1,238 @@
+//! Dependencies for holding a floating IP: the provider that listens, the proxy that serves, and the guardian that watches.
+
+use super::connections;
+use super::guardian_handle::GuardianHandle;
+use super::host_network::read_record;
+use crate::tasks::shared::NodeShared;
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::Duration;
+use twinsite_cluster_tasks::{Connections, DataPlane, FloatingIpDeps, GuardianApi};
+use twinsite_controller::LeaseStopReason;
+use twinsite_floating_ip::guardian::{GuardianError, HeldAddress};
+use twinsite_floating_ip::routed::{Admission, RoutedAddress, ServePermit};
+use twinsite_floating_ip::{
+    AddressProvider, AddressProviderError, ConnectionAcceptor, Lease, Loopback, Netlink, ProviderFuture,
+    TableSharing, install_rules, take_over,
+};
+use twinsite_model::spec::{FloatingIpSpec, OnQuorumUnknown};
+use twinsite_model::{BootTime, FloatingIpName, Format, InterfaceName, Token};
+use twinsite_node_config::config::HostConfig;
+use twinsite_proxy::{CloseMode, LeaseCheck, Proxy};
+use twinsite_rooms::Quorum;
+
+/// Returns the dependencies for an address that the owner adds itself.
+pub(crate) fn leased_deps(
+    spec: &FloatingIpSpec,
+    interface: Option<InterfaceName>,
+    proxy: &Proxy,
+    guard: &GuardianHandle,
+    connections: &Connections,
+) -> FloatingIpDeps {
+    let (ip, acceptor) = (spec.name.clone(), proxy.clone());
+    let accepted = move |lease| {
+        let authority: Arc<dyn LeaseCheck> = Arc::new(FloatingLeaseCheck { ip: ip.clone(), lease });
+        Arc::new(ProxyAcceptor { proxy: acceptor.clone(), authority }) as Arc<dyn ConnectionAcceptor>
+    };
+    let provider: Arc<dyn AddressProvider> = match &interface {
+        Some(interface) => {
+            let earlier = connections::inherited_connections(spec.name.clone(), connections.clone());
+            Arc::new(Netlink::new(&spec.name, spec.address, interface, &spec.ports, accepted, earlier))
+        }
+        None => Arc::new(Loopback::new(spec.address, &spec.ports, accepted)),
+    };
+    FloatingIpDeps {
+        provider,
+        data_plane: Arc::new(LeasedDataPlane(proxy.clone())),
+        guard: Arc::new(guard.clone()),
+        interface,
+    }
+}
+
+/// Returns the dependencies for an address that a provider routes. The node serves all traffic that arrives.
+pub(crate) fn routed_deps(
+    spec: &FloatingIpSpec,
+    interface: Option<InterfaceName>,
+    proxy: &Proxy,
+    guard: &GuardianHandle,
+    shared: &NodeShared,
+) -> FloatingIpDeps {
+    let (ip, acceptor) = (spec.name.clone(), proxy.clone());
+    let accepted = move |serving| {
+        Arc::new(ProxyAcceptor { proxy: acceptor, authority: Arc::new(RoutedLeaseCheck { ip, serving }) })
+            as Arc<dyn ConnectionAcceptor>
+    };
+    let (name, raft) = (spec.name.clone(), shared.raft.clone());
+    let (view, closing) = (shared.quorum.view(), shared.closing.clone());
+    let admission = move || {
+        if closing.is_cancelled() {
+            return Admission::NothingNew;
+        }
+        let state = raft.state();
+        let policy = state.spec.as_ref().and_then(|spec| Some(spec.floating_ip(&name)?.on_quorum_unknown()));
+        admission(view.borrow().quorum, policy)
+    };
+    let provider =
+        RoutedAddress::start(&spec.name, spec.address, &spec.ports, interface, accepted, admission);
+    FloatingIpDeps {
+        provider: Arc::new(provider),
+        data_plane: Arc::new(RoutedDataPlane),
+        guard: Arc::new(guard.clone()),
+        interface: None,
+    }
+}
+
+/// Decides which connections a node serves at a routed address. See the rule "Quorum is three-valued" in
+/// `docs/how-it-works.md`.
+fn admission(quorum: Quorum, policy: Option<OnQuorumUnknown>) -> Admission {
+    match (quorum, policy) {
+        (Quorum::Known, Some(_)) | (Quorum::Unknown, Some(OnQuorumUnknown::ServeFrozen)) => Admission::Open,
+        (Quorum::Unknown, Some(OnQuorumUnknown::Stop)) => Admission::Closed,
+        (Quorum::Unknown, Some(OnQuorumUnknown::Drain)) | (_, None) => Admission::NothingNew,
+    }
+}
+
+/// Prepares this host for the addresses that it may hold, before the node votes. Leftovers of an earlier
+/// incarnation stop responding, and missing prerequisites show up now rather than during a failover.
+///
+/// The file of the specification may be outdated. So an address that the node's record lacks is left alone, because a
+/// provider or another program may use it by now.
+pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderError> {
+    let record = read_record(&loaded.node.data);
+    let is_managed = |ip: &FloatingIpSpec| {
+        record.as_ref().is_none_or(|record| record.iter().any(|(_, address)| *address == ip.address))
+    };
+    for ip in loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip) && is_managed(ip)) {
+        if let Some(interface) = loaded.node.interface(ip) {
+            take_over(&ip.name, ip.address, &interface)?;
+        }
+    }
+    Ok(())
+}
+
+/// Installs the rules for an address in the background, so that a takeover need not create them.
+pub(crate) fn prepare_address(ip: &FloatingIpSpec, interface: InterfaceName, format: Format) {
+    let (name, address) = (ip.name.clone(), ip.address);
+    // Before this format, the host may return to a version that would leave shared tables in the blocked state.
+    let sharing = if format < Format::SCALE { TableSharing::Forbidden } else { TableSharing::Allowed };
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = install_rules(&name, address, &interface, sharing) {
+            tracing::debug!(ip = %name, %error, "installing the rules failed; the first hold retries");
+        }
+    });
+}
+
+/// Whether the specification lets this node hold the address.
+pub fn may_hold(loaded: &HostConfig, ip: &FloatingIpSpec) -> bool {
+    loaded.me.kind.may_own() && loaded.spec.owner_sites(ip).contains(&&loaded.me.site)
+}
+
+impl GuardianApi for GuardianHandle {
+    fn holding(&self, holding: HeldAddress, until: BootTime, slack: Duration) -> Result<(), GuardianError> {
+        Self::holding(self, holding, until, slack)
+    }
+
+    fn released(&self, ip: &FloatingIpName, token: Token) -> Result<(), GuardianError> {
+        Self::released(self, ip, token)
+    }
+}
+
+/// The proxy as the data plane of a leased address.
+struct LeasedDataPlane(Proxy);
+
+impl DataPlane for LeasedDataPlane {
+    fn close<'a>(
+        &'a self,
+        ip: &'a FloatingIpName,
+        why: LeaseStopReason,
+        timeout: Duration,
+    ) -> ProviderFuture<'a, ()> {
+        let closing = match why {
+            LeaseStopReason::Planned => CloseMode::Planned,
+            LeaseStopReason::Involuntary => CloseMode::Involuntary,
+        };
+        Box::pin(self.0.close_floating(ip, closing, timeout))
+    }
+}
+
+/// Data plane of a routed address. Connections outlive the lease, and end when their packets stop arriving.
+struct RoutedDataPlane;
+
+impl DataPlane for RoutedDataPlane {
+    fn close<'a>(&'a self, _: &'a FloatingIpName, _: LeaseStopReason, _: Duration) -> ProviderFuture<'a, ()> {
+        Box::pin(std::future::ready(()))
+    }
+}
+
+/// Hands accepted connections to the proxy.
+struct ProxyAcceptor {
+    proxy: Proxy,
+    authority: Arc<dyn LeaseCheck>,
+}
+
+impl ConnectionAcceptor for ProxyAcceptor {
+    fn accept(&self, stream: TcpStream) {
+        self.proxy.accept_floating(stream, Arc::clone(&self.authority));
+    }
+}
+
+/// The proxy's lease check for a leased address.
+struct FloatingLeaseCheck {
+    ip: FloatingIpName,
+    lease: Lease,
+}
+
+impl LeaseCheck for FloatingLeaseCheck {
+    fn ip(&self) -> &FloatingIpName {
+        &self.ip
+    }
+
+    fn token(&self) -> Token {
+        self.lease.token()
+    }
+
+    fn holds(&self) -> bool {
+        self.lease.holds()
+    }
+}
+
+/// The proxy's lease check for a routed address.
+struct RoutedLeaseCheck {
+    ip: FloatingIpName,
+    serving: ServePermit,
+}
+
+impl LeaseCheck for RoutedLeaseCheck {
+    fn ip(&self) -> &FloatingIpName {
+        &self.ip
+    }
+
+    fn token(&self) -> Token {
+        self.serving.token()
+    }
+
+    fn holds(&self) -> bool {
+        self.serving.holds()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_quorum_admission_follows_the_policy() {
+        use OnQuorumUnknown::{Drain, ServeFrozen, Stop};
+        for policy in [ServeFrozen, Drain, Stop] {
+            assert_eq!(admission(Quorum::Known, Some(policy)), Admission::Open);
+        }
+        assert_eq!(admission(Quorum::Unknown, Some(ServeFrozen)), Admission::Open);
+        assert_eq!(admission(Quorum::Unknown, Some(Drain)), Admission::NothingNew);
+        assert_eq!(admission(Quorum::Unknown, Some(Stop)), Admission::Closed);
+        assert_eq!(
+            admission(Quorum::Known, None),
+            Admission::NothingNew,
+            "it is not in the specification any more"
+        );
+    }
+}

@@ -1,0 +1,138 @@
+//! The packet filter rules and routes that `netlink` addresses leave on this host. Keeps the routes in place, and
+//! removes everything once this node no longer manages an address.
+//!
+//! The kernel does not show which node has created a rule, and several clusters may share a host. So the node records
+//! its addresses in its data directory, and removes only their rules.
+
+use super::preflight::eligible_ips;
+use crate::tasks::removed::is_removed;
+use crate::tasks::shared::NodeShared;
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use twinsite_floating_ip::{ReplyRoute, installed_rules, remove_rules, route_replies};
+use twinsite_model::FloatingIpName;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_node_config::checksum_file;
+use twinsite_node_config::config::NodeConfig;
+
+/// The record's name in the data directory.
+const RECORD_FILE: &str = "floating-ips";
+/// Interval between two rounds. The kernel deletes the routes of an interface with its last address, and a standby must
+/// have them again before it counts as unfit.
+const RECONCILE_EVERY: Duration = Duration::from_millis(250);
+
+/// Floating IPs, by name and address.
+pub(crate) type AddressSet = BTreeSet<(FloatingIpName, IpAddr)>;
+
+/// Returns the floating IPs for which this node may have rules; `None` if it has no readable record.
+pub(crate) fn read_record(data: &Path) -> Option<AddressSet> {
+    serde_json::from_str(&checksum_file::read(data, RECORD_FILE).ok()??).ok()
+}
+
+/// Reconciles this host's rules and routes with the committed specification.
+pub(crate) struct NetworkReconciler {
+    config: NodeConfig,
+    /// The addresses that this node may hold on an interface.
+    wanted: BTreeSet<IpAddr>,
+    routes: Vec<ReplyRoute>,
+    /// The floating IPs that may have rules or routes.
+    managed: AddressSet,
+    recorded: AddressSet,
+    /// The last error, kept so that it is logged only once.
+    error: Option<String>,
+}
+
+impl NetworkReconciler {
+    pub(crate) fn new(config: NodeConfig) -> Self {
+        let recorded = read_record(&config.data).unwrap_or_default();
+        let (wanted, routes) = Default::default();
+        Self { config, wanted, routes, managed: recorded.clone(), recorded, error: None }
+    }
+
+    /// Reconciles until cancelled.
+    pub(crate) async fn run(mut self, shared: Arc<NodeShared>, stop: CancellationToken) {
+        let mut configured = None;
+        while !stop.is_cancelled() {
+            let (state, is_removed) = (shared.raft.state(), is_removed(&shared));
+            if let Some(spec) = &state.spec {
+                let version = (state.spec_changed(), is_removed);
+                let is_new = configured.replace(version) != Some(version);
+                if is_new {
+                    // A removed node may never receive the specification without it.
+                    self.configure(eligible_ips(spec, shared.me).filter(|_| !is_removed));
+                }
+                self.managed.extend(installed_rules());
+                if is_new && !self.managed.is_empty() || self.has_work() {
+                    let work = move || {
+                        self.reconcile();
+                        self
+                    };
+                    let Ok(this) = tokio::task::spawn_blocking(work).await else { return };
+                    self = this;
+                }
+            }
+            stop.run_until_cancelled(tokio::time::sleep(RECONCILE_EVERY)).await;
+        }
+    }
+
+    fn configure<'a>(&mut self, eligible: impl Iterator<Item = &'a FloatingIpSpec>) {
+        (self.wanted, self.routes) = Default::default();
+        for ip in eligible {
+            let (address, interface) = (ip.address, self.config.interface(ip));
+            // No rule may block a routed address. It may have some from a version that kept no record.
+            if interface.is_some() || ip.provider.is_routed() {
+                self.managed.insert((ip.name.clone(), address));
+            }
+            if let Some(interface) = interface {
+                self.wanted.insert(address);
+                self.routes.extend(ip.gateway.map(|gateway| ReplyRoute {
+                    address,
+                    interface,
+                    prefix: ip.prefix,
+                    gateway,
+                }));
+            }
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        let has_former = self.managed.iter().any(|(_, address)| !self.wanted.contains(address));
+        has_former || !self.routes.is_empty() || self.managed != self.recorded || self.error.is_some()
+    }
+
+    fn reconcile(&mut self) {
+        let error = self.reconcile_kernel().and(self.write_record()).err().map(|error| error.to_string());
+        if let Some(error) = error.as_ref().filter(|_| error != self.error) {
+            tracing::error!(%error, "updating the rules and routes of floating IPs failed; retrying");
+        }
+        self.error = error;
+    }
+
+    fn reconcile_kernel(&mut self) -> io::Result<()> {
+        let (mut result, mut released) = (Ok(()), AddressSet::new());
+        for (name, address) in self.managed.iter().filter(|(_, address)| !self.wanted.contains(address)) {
+            match remove_rules(name, *address) {
+                Ok(is_released) => released.extend(is_released.then(|| (name.clone(), *address))),
+                Err(error) => result = Err(error),
+            }
+        }
+        // An address keeps its route until its release, so that clients receive the last packets.
+        let addresses = released.iter().map(|(_, address)| address).chain(&self.wanted).copied().collect();
+        route_replies(&self.routes, &addresses)?;
+        self.managed.retain(|ip| !released.contains(ip));
+        result
+    }
+
+    fn write_record(&mut self) -> io::Result<()> {
+        if self.managed != self.recorded {
+            checksum_file::write(&self.config.data, RECORD_FILE, &serde_json::to_string(&self.managed)?)?;
+            self.recorded.clone_from(&self.managed);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,107 @@
+//! Finds out when clients beyond the router last acknowledged data. The kernel counts it, so the proxy has no further work.
+
+use parking_lot::{Mutex, MutexGuard};
+use rustix::time::{ClockId, clock_gettime};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use twinsite_floating_ip::open_connections;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_proxy::OwnNetworks;
+
+/// Shortest pause between two readings.
+const PAUSE_MIN: Duration = Duration::from_millis(400);
+/// Ratio of the pause to the processor time of a reading. Many connections lengthen the pause, and do not raise the load.
+const PAUSE_FACTOR: u32 = 200;
+
+/// A lower bound on the time of the last traffic at each port of the floating IPs. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct LastTraffic(Arc<Mutex<BTreeMap<SocketAddr, Instant>>>);
+
+impl LastTraffic {
+    pub(in crate::tasks) fn ages(&self, ip: &FloatingIpSpec) -> BTreeMap<u16, Duration> {
+        let times = self.times();
+        ip.ports
+            .iter()
+            .filter_map(|port| Some((*port, times.get(&(ip.address, *port).into())?.elapsed())))
+            .collect()
+    }
+
+    fn times(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Instant>> {
+        self.0.lock()
+    }
+}
+
+/// The acknowledged bytes of each connection, by its local and its remote end.
+type Counts = HashMap<(SocketAddr, SocketAddr), u64>;
+
+/// Compares each reading of the connections with the one before.
+#[derive(Default)]
+pub(super) struct TrafficMeter {
+    pub(super) last: LastTraffic,
+    pub(super) networks: OwnNetworks,
+    previous: Option<(Instant, Counts)>,
+    pause: Duration,
+}
+
+impl TrafficMeter {
+    /// Reads the connections of these ports, if that is due. It blocks.
+    pub(super) fn measure(&mut self, ports: &BTreeSet<SocketAddr>, now: Instant) {
+        if ports.is_empty() {
+            self.previous = None;
+            return;
+        }
+        if self.previous.as_ref().is_some_and(|(at, _)| now < *at + self.pause) {
+            return;
+        }
+        let processor_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+        let before = processor_time();
+        let open = open_connections(&ports.iter().map(SocketAddr::ip).collect()).unwrap_or_else(|error| {
+            tracing::debug!(%error, "reading the open connections failed");
+            Vec::new()
+        });
+        let clients = open.into_iter().filter(|it| ports.contains(&it.local));
+        self.record(now, clients.map(|it| ((it.local, it.peer), it.bytes_acked)).collect());
+        self.pause = PAUSE_MIN.max(processor_time().saturating_sub(before) * PAUSE_FACTOR);
+    }
+
+    fn record(&mut self, now: Instant, counts: Counts) {
+        if let Some((since, before)) = &self.previous {
+            let grown = counts.iter().filter(|(ends, bytes)| before.get(ends).is_some_and(|old| old < bytes));
+            let ports: BTreeSet<_> = grown
+                .filter(|((_, peer), _)| self.is_routed(peer.ip()))
+                .map(|((local, _), _)| *local)
+                .collect();
+            self.last.times().extend(ports.into_iter().map(|port| (port, *since)));
+        }
+        self.previous = Some((now, counts));
+    }
+
+    fn is_routed(&self, client: IpAddr) -> bool {
+        !self.networks.cluster.contains(&client)
+            && !self.networks.segments.iter().any(|it| it.contains(client))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_data_of_a_client_beyond_the_router_counts() {
+        let (witness, neighbour, client) = ([198, 51, 100, 3], [192, 0, 2, 7], [198, 51, 100, 7]);
+        let networks =
+            OwnNetworks { cluster: [witness.into()].into(), segments: vec!["192.0.2.0/24".parse().unwrap()] };
+        let (mut meter, began) = (TrafficMeter { networks, ..TrafficMeter::default() }, Instant::now());
+        let local = |port| SocketAddr::from(([192, 0, 2, 10], port));
+        for (now, bytes) in [(began, 10), (began + PAUSE_MIN, 20)] {
+            let open = [(1, witness, bytes), (2, neighbour, bytes), (3, client, 10), (4, client, bytes)];
+            meter.record(
+                now,
+                open.map(|(port, peer, bytes)| ((local(port), (peer, 5_000).into()), bytes)).into(),
+            );
+        }
+        assert_eq!(*meter.last.times(), [(local(4), began)].into());
+    }
+}

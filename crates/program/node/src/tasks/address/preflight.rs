@@ -1,0 +1,224 @@
+//! Preflight checks: whether this node could serve each floating IP that it may own. They only read files and
+//! query the kernel; they bind no port and send no packet. So they can run continuously, and the leader has
+//! the result before a failover.
+
+use crate::tasks::shared::NodeShared;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::NodeRuntime;
+use twinsite_consensus::TokioRuntime;
+use twinsite_floating_ip::{HostListener, HostListeners, Program, obstacle};
+use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
+use twinsite_node_config::config::NodeConfig;
+
+/// Interval between checks.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// For each address that this node could not serve, one line with the reason and the remedy.
+pub(crate) type PreflightFailures = BTreeMap<FloatingIpName, String>;
+
+/// Runs the checks of one node.
+pub(crate) struct Preflight {
+    shared: Arc<NodeShared>,
+    config: NodeConfig,
+    found: watch::Sender<Arc<PreflightFailures>>,
+    programs: ProgramCache,
+}
+
+impl Preflight {
+    /// Creates the checks for this node, and a receiver for their findings.
+    pub(crate) fn new(
+        shared: Arc<NodeShared>,
+        config: NodeConfig,
+    ) -> (Self, watch::Receiver<Arc<PreflightFailures>>) {
+        let (found, receiver) = watch::channel(Arc::default());
+        (Self { shared, config, found, programs: ProgramCache::default() }, receiver)
+    }
+
+    /// Repeats the checks until cancelled.
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
+        loop {
+            // An interface query may block in the kernel for a long time. It must not delay other tasks.
+            let looked = tokio::task::spawn_blocking(move || {
+                let found = self.check_all();
+                (self, found)
+            });
+            let Ok((this, found)) = looked.await else { return };
+            self = this;
+            self.found.send_if_modified(|known| {
+                let changed = **known != found;
+                if changed {
+                    *known = Arc::new(found);
+                }
+                changed
+            });
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(LOOK_EVERY) => {}
+            }
+        }
+    }
+
+    fn check_all(&mut self) -> PreflightFailures {
+        let state = self.shared.raft.state();
+        let Some(spec) = &state.spec else { return PreflightFailures::new() };
+        let listeners = HostListeners::read().unwrap_or_else(|error| {
+            tracing::debug!(%error, "listening sockets could not be read");
+            HostListeners::default()
+        });
+        let mut found = PreflightFailures::new();
+        for ip in eligible_ips(spec, self.shared.me) {
+            if let Some(why) = self.obstacle(ip, &listeners) {
+                found.insert(ip.name.clone(), why);
+            }
+        }
+        self.programs.evict_unused();
+        found
+    }
+
+    fn obstacle(&mut self, ip: &FloatingIpSpec, listeners: &HostListeners) -> Option<String> {
+        let seen =
+            self.shared.ip_driver.of(&ip.name).map(|ip_driver| ip_driver.observe()).unwrap_or_default();
+        let mut reasons = Vec::new();
+        if let Some(proxy) = self.shared.proxy.as_ref().filter(|_| !ip.tls_ports.is_empty()) {
+            let why = proxy.certificates().unusable_reason(TokioRuntime::wall_now());
+            reasons.extend(why.map(|why| format!("it has no certificate for clients: {why}")));
+        }
+        if seen.attached.is_none() {
+            reasons.extend(self.config.interface(ip).and_then(|on| obstacle(ip.address, &on)));
+            let taken = taken_ports(ip, listeners, |listener| self.programs.of(listener));
+            let nothing_taken = taken.is_empty();
+            reasons.extend(taken);
+            // A routed address must be served at all times, or the provider would route clients to a closed port.
+            reasons.extend(seen.error.filter(|_| ip.provider.is_routed() && nothing_taken));
+        }
+        (!reasons.is_empty()).then(|| reasons.join("; "))
+    }
+}
+
+/// Returns the addresses that a node may own.
+pub(crate) fn eligible_ips(spec: &ClusterSpec, node: NodeId) -> impl Iterator<Item = &FloatingIpSpec> {
+    spec.floating_ips.iter().filter(move |ip| spec.candidates(ip).any(|candidate| candidate.id == node))
+}
+
+/// Returns one line with the remedy for each port of an address on which another program listens.
+pub fn taken_ports(
+    ip: &FloatingIpSpec,
+    listeners: &HostListeners,
+    mut program_of: impl FnMut(&HostListener) -> Option<Program>,
+) -> Vec<String> {
+    let taken = |port: &u16| {
+        let address = SocketAddr::new(ip.address, *port);
+        listeners.in_the_way(address).find_map(|listener| {
+            let is_exact = listener.address == address;
+            if is_exact && ip.provider == ProviderKind::Loopback {
+                return None; // the address's current owner, another node on this machine
+            }
+            let program = program_of(listener);
+            let is_node = program.as_ref().is_some_and(is_node);
+            (!(is_exact && is_node)).then(|| taken_port(listener.address, program.as_ref()))
+        })
+    };
+    ip.ports.iter().filter_map(taken).collect()
+}
+
+/// Whether the program is this process or another twinsite process.
+fn is_node(program: &Program) -> bool {
+    program.id == std::process::id() || program.name.starts_with("twinsite")
+}
+
+fn taken_port(at: SocketAddr, program: Option<&Program>) -> String {
+    let port = at.port();
+    match program {
+        Some(program) if is_node(program) => {
+            format!(
+                "port {port} is taken by this node itself, at {at}: write an address of this host in `http` and `https`"
+            )
+        }
+        Some(Program { name, .. }) => {
+            format!(
+                "port {port} is taken: `{name}` listens at {at}; stop it, or have it listen at another address"
+            )
+        }
+        None => format!(
+            "port {port} is taken: another program listens at {at}; `ss -ltnp 'sport = :{port}'` names it; stop it"
+        ),
+    }
+}
+
+/// Caches the program behind each socket, because a lookup scans all processes.
+#[derive(Default)]
+struct ProgramCache {
+    known: BTreeMap<u32, Option<Program>>,
+    used: BTreeMap<u32, Option<Program>>,
+}
+
+impl ProgramCache {
+    fn of(&mut self, listener: &HostListener) -> Option<Program> {
+        let socket = listener.socket();
+        let known = self.used.get(&socket).or_else(|| self.known.get(&socket)).cloned();
+        let program = known.unwrap_or_else(|| listener.program());
+        self.used.insert(socket, program.clone());
+        program
+    }
+
+    /// Ends a round. Sockets that were not looked up are closed, or no longer block a port.
+    fn evict_unused(&mut self) {
+        self.known = std::mem::take(&mut self.used);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    fn address(provider: ProviderKind, at: SocketAddr) -> FloatingIpSpec {
+        let spec = include_str!("../../../../../../deploy/example/cluster.toml");
+        let spec = twinsite_model::spec::from_toml(spec).unwrap();
+        let ip = spec.floating_ips[0].clone();
+        FloatingIpSpec { provider, address: at.ip(), ports: vec![at.port()], ..ip }
+    }
+
+    #[test]
+    fn a_taken_port_is_reported_with_its_program() {
+        let other = TcpListener::bind("0.0.0.0:0").unwrap();
+        let at = SocketAddr::new("127.44.8.1".parse().unwrap(), other.local_addr().unwrap().port());
+        let listeners = HostListeners::read().unwrap();
+        let nginx = |_: &HostListener| Some(Program { id: 7, name: "nginx".to_owned() });
+        for provider in [ProviderKind::Netlink, ProviderKind::Loopback] {
+            let problems = taken_ports(&address(provider, at), &listeners, nginx);
+            assert!(
+                problems.len() == 1 && problems[0].contains("`nginx` listens at 0.0.0.0:"),
+                "{problems:?}"
+            );
+        }
+        let hidden = taken_ports(&address(ProviderKind::Netlink, at), &listeners, |_| None);
+        assert!(hidden[0].contains("`ss -ltnp"), "{hidden:?}");
+        // A child process of another test may briefly share the socket, so a drop would not end it.
+        rustix::net::shutdown(&other, rustix::net::Shutdown::Read).unwrap();
+        assert!(
+            taken_ports(&address(ProviderKind::Netlink, at), &HostListeners::read().unwrap(), nginx)
+                .is_empty()
+        );
+    }
+
+    #[test]
+    fn a_node_listening_on_the_same_address_is_no_conflict() {
+        let held = TcpListener::bind("127.44.8.2:0").unwrap();
+        let ip = address(ProviderKind::Netlink, held.local_addr().unwrap());
+        let listeners = HostListeners::read().unwrap();
+        let named = |name: &str| {
+            let program = Program { id: 7, name: name.to_owned() };
+            taken_ports(&ip, &listeners, |_| Some(program.clone()))
+        };
+        assert!(named("twinsite").is_empty());
+        assert_eq!(named("nginx").len(), 1);
+    }
+}

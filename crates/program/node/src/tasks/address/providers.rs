@@ -1,0 +1,253 @@
+//! This host's access to the providers of routed addresses. The specification supplies the addresses and
+//! servers, and `node.toml` the credentials. The tasks run for the node's whole lifetime.
+
+use super::provider_clients::ProviderClients;
+use crate::tasks::shared::NodeShared;
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::{ProviderCallRunner, ProviderStatusMap};
+use twinsite_floating_ip::ProviderFuture;
+use twinsite_floating_ip::routed::{NodeServer, RouteTargets, RoutedApi, RoutedError, Routing};
+use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
+use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, ProviderCall, ProviderCallId};
+
+/// Interval for repeating a preflight check that has failed.
+const RECHECK_INTERVAL: Duration = Duration::from_mins(1);
+/// Interval for deciding whether a check is due. The first check waits as well, until the node knows the others' requests.
+const TICK: Duration = Duration::from_secs(2);
+/// Timeout for one check.
+const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
+
+/// Returns an address with the servers that it may be routed to.
+pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> RouteTargets {
+    let servers = spec.nodes.iter().filter_map(|node| {
+        Some(NodeServer {
+            node: node.id,
+            name: node.name.clone(),
+            server: node.provider_server.clone()?,
+            is_candidate: spec.candidates(ip).any(|candidate| candidate.id == node.id),
+        })
+    });
+    RouteTargets { ip: ip.name.clone(), address: ip.address, block: ip.block, servers: servers.collect() }
+}
+
+/// The provider call runners of this node: one per address, for the whole incarnation.
+#[derive(Default)]
+pub(crate) struct ProviderCallRunners {
+    provider_clients: ProviderClients,
+    ways: BTreeMap<FloatingIpName, Arc<SwappableRoutedApi>>,
+}
+
+impl ProviderCallRunners {
+    /// Creates an empty set.
+    pub(crate) fn new(provider_clients: ProviderClients) -> Self {
+        Self { provider_clients, ways: BTreeMap::new() }
+    }
+
+    /// Starts and updates the runners to match the specification.
+    pub(crate) fn follow(&mut self, spec: &ClusterSpec, shared: &NodeShared, stop: &CancellationToken) {
+        for (name, way) in &self.ways {
+            if spec.floating_ip(name).is_none_or(|ip| !ip.provider.is_routed()) {
+                way.retarget(None, |_| None);
+                shared.provider_statuses.forget(name);
+            }
+        }
+        for ip in spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
+            let goes = Some((ip.provider, destination(spec, ip)));
+            let make = |(provider, to)| self.provider_clients.routing_api(provider, to);
+            if let Some(way) = self.ways.get(&ip.name) {
+                way.retarget(goes, make);
+                continue;
+            }
+            let way = Arc::new(SwappableRoutedApi::default());
+            way.retarget(goes, make);
+            if way.api().is_none() {
+                continue; // no credentials, and they do not change until a restart
+            }
+            spawn_tasks(ip.name.clone(), &way, shared, stop);
+            self.ways.insert(ip.name.clone(), way);
+        }
+    }
+}
+
+fn spawn_tasks(
+    ip: FloatingIpName,
+    way: &Arc<SwappableRoutedApi>,
+    shared: &NodeShared,
+    stop: &CancellationToken,
+) {
+    let runner = ProviderCallRunner {
+        ip: ip.clone(),
+        me: shared.me,
+        incarnation: shared.incarnation,
+        raft: shared.raft.clone(),
+        peers: shared.peers.clone(),
+        api: Arc::clone(way) as Arc<dyn RoutedApi>,
+        provider_statuses: shared.provider_statuses.clone(),
+        changed: Arc::clone(&shared.report_soon),
+    };
+    tokio::spawn(shared.supervisor.permanent("the provider call runner", runner.run(stop.clone())).boxed());
+    let checks = check_periodically(
+        ip,
+        Arc::clone(way),
+        shared.provider_statuses.clone(),
+        Arc::clone(&shared.report_soon),
+    );
+    let stop = stop.clone();
+    let checks = async move {
+        stop.run_until_cancelled(checks).await;
+    };
+    tokio::spawn(shared.supervisor.permanent("the provider preflight check", checks).boxed());
+}
+
+/// Checks credentials, permissions and destinations. An expired key would otherwise go unnoticed until a failover.
+async fn check_periodically(
+    ip: FloatingIpName,
+    way: Arc<SwappableRoutedApi>,
+    statuses: ProviderStatusMap,
+    report_soon: Arc<Notify>,
+) {
+    let (mut due, mut checked_credentials) = (Instant::now(), None);
+    loop {
+        sleep(TICK).await;
+        if way.changed.notified().now_or_never().is_some() {
+            // The findings concern other servers, and the budget may defer the next check.
+            due = Instant::now();
+            if statuses.set_findings(&ip, Vec::new()) {
+                report_soon.notify_one();
+            }
+        }
+        let Some(api) = way.api() else { continue };
+        let credentials = api.credentials_modified();
+        if Instant::now() < due && credentials == checked_credentials {
+            continue;
+        }
+        let late = || Some(vec!["the provider does not respond to queries".to_owned()]);
+        let Some(findings) = timeout(CHECK_TIMEOUT, api.preflight_check()).await.unwrap_or_else(|_| late())
+        else {
+            sleep(RECHECK_INTERVAL / 4).await;
+            continue;
+        };
+        for finding in &findings {
+            tracing::warn!(%ip, "provider preflight failed: {finding}");
+        }
+        due = Instant::now() + if findings.is_empty() { api.check_interval() } else { RECHECK_INTERVAL };
+        checked_credentials = credentials;
+        if statuses.set_findings(&ip, findings) {
+            report_soon.notify_one();
+        }
+    }
+}
+
+/// The current provider API of one address. The API is swapped under a single runner, because two runners
+/// would send the same call twice.
+#[derive(Default)]
+struct SwappableRoutedApi {
+    leads: Mutex<ProviderBinding>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct ProviderBinding {
+    to: Option<(ProviderKind, RouteTargets)>,
+    api: Option<Arc<dyn RoutedApi>>,
+}
+
+impl SwappableRoutedApi {
+    /// Sets the provider and destination. If they are unchanged, the client and its pending calls are kept.
+    fn retarget(
+        &self,
+        to: Option<(ProviderKind, RouteTargets)>,
+        make: impl FnOnce((ProviderKind, RouteTargets)) -> Option<Arc<dyn RoutedApi>>,
+    ) {
+        let mut leads = self.leads.lock();
+        if leads.to != to {
+            leads.api = to.clone().and_then(make);
+            leads.to = to;
+            self.changed.notify_one();
+        }
+    }
+
+    fn api(&self) -> Option<Arc<dyn RoutedApi>> {
+        self.leads.lock().api.clone()
+    }
+}
+
+fn no_provider_error() -> RoutedError {
+    RoutedError::Refused("no provider routes this address any more".to_owned())
+}
+
+impl RoutedApi for SwappableRoutedApi {
+    fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
+        Box::pin(async move { self.api().ok_or_else(no_provider_error)?.routing().await })
+    }
+
+    fn route<'a>(
+        &'a self,
+        call: &'a ProviderCall,
+        until: BootTime,
+    ) -> ProviderFuture<'a, Result<(), RoutedError>> {
+        Box::pin(async move { self.api().ok_or_else(no_provider_error)?.route(call, until).await })
+    }
+
+    fn follow_move(&self, after: ProviderCallId) -> ProviderFuture<'_, Result<Option<Routing>, RoutedError>> {
+        Box::pin(async move { self.api().ok_or_else(no_provider_error)?.follow_move(after).await })
+    }
+
+    fn poll_interval(&self, awaited: bool) -> Duration {
+        self.api().map_or(RECHECK_INTERVAL, |api| api.poll_interval(awaited))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec() -> ClusterSpec {
+        let text = include_str!("../../../../../../deploy/example/cluster.toml");
+        let mut spec = twinsite_model::spec::from_toml(text).unwrap();
+        spec.floating_ips[0].provider = ProviderKind::Exec;
+        spec.floating_ips[0].sites.truncate(1);
+        for node in spec.nodes.iter_mut().take(3) {
+            node.provider_server = Some(format!("server-{}", node.id).try_into().unwrap());
+        }
+        spec
+    }
+
+    #[test]
+    fn an_address_may_go_to_every_server_that_is_named() {
+        let spec = spec();
+        let to = destination(&spec, &spec.floating_ips[0]);
+        let servers: Vec<_> = to.servers.iter().map(|on| (on.server.as_str(), on.is_candidate)).collect();
+        assert_eq!(servers, [("server-1", true), ("server-2", true), ("server-3", false)]);
+    }
+
+    #[tokio::test]
+    async fn the_client_is_replaced_only_when_its_destination_changes() {
+        let spec = spec();
+        let config = "[exec]\nprogram = \"/nothing/here\"\n";
+        let provider_clients = ProviderClients::new(&toml::from_str(config).unwrap()).unwrap();
+        let way = SwappableRoutedApi::default();
+        assert!(way.api().is_none() && way.routing().await.is_err());
+        let to = || Some((ProviderKind::Exec, destination(&spec, &spec.floating_ips[0])));
+        let make = |(provider, to)| provider_clients.routing_api(provider, to);
+        way.retarget(to(), make);
+        let first = way.api().unwrap();
+        way.retarget(to(), make);
+        assert!(Arc::ptr_eq(&first, &way.api().unwrap()), "what it knows is kept");
+        let mut other = to();
+        other.as_mut().unwrap().1.servers.pop();
+        way.retarget(other, make);
+        assert!(!Arc::ptr_eq(&first, &way.api().unwrap()));
+        way.retarget(None, make);
+        assert!(way.api().is_none());
+        let without = ProviderClients::default();
+        assert!(without.routing_api(ProviderKind::Ovh, destination(&spec, &spec.floating_ips[0])).is_none());
+    }
+}

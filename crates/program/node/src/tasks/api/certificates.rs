@@ -1,0 +1,55 @@
+//! Certificate calls of the public API: lists those in use or withdrawn, and installs a new one on this node.
+
+use super::NodeBackend;
+use twinsite_api::{ApiError, ErrorReason, v1};
+use twinsite_node_config::identity::TlsCredentials;
+
+impl NodeBackend {
+    /// Lists the certificates that nodes report, and those that were withdrawn.
+    pub(super) async fn list_certificates(&self) -> v1::ListCertificatesResponse {
+        let state = self.shared.raft.state();
+        let reported = self.reports().await.into_iter();
+        let nodes = reported.filter_map(|report| {
+            let certificate = report.certificate?;
+            Some(v1::NodeCertificate {
+                node: report.node.0,
+                node_name: super::convert::node_name(&state, report.node),
+                serial: certificate.serial.to_string(),
+                ends_ms: certificate.ends.0,
+                authority_ends_ms: certificate.authority_ends.0,
+            })
+        });
+        let withdrawn = state.withdrawn_certificates.iter();
+        let withdrawn = withdrawn.map(|(serial, withdrawal)| v1::WithdrawnCertificate {
+            serial: serial.to_string(),
+            since_ms: withdrawal.since.0,
+            by: withdrawal.by.clone(),
+            reason: withdrawal.reason.clone(),
+        });
+        v1::ListCertificatesResponse { nodes: nodes.collect(), withdrawn: withdrawn.collect() }
+    }
+
+    /// Switches this node to a new certificate.
+    pub(super) async fn take_certificate(
+        &self,
+        caller: &str,
+        files: v1::InstallCertificateRequest,
+    ) -> Result<v1::InstallCertificateResponse, ApiError> {
+        let v1::InstallCertificateRequest { authority, certificate, key, dry_run } = files;
+        let new = TlsCredentials::from_pem(authority.into(), certificate.into(), key.into())
+            .map_err(|error| ApiError::new(ErrorReason::InvalidArgument, error.to_string()))?;
+        let credentials = self.shared.credentials.clone();
+        let installed = tokio::task::spawn_blocking(move || {
+            if dry_run { credentials.check(&new) } else { credentials.install(&new) }
+        })
+        .await;
+        let status = installed
+            .map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
+            .map_err(|error| ApiError::new(ErrorReason::Refused, error.to_string()))?;
+        if !dry_run {
+            tracing::info!(by = caller, serial = %status.serial, "certificate installed");
+            self.shared.report_soon.notify_one();
+        }
+        Ok(v1::InstallCertificateResponse { serial: status.serial.to_string(), ends_ms: status.ends.0 })
+    }
+}

@@ -1,0 +1,92 @@
+//! Health in the public API: this node's view of the cluster, and the standard gRPC health service.
+
+use super::NodeBackend;
+use super::convert::node_name;
+use super::{headline, reported};
+use crate::tasks::monitor::alarm_text::{NodeNameLookup, consequence, describe_alarm};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
+use twinsite_api::{ApiBackend, service_names, v1};
+use twinsite_consensus::MemberRole;
+use twinsite_controller::{Alarm, Controller};
+use twinsite_model::NodeId;
+
+/// Interval at which the health service follows the quorum.
+const STATUS_INTERVAL: Duration = Duration::from_millis(100);
+
+impl NodeBackend {
+    /// Returns this node's view of the cluster's health.
+    pub(crate) async fn cluster_health(&self) -> v1::ClusterHealth {
+        let (reports, heard) = (self.reports().await, self.heard().await);
+        let alarms = self.shared.controller_task.inspect(Controller::alarms).await.unwrap_or_default();
+        let state = self.shared.raft.state();
+        let summary = headline::summary(&self.shared.controller_task, Arc::clone(&state)).await;
+        let status = self.shared.raft.status().borrow().clone();
+        let name = |node: NodeId| node_name(&state, node);
+        let members = status.members.iter().map(|(node, member)| v1::Member {
+            id: node.0,
+            name: name(*node),
+            address: member.address.clone(),
+            votes: member.role == MemberRole::Voter,
+            leads: status.leader == Some(*node),
+            heard: heard.as_ref().map(|heard| heard.contains(node)),
+            matched: member.matched.map(|index| index.0),
+        });
+        let voters: Vec<_> = status.voters().collect();
+        let tolerated = heard.as_ref().map(|heard| {
+            let is_faulty = |voter: NodeId| {
+                reports.iter().any(|report| report.node == voter && report.may_miss_elections())
+            };
+            let alive = voters.iter().filter(|voter| heard.contains(voter) && !is_faulty(**voter)).count();
+            u32::try_from(alive.saturating_sub(voters.len() / 2 + 1)).unwrap_or(u32::MAX)
+        });
+        let leader = status.leader.and_then(|leader| state.spec.as_ref()?.node(leader).cloned());
+        let mut peers = self.shared.reachable_nodes();
+        peers.remove(&self.shared.me);
+        let link = |node: &NodeId| {
+            let round_trip_us = u64::try_from(self.shared.peers.round_trip(*node)?.as_micros()).ok()?;
+            Some(v1::Link { node: node.0, node_name: name(*node), round_trip_us })
+        };
+        v1::ClusterHealth {
+            node: self.shared.me.0,
+            node_name: self.shared.name.to_string(),
+            leader: status.leader.map(|leader| leader.0),
+            leader_name: status.leader.map(name).unwrap_or_default(),
+            leader_address: leader.map(|leader| leader.api.to_string()).unwrap_or_default(),
+            term: status.term,
+            members: members.collect(),
+            tolerated_failures: tolerated,
+            truths: reported::truths(&state, &reports, summary.as_ref()),
+            headline: Some(headline::headline(&state, self.quorum().0, summary.as_ref())),
+            redis_problems: reported::redis_problems(&state, &reports),
+            redis: reported::redis_servers(&state, &reports),
+            hears: peers.iter().map(|node| node.0).collect(),
+            links: peers.iter().filter_map(link).collect(),
+            diagnosis: self.shared.faults.all().into_values().collect(),
+            alarms: alarms.iter().map(|alarm| alarm_to_pb(alarm, &name)).collect(),
+        }
+    }
+}
+
+fn alarm_to_pb(alarm: &Alarm, name: NodeNameLookup<'_>) -> v1::Alarm {
+    let (title, remedy) = describe_alarm(alarm, name);
+    let (consequence, remedy) = (consequence(alarm).to_owned(), remedy.to_owned());
+    let severity = if alarm.is_critical() { v1::Severity::Critical } else { v1::Severity::Warning };
+    v1::Alarm { name: alarm.as_str().to_owned(), title, consequence, remedy, severity: severity.into() }
+}
+
+/// Reports the server and each service as serving while this node has a quorum. Never returns.
+pub(crate) async fn report_serving_status(backend: Arc<NodeBackend>, reporter: HealthReporter) {
+    let (names, mut reported) = (service_names(), None);
+    loop {
+        let status = if backend.quorum().0 { ServingStatus::Serving } else { ServingStatus::NotServing };
+        if reported.replace(status) != Some(status) {
+            for name in names.iter().map(String::as_str).chain([""]) {
+                reporter.set_service_status(name, status).await;
+            }
+        }
+        tokio::time::sleep(STATUS_INTERVAL).await;
+    }
+}

@@ -1,0 +1,5 @@
+//! Drills on the live cluster.
+
+pub(crate) mod coordinator;
+pub(crate) mod follower;
+pub(crate) mod runner;

@@ -1,0 +1,179 @@
+//! The leader's handling of drill requests, and the client that reaches the leader from any node.
+
+use crate::peer::{DrillStartRequest, EndedDrill, PeerClient};
+use crate::tasks::Raft;
+use crate::tasks::api::convert::refusal as refused;
+use futures_util::future::BoxFuture;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use twinsite_api::{ApiError, ErrorReason};
+use twinsite_cluster_tasks::{ControllerHandle, NodeRuntime, timing};
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
+use twinsite_model::{DrillId, NodeId, RequestId};
+
+/// Pause before retrying with the current leader.
+const ASK_AGAIN: Duration = Duration::from_millis(100);
+/// Timeout for one call to the leader.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// Starts and ends drills while this node leads.
+#[derive(Clone)]
+pub struct DrillCoordinator {
+    me: NodeId,
+    controller_task: ControllerHandle,
+    raft: Raft,
+}
+
+impl DrillCoordinator {
+    /// Creates this node's coordinator.
+    pub fn new(me: NodeId, controller_task: ControllerHandle, raft: Raft) -> Self {
+        Self { me, controller_task, raft }
+    }
+
+    /// Checks whether a drill could start now.
+    pub async fn may_begin(&self, start: &DrillStartRequest) -> Result<(), ApiError> {
+        let (state, timeout) = (self.raft.state(), start.timeout);
+        let look = move |controller: &twinsite_controller::Controller| {
+            controller.drill_forbidden(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state, timeout)
+        };
+        let forbidden = self.controller_task.inspect(look).await;
+        match forbidden.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))? {
+            None => Ok(()),
+            Some(refusal) => Err(refused(&refusal)),
+        }
+    }
+
+    /// Starts a drill and returns its id.
+    pub async fn begin(&self, start: DrillStartRequest) -> Result<u64, ApiError> {
+        let DrillStartRequest { name, person, runner, incarnation, timeout, request } = start;
+        let action = OperatorAction::BeginDrill { name, person, runner, incarnation, timeout };
+        // The id is the revision at which the drill began, also for a late retry.
+        match self.operate(runner, request, action).await? {
+            OperatorAnswer::Done { revision } | OperatorAnswer::Repeated { revision } => Ok(revision.0),
+            OperatorAnswer::Unchanged { .. } | OperatorAnswer::Began { .. } => {
+                Err(ApiError::new(ErrorReason::Refused, "the drill was not started"))
+            }
+        }
+    }
+
+    /// Records a drill's outcome. Only the node that runs a drill may end it.
+    pub async fn end(&self, ended: EndedDrill) -> Result<(), ApiError> {
+        let EndedDrill { drill, runner, outcome, summary, request } = ended;
+        let running = self.raft.state().drill.clone();
+        if running.is_some_and(|running| running.id == drill && running.runner != runner) {
+            return Err(ApiError::new(ErrorReason::PermissionDenied, "another node runs this drill"));
+        }
+        self.operate(runner, request, OperatorAction::EndDrill { drill, outcome, summary }).await.map(drop)
+    }
+
+    async fn operate(
+        &self,
+        runner: NodeId,
+        request: RequestId,
+        action: OperatorAction,
+    ) -> Result<OperatorAnswer, ApiError> {
+        let by = format!("node {runner}");
+        let request = OperatorRequest {
+            by,
+            request: Some(request),
+            expected_revision: None,
+            preconditions: Vec::new(),
+            action,
+        };
+        let timeout = 2 * timing(&self.raft).lease + Duration::from_secs(1);
+        match tokio::time::timeout(timeout, self.controller_task.operator(request)).await {
+            Err(_) => Err(refused(&OperatorRefusal::OutcomeUnknown)),
+            Ok(Err(busy)) => Err(ApiError::new(ErrorReason::Busy, busy.to_string())),
+            Ok(Ok(answer)) => answer.map_err(|refusal| refused(&refusal)),
+        }
+    }
+}
+
+/// A pending call to a node; yields `None` if the node does not respond.
+type LeaderCall<'a, T> = BoxFuture<'a, Option<Result<T, ApiError>>>;
+
+/// Sends drill requests to the current leader.
+#[derive(Clone)]
+pub(crate) struct DrillLeaderClient {
+    /// This node's coordinator, used while this node leads.
+    pub request_handler: DrillCoordinator,
+    /// The other nodes.
+    pub peers: PeerClient,
+}
+
+impl DrillLeaderClient {
+    /// Asks the leader to start a drill. A dry run only checks, and returns no id.
+    pub(crate) async fn begin(
+        &self,
+        start: &DrillStartRequest,
+        dry_run: bool,
+        timeout: Duration,
+    ) -> Result<Option<DrillId>, ApiError> {
+        let ask = |leader| -> LeaderCall<'_, u64> {
+            Box::pin(async move {
+                if leader != self.request_handler.me {
+                    return self.peers.begin_drill(leader, start, dry_run, ANSWER_MAX).await.ok();
+                }
+                Some(if dry_run {
+                    self.request_handler.may_begin(start).await.map(|()| 0)
+                } else {
+                    self.request_handler.begin(start.clone()).await
+                })
+            })
+        };
+        let begun = self.call_leader(timeout, ask).await?;
+        Ok((begun > 0).then_some(DrillId(begun)))
+    }
+
+    /// Reports a drill's outcome to the leader.
+    pub(crate) async fn end(&self, ended: &EndedDrill, timeout: Duration) -> Result<(), ApiError> {
+        let ask = |leader| -> LeaderCall<'_, ()> {
+            Box::pin(async move {
+                if leader == self.request_handler.me {
+                    return Some(self.request_handler.end(ended.clone()).await);
+                }
+                self.peers.end_drill(leader, ended, ANSWER_MAX).await.ok()
+            })
+        };
+        self.call_leader(timeout, ask).await
+    }
+
+    /// Retries with the current leader until one decides. The request id makes retries idempotent.
+    async fn call_leader<'a, T>(
+        &self,
+        timeout: Duration,
+        ask: impl Fn(NodeId) -> LeaderCall<'a, T>,
+    ) -> Result<T, ApiError> {
+        let deadline = Instant::now() + timeout;
+        let mut last = ApiError::new(ErrorReason::NoQuorum, "no leader answered");
+        loop {
+            let leader = self.request_handler.raft.status().borrow().leader;
+            let answer = match leader {
+                Some(leader) => ask(leader).await,
+                None => None,
+            };
+            match answer {
+                Some(Err(error)) if is_retryable(error.reason) => last = error,
+                Some(answer) => return answer,
+                None => {}
+            }
+            if Instant::now() >= deadline {
+                return Err(last);
+            }
+            sleep(ASK_AGAIN).await;
+        }
+    }
+}
+
+/// Whether a retry may succeed shortly.
+const fn is_retryable(reason: ErrorReason) -> bool {
+    matches!(
+        reason,
+        ErrorReason::NotLeader
+            | ErrorReason::NoQuorum
+            | ErrorReason::Unavailable
+            | ErrorReason::Busy
+            | ErrorReason::OutcomeUnknown
+    )
+}

@@ -1,0 +1,90 @@
+//! Streams a drill to a caller that did not start it. The progress comes from the drill's runner, and the end from the state.
+
+use super::runner::DrillRunner;
+use futures_util::FutureExt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use twinsite_api::convert::drill_record_to_pb;
+use twinsite_api::v1::{self, follow_drill_response::Message};
+use twinsite_api::{ApiError, Client, DrillUpdates, ErrorReason};
+use twinsite_cluster_tasks::timing;
+use twinsite_consensus::TokioRuntime;
+use twinsite_model::DrillId;
+
+/// Capacity of the queue to the caller. Only the newest progress matters.
+const QUEUE: usize = 4;
+/// Pause before the runner is called again, and between checks of the quorum.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+type Sender = mpsc::Sender<Result<v1::FollowDrillResponse, ApiError>>;
+
+/// Streams the progress of a drill that this node's state contains, and then its end.
+pub(crate) fn follow(runner: Arc<DrillRunner>, drill: DrillId) -> DrillUpdates {
+    let (sender, receiver) = mpsc::channel(QUEUE);
+    let stream = async move {
+        let end = tokio::select! {
+            biased;
+            () = sender.closed() => return,
+            end = wait_for_end(&runner, drill) => end,
+            () = send_progress(&runner, drill, &sender) => return,
+        };
+        let finished = |drill| Message::Finished(v1::DrillFinished { drill: Some(drill) });
+        drop(sender.send(end.map(|drill| v1::FollowDrillResponse { message: Some(finished(drill)) })).await);
+    };
+    tokio::spawn(stream.boxed());
+    receiver
+}
+
+async fn wait_for_end(runner: &DrillRunner, drill: DrillId) -> Result<v1::Drill, ApiError> {
+    let shared = &runner.shared;
+    loop {
+        let (state, mut changes) = shared.raft.subscribe();
+        if let Some(record) = state.drills.iter().find(|record| record.id == drill) {
+            return Ok(drill_record_to_pb(&state, record, true));
+        }
+        if state.drill.as_ref().is_none_or(|running| running.id != drill) {
+            return Err(ApiError::new(ErrorReason::UnknownDrill, format!("drill {drill} is not remembered")));
+        }
+        if !shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft)) {
+            return Err(ApiError::new(
+                ErrorReason::NoQuorum,
+                "this node lost the quorum: follow at another node",
+            ));
+        }
+        if let Ok(Err(_)) = tokio::time::timeout(RETRY_INTERVAL, changes.next()).await {
+            tokio::time::sleep(RETRY_INTERVAL).await; // the node is stopping
+        }
+    }
+}
+
+/// Sends the drill's progress for as long as it is polled.
+async fn send_progress(runner: &DrillRunner, drill: DrillId, sender: &Sender) {
+    let send = async |progress| {
+        drop(sender.send(Ok(v1::FollowDrillResponse { message: Some(Message::Progress(progress)) })).await);
+    };
+    loop {
+        let state = runner.shared.raft.state();
+        let node = state.drill.as_ref().and_then(|running| state.spec.as_ref()?.node(running.runner));
+        if node.is_some_and(|node| node.id == runner.shared.me) {
+            let mut newest = runner.progress.subscribe();
+            newest.mark_changed();
+            while newest.changed().await.is_ok() {
+                let progress = newest.borrow_and_update().clone().filter(|(id, _)| *id == drill);
+                if let Some((_, progress)) = progress {
+                    send(progress).await;
+                }
+            }
+        } else if let Some(client) =
+            node.and_then(|node| Client::new(runner.access.options(vec![node.api])).ok())
+            && let Ok(mut relayed) = client.follow_drill(drill).await
+        {
+            while let Ok(Some(v1::FollowDrillResponse { message: Some(Message::Progress(progress)) })) =
+                relayed.message().await
+            {
+                send(progress).await;
+            }
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}

@@ -1,0 +1,224 @@
+//! The leader sends notifications to the targets of all voters (`[notify]` in `node.toml`), and heartbeats to an external monitor.
+
+mod alarm_tracker;
+mod begun_moves;
+pub mod notification_text;
+mod voter_targets;
+
+pub use alarm_tracker::SharedAlarmTracker;
+
+use crate::tasks::Raft;
+use crate::tasks::api::convert::node_name;
+use crate::tasks::api::headline;
+use crate::tasks::shared::NodeShared;
+use begun_moves::BegunMoves;
+use futures_util::FutureExt;
+use futures_util::future::join4;
+use notification_text::Notification;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio_util::sync::CancellationToken;
+use twinsite_api::v1::Headline;
+use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, timing};
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::{Alarm, Controller, Notice};
+use twinsite_model::{ClusterName, Event, NodeName, State};
+use twinsite_notify::{
+    HeartbeatConfig, LocalTargets, Message, NotificationDispatcher, NotificationTarget, NotificationUrgency,
+    NotifyConfig, send_heartbeat,
+};
+
+/// Interval at which the leader compares alarms with messages, and at which followers copy the open alarms.
+const ALARM_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for copying the open alarms.
+const COPY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Starts the notifier, and the heartbeat if it is configured.
+pub(crate) fn start(
+    config: &NotifyConfig,
+    shared: &Arc<NodeShared>,
+    tasks: &mut JoinSet<()>,
+    stop: &CancellationToken,
+) {
+    let (local, notices) = (local_targets(config), shared.controller_task.notices());
+    let notifier = Notifier { shared: Arc::clone(shared), dispatcher: NotificationDispatcher::default() };
+    let running = async move {
+        let targets = voter_targets::follow(&notifier.shared, &local, &notifier.dispatcher);
+        join4(targets, local.keep_addresses(), notifier.run(notices), notifier.copy_open_alarms()).await;
+    };
+    tasks.spawn(stop.clone().run_until_cancelled_owned(running).map(drop).boxed());
+    if let Some(heartbeat) = config.heartbeat.clone() {
+        tasks.spawn(
+            send_heartbeats(heartbeat, shared.raft.clone(), shared.quorum.clone(), stop.clone()).boxed(),
+        );
+    }
+}
+
+pub(crate) fn local_targets(config: &NotifyConfig) -> LocalTargets {
+    LocalTargets::new(NotificationTarget::all(config))
+}
+
+/// Returns the test notification.
+pub fn test_message(cluster: ClusterName, me: NodeName) -> Message {
+    Message {
+        version: Message::VERSION,
+        cluster,
+        node: me,
+        urgency: NotificationUrgency::Note,
+        about: "test".to_owned(),
+        title: "This is a test".to_owned(),
+        text: "An operator ran `twinsite notify test`. No action is needed.".to_owned(),
+    }
+}
+
+struct Notifier {
+    shared: Arc<NodeShared>,
+    dispatcher: NotificationDispatcher,
+}
+
+impl Notifier {
+    async fn run(&self, mut notices: broadcast::Receiver<Notice>) {
+        let raft = &self.shared.raft;
+        let (_, mut changes) = raft.subscribe();
+        let mut ticks = interval(ALARM_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Alarms since the last comparison, which may already have cleared.
+        let mut raised = Vec::new();
+        let mut moves = BegunMoves::default();
+        loop {
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => self.compare_alarms(std::mem::take(&mut raised)).await,
+                notice = notices.recv() => match notice {
+                    Ok(Notice::AlarmRaised(alarm)) => raised.push(alarm),
+                    Ok(Notice::AlarmCleared(_)) => {}
+                    Ok(Notice::Decided(decision)) if !moves.begin(&decision) => {}
+                    Ok(notice) => self.notice(&notice).await,
+                    Err(RecvError::Lagged(missed)) => {
+                        tracing::warn!(missed, "notifier missed notices of the controller");
+                    }
+                    Err(RecvError::Closed) => return,
+                },
+                change = changes.next() => match change {
+                    Ok(change) => {
+                        for event in &change.events {
+                            self.event(event, &change.state, &mut moves).await;
+                        }
+                    }
+                    Err(_) => changes = raft.subscribe().1,
+                },
+            }
+        }
+    }
+
+    /// Sends the messages that make the last message about each alarm true.
+    async fn compare_alarms(&self, raised: Vec<Alarm>) {
+        if self.dispatcher.is_idle() {
+            return;
+        }
+        let NodeShared { raft, controller_task, quorum, alarm_tracker, .. } = &*self.shared;
+        let read = |controller: &Controller| (controller.term(), controller.alarms());
+        let Ok((term, active)) = controller_task.inspect(read).await else { return };
+        let headline = headline::of_leader(&self.shared).await;
+        let (state, timing, now) = (raft.state(), timing(raft), TokioRuntime::boot_now());
+        let name = |node| node_name(&state, node);
+        let word = |alarm| (notification_text::subject(alarm), notification_text::raised(alarm, &name));
+        let active = raised.iter().chain(&active).map(word).collect();
+        let has_quorum = quorum.is_known::<TokioRuntime>(&timing);
+        let mut tracker = alarm_tracker.lock();
+        if tracker.set_term(term, now) {
+            self.dispatcher.withdraw_alarms();
+        }
+        for (subject, notification) in tracker.compare(&active, has_quorum, timing.lease, now) {
+            if let Some(message) = self.message(&state, notification, headline.as_ref()) {
+                self.dispatcher.send_alarm(&subject, &message);
+            }
+        }
+        tracker.confirm_deliveries(|subject| self.dispatcher.is_waiting(subject));
+    }
+
+    /// Exchanges the open alarms with the leader while this node follows. Never returns.
+    async fn copy_open_alarms(&self) {
+        let NodeShared { me, raft, peers, alarm_tracker, .. } = &*self.shared;
+        let status = raft.status();
+        loop {
+            sleep(ALARM_INTERVAL).await;
+            let (leader, term) = {
+                let status = status.borrow();
+                (status.leader, status.term)
+            };
+            let Some(leader) = leader.filter(|leader| leader != me && !self.dispatcher.is_idle()) else {
+                continue;
+            };
+            let Some(handover) = alarm_tracker.lock().handover(term) else { continue };
+            // A leader that knows no target, or of an older version, refuses. The copy then waits for a later leader.
+            if let Ok(open) = peers.exchange_alarms(leader, term, handover, COPY_TIMEOUT).await {
+                alarm_tracker.lock().store_copy(term, open);
+            }
+        }
+    }
+
+    async fn notice(&self, notice: &Notice) {
+        let state = self.shared.raft.state();
+        let notification = notification_text::of_notice(notice, &|node| node_name(&state, node));
+        self.send(&state, notification).await;
+    }
+
+    async fn event(&self, event: &Event, state: &State, moves: &mut BegunMoves) {
+        let Event::OperationEnded { ip, operation, outcome } = event else { return };
+        moves.end(ip);
+        // Every node sees the same changes, so only the leader notifies.
+        if !self.shared.raft.status().borrow().is_leader {
+            return;
+        }
+        let Some(ended) = state.history.iter().rev().find(|known| known.id == *operation) else { return };
+        let notification = notification_text::ended(ip, ended, *outcome, &|node| node_name(state, node));
+        self.send(state, notification).await;
+    }
+
+    async fn send(&self, state: &State, notification: Option<Notification>) {
+        let Some(notification) = notification.filter(|_| !self.dispatcher.is_idle()) else { return };
+        let headline = headline::of_leader(&self.shared).await;
+        if let Some(message) = self.message(state, notification, headline.as_ref()) {
+            self.dispatcher.send(&message);
+        }
+    }
+
+    fn message(
+        &self,
+        state: &State,
+        notification: Notification,
+        headline: Option<&Headline>,
+    ) -> Option<Message> {
+        let overall = headline.map(|headline| format!("\nOverall: {}.", headline.text));
+        Some(Message {
+            version: Message::VERSION,
+            cluster: state.spec.as_ref()?.cluster.clone(),
+            node: self.shared.name.clone(),
+            urgency: notification.urgency,
+            about: notification.about,
+            title: notification.title,
+            text: notification.text + &overall.unwrap_or_default(),
+        })
+    }
+}
+
+/// Sends heartbeats while this node leads a quorum. Without such a leader they stop, which alerts the monitor.
+async fn send_heartbeats(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatch, stop: CancellationToken) {
+    let mut beats = interval(config.every.0.max(Duration::from_secs(1)));
+    let mut was_heard = true;
+    while stop.run_until_cancelled(beats.tick()).await.is_some() {
+        let leads = raft.status().borrow().is_leader;
+        if !leads || !quorum.is_known::<TokioRuntime>(&timing(&raft)) {
+            continue;
+        }
+        let heard = stop.run_until_cancelled(send_heartbeat(&config)).await.unwrap_or(Ok(()));
+        if let Some(error) = heard.as_ref().err().filter(|_| was_heard) {
+            tracing::warn!(%error, "heartbeat failed; the external monitor does not learn that all is well");
+        }
+        was_heard = heard.is_ok();
+    }
+}

@@ -1,0 +1,183 @@
+//! Selects and words notifications.
+
+use crate::tasks::monitor::alarm_text::{NodeNameLookup, consequence, describe_alarm};
+use std::time::Duration;
+use twinsite_controller::{Alarm, Drift, Notice};
+use twinsite_model::{FloatingIpName, Operation, OperationKind, Outcome};
+use twinsite_notify::NotificationUrgency;
+
+/// The content of a notification.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Notification {
+    /// The severity.
+    pub urgency: NotificationUrgency,
+    /// Machine-readable topic.
+    pub about: String,
+    /// One-line summary.
+    pub title: String,
+    /// The consequence, details and the remedy, on separate lines.
+    pub text: String,
+}
+
+impl Notification {
+    fn new(urgency: NotificationUrgency, about: &str, title: String, text: impl Into<String>) -> Self {
+        Self { urgency, about: about.to_owned(), title, text: text.into() }
+    }
+}
+
+/// Returns the notification for a notice, if it needs one.
+pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notification> {
+    match notice {
+        Notice::Decided(decision) if is_automatic(decision.kind) => Some(Notification::new(
+            NotificationUrgency::Note,
+            "failover-begins",
+            format!("{} moves to {}: {}", decision.ip, name(decision.target), decision.reason.as_str()),
+            format!(
+                "Clients reconnect once the address has arrived.\n{}\nAnother message reports the end. Then repair the cause; `twinsite status` shows it.",
+                decision.evidence.join("\n")
+            ),
+        )),
+        Notice::WouldHave(decision) => Some(Notification::new(
+            NotificationUrgency::Note,
+            "would-have-moved",
+            format!("{} would have moved to {}", decision.ip, name(decision.target)),
+            format!(
+                "Reason: {}. The move was not done because `observe_only` is set.\n{}\n`twinsite failover` moves it.",
+                decision.reason.as_str(),
+                decision.evidence.join("\n")
+            ),
+        )),
+        Notice::Blocked { ip, reason, rules, unfit } => Some(Notification::new(
+            NotificationUrgency::Alarm,
+            "blocked-failover",
+            format!("{ip} should move, but the move is blocked: {}", reason.as_str()),
+            ["Users may have no service until it moves."]
+                .into_iter()
+                .chain(
+                    rules.iter().filter(|rule| !rule.satisfied && !rule.overridden).map(|rule| &*rule.detail),
+                )
+                .chain(unfit.iter().map(String::as_str))
+                .map(|line| format!("{line}\n"))
+                .chain(["`twinsite explain` shows what can be done.".to_owned()])
+                .collect::<String>(),
+        )),
+        Notice::AlarmRaised(alarm) => Some(raised(alarm, name)),
+        Notice::AlarmCleared(alarm) => Some(cleared(alarm.as_str(), &describe_alarm(alarm, name).0)),
+        Notice::Decided(_) | Notice::NearlyMoved { .. } | Notice::LeadershipMoves { .. } => None,
+    }
+}
+
+/// Returns the notification for an active alarm.
+pub(super) fn raised(alarm: &Alarm, name: NodeNameLookup<'_>) -> Notification {
+    let (title, remedy) = describe_alarm(alarm, name);
+    Notification::new(
+        NotificationUrgency::Alarm,
+        alarm.as_str(),
+        title,
+        format!("{}\n{remedy}", consequence(alarm)),
+    )
+}
+
+/// Returns the notification for the end of the alarm with this name and title.
+pub(super) fn cleared(about: &str, title: &str) -> Notification {
+    let text = "The alarm has cleared. No action is needed.";
+    Notification::new(NotificationUrgency::Over, about, format!("Over: {title}"), text)
+}
+
+/// Returns the key of the problem behind an alarm. A problem whose details change is not over.
+pub(super) fn subject(alarm: &Alarm) -> String {
+    let object = match alarm {
+        Alarm::RedundancyLost { .. } | Alarm::BreakerOpen { .. } | Alarm::CertificateEnds { .. } => {
+            String::new()
+        }
+        Alarm::NotServed { ip, .. }
+        | Alarm::MediaLost { ip, .. }
+        | Alarm::Drift { ip, what: Drift::AnnouncedDiffers { .. } } => ip.to_string(),
+        Alarm::Drift { ip, what: Drift::OutsideSilent | Drift::PortSilent { .. } | Drift::OutsideLossy } => {
+            format!("{ip} outside")
+        }
+        Alarm::NodeDegraded { node, kind, .. } => format!("{node} {kind:?}"),
+        Alarm::RequestsFail { node, .. } | Alarm::RedisImpaired { node, .. } => node.to_string(),
+        Alarm::NodeUnable { ip, node, .. } => format!("{ip} {node}"),
+        Alarm::CertificateNotRenewed { hosts, .. } => hosts.to_string(),
+        other => describe_alarm(other, &|node| node.to_string()).0,
+    };
+    format!("{} {object}", alarm.as_str())
+}
+
+const fn is_automatic(kind: OperationKind) -> bool {
+    matches!(kind, OperationKind::Failover | OperationKind::Failback | OperationKind::Forced)
+}
+
+/// Returns the notification for the end of a move. A planned move gets one only if its verification failed.
+pub fn ended(
+    ip: &FloatingIpName,
+    operation: &Operation,
+    outcome: Outcome,
+    name: NodeNameLookup<'_>,
+) -> Option<Notification> {
+    let to = name(operation.target);
+    let began = operation.steps.first().map(|step| step.started);
+    let tenths = began.zip(operation.ended).map_or(0, |(from, (to, _))| to.0.saturating_sub(from.0) / 100);
+    let took = humantime::format_duration(Duration::from_millis(tenths * 100));
+    match outcome {
+        Outcome::Verified if is_automatic(operation.kind) => Some(Notification::new(
+            NotificationUrgency::Over,
+            "failover-ended",
+            format!("{ip} is at {to} after {took}"),
+            "External probes reach the address there. `twinsite events` shows each step.",
+        )),
+        Outcome::Unverified => Some(Notification::new(
+            NotificationUrgency::Alarm,
+            "not-verified",
+            format!("{ip} was moved to {to}, but does not respond to external probes"),
+            "Users may not reach the service.\nSee the line `outside` in `twinsite status` for the probe results.",
+        )),
+        Outcome::Aborted if is_automatic(operation.kind) => Some(Notification::new(
+            NotificationUrgency::Alarm,
+            "aborted",
+            format!("The move of {ip} to {to} was aborted"),
+            "The address has not moved.\n`twinsite events` shows the reason, and `twinsite status` the present owner.",
+        )),
+        Outcome::Verified | Outcome::Aborted => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_controller::Decision;
+    use twinsite_model::{NodeId, Reason};
+
+    fn name(node: NodeId) -> String {
+        format!("node-{node}")
+    }
+
+    #[test]
+    fn the_subject_of_an_alarm_outlasts_its_details() {
+        let missing =
+            |nodes: &[NodeId]| subject(&Alarm::RedundancyLost { missing: nodes.to_vec(), tolerated: 0 });
+        assert_eq!(missing(&[NodeId(1)]), missing(&[NodeId(1), NodeId(2)]));
+        let no_standby = |ip: &str| subject(&Alarm::NoStandby { ip: ip.parse().unwrap() });
+        assert_ne!(no_standby("public"), no_standby("private"));
+    }
+
+    #[test]
+    fn only_unplanned_moves_are_notified() {
+        let notify = |kind| {
+            let decision = Decision {
+                ip: "public".parse().unwrap(),
+                kind,
+                reason: Reason::OwnerSilent,
+                from: None,
+                target: NodeId(3),
+                evidence: vec!["node 1 was silent for 3 s".to_owned()],
+            };
+            of_notice(&Notice::Decided(decision), &name)
+        };
+        let failover = notify(OperationKind::Failover).unwrap();
+        assert_eq!(failover.title, "public moves to node-3: owner-silent");
+        assert!(failover.text.contains("silent for 3 s"));
+        assert_eq!(notify(OperationKind::Switchover), None);
+    }
+}

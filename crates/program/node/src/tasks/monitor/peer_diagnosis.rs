@@ -1,0 +1,255 @@
+//! Diagnoses whether the other nodes accept this one, and if not, why.
+//!
+//! An isolated node sees only that no peer responds. So it probes each peer in three steps:
+//! * a TLS handshake checks clocks and certificates;
+//! * a ping checks that the cluster knows this node;
+//! * the consensus handshake checks that its disk is the one that the peers know.
+
+use super::tls_probe::{TlsProbe, TlsProbeError};
+use crate::peer::PeerError;
+use crate::tasks::shared::NodeShared;
+use futures_util::future::join_all;
+use std::time::Duration;
+use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _};
+use twinsite_consensus::grpc::GrpcTransport;
+use twinsite_consensus::pb::{Blank, ExchangeRequest, exchange_request::Body};
+use twinsite_consensus::{RaftDestination, RaftTrafficClass, TokioRuntime, Transport, TransportError};
+use twinsite_model::WallTime;
+use twinsite_model::dial::DialMap;
+use twinsite_model::spec::NodeSpec;
+use twinsite_node_config::certificate_status::{CertificateProblem, CertificateStatus, day};
+use twinsite_node_config::config::HostConfig;
+use twinsite_node_config::live_credentials::CredentialFiles;
+
+/// Timeout for each probe step.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of nodes probed in one round. This many are representative of all.
+const ASKED_MAX: usize = 8;
+
+/// Result of probing another node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum PeerProbeResult {
+    /// The peer accepts this node.
+    Accepted,
+    /// The peer rejects this node, for this reason.
+    Refused(String),
+    /// The peer has another history. Either node may be the wrong one.
+    OtherHistory,
+    /// No TLS connection could be established.
+    NoConnection(TlsProbeError),
+}
+
+/// Returns why this node cannot take part, or why no peer accepts it. `None` means that at least one peer
+/// accepts it and none rejects it.
+///
+/// Reloads the certificate on each call, because it may have been the cause and may have been replaced since.
+pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<String> {
+    let credentials = match CredentialFiles::of(&loaded.node).newest(TokioRuntime::wall_now()) {
+        Ok(credentials) => credentials,
+        Err(error) => return Some(error.to_string()),
+    };
+    let (cluster, dial) = (&loaded.spec.cluster, &loaded.node.dial);
+    let ways = PeerProber {
+        handshake: TlsProbe::new(&credentials, cluster).ok(),
+        transport: GrpcTransport::new(cluster.clone(), dial.clone(), credentials.peer_tls().ok()),
+        dial,
+    };
+    let state = shared.raft.state();
+    let spec = state.spec.as_deref().unwrap_or(&loaded.spec);
+    let leader = shared.raft.status().borrow().leader;
+    let mut others: Vec<_> = spec.nodes.iter().filter(|node| node.id != shared.me).collect();
+    // Probe the leader first, because it knows every member.
+    others.sort_by_key(|node| Some(node.id) != leader);
+    let probes = others.into_iter().take(ASKED_MAX).map(async |node| (node, ways.probe(shared, node).await));
+    let answers = join_all(probes).await;
+    let now = TokioRuntime::wall_now();
+    let own = CertificateStatus::of(&credentials)
+        .map_or_else(Some, |own| own.problem(cluster, shared.me, now))
+        .map(|problem| match problem {
+            // A clock that is years ahead looks the same.
+            CertificateProblem::Ended(_) => format!("{problem}; the clock of this host is at {}", day(now)),
+            _ => problem.to_string(),
+        });
+    reason(shared.name.as_str(), &answers, own, now)
+}
+
+/// The clients used to probe peers.
+struct PeerProber<'a> {
+    handshake: Option<TlsProbe>,
+    transport: GrpcTransport,
+    dial: &'a DialMap,
+}
+
+impl PeerProber<'_> {
+    async fn probe(&self, shared: &NodeShared, node: &NodeSpec) -> PeerProbeResult {
+        if let Some(handshake) = &self.handshake
+            && let Err(mismatch) = handshake.probe(self.dial.resolve(node.peer), TIMEOUT).await
+        {
+            return PeerProbeResult::NoConnection(mismatch);
+        }
+        if let Err(PeerError::Refused { why, .. }) = shared.peers.ping(node.id, TIMEOUT).await {
+            return PeerProbeResult::Refused(why);
+        }
+        let greeting = ExchangeRequest {
+            header: Some(shared.raft.header(node.id)),
+            body: Some(Body::Greeting(Blank {})),
+        };
+        let to = RaftDestination { node: node.id, address: node.peer.to_string() };
+        match self.transport.exchange(&to, RaftTrafficClass::Urgent, greeting, TIMEOUT).await {
+            Err(TransportError::Refused(why)) => PeerProbeResult::Refused(why),
+            // A timeout is inconclusive, so the node is probed again later.
+            Err(error @ (TransportError::Unreachable(_) | TransportError::TimedOut)) => {
+                PeerProbeResult::NoConnection(TlsProbeError::Unreachable(error.to_string()))
+            }
+            Ok(response) if response.body.is_none() => PeerProbeResult::OtherHistory,
+            // The consensus detects a newer generation on its own, and stops.
+            _ => PeerProbeResult::Accepted,
+        }
+    }
+}
+
+/// Returns the common or the most serious reason, as one line with the remedy. `own` is the problem with this
+/// node's certificate.
+fn reason(
+    me: &str,
+    answers: &[(&NodeSpec, PeerProbeResult)],
+    own: Option<String>,
+    now: WallTime,
+) -> Option<String> {
+    let refused = answers.iter().find_map(|(node, answer)| match answer {
+        PeerProbeResult::Refused(why) => Some(refused(me, node.name.as_str(), why)),
+        _ => None,
+    });
+    if let Some(refused) = refused {
+        return Some(refused);
+    }
+    if answers.is_empty() || answers.iter().any(|(_, answer)| *answer == PeerProbeResult::Accepted) {
+        return None;
+    }
+    if let Some((node, _)) = answers.iter().find(|(_, answer)| *answer == PeerProbeResult::OtherHistory) {
+        return Some(format!(
+            "{} has another history than this node, because the cluster was founded twice: either may have the only real history, so delete no data; choose one, and give the other a new node id with `twinsite members replace`",
+            node.name
+        ));
+    }
+    if own.is_some() {
+        return own;
+    }
+    let mismatches = answers.iter().filter_map(|(node, answer)| match answer {
+        PeerProbeResult::NoConnection(mismatch) => Some((node, mismatch)),
+        _ => None,
+    });
+    // A refusal is more informative than an unreachable node.
+    let (node, mismatch) =
+        mismatches.min_by_key(|(_, mismatch)| matches!(mismatch, TlsProbeError::Unreachable(_)))?;
+    if !matches!(mismatch, TlsProbeError::Unreachable(_)) {
+        return Some(mismatch.describe(node.name.as_str(), now));
+    }
+    let each = answers.iter().filter_map(|(node, answer)| match answer {
+        PeerProbeResult::NoConnection(TlsProbeError::Unreachable(why)) => {
+            Some(format!("{} at {} ({why})", node.name, node.peer))
+        }
+        _ => None,
+    });
+    Some(format!(
+        "no other node is reached: {}; `twinsite check --network` tests the network paths",
+        each.collect::<Vec<_>>().join(", ")
+    ))
+}
+
+/// Returns the remedy for a peer's refusal. The text may come from any version, so this matches the known wordings.
+pub fn refused(me: &str, other: &str, why: &str) -> String {
+    if why.contains("another disk") {
+        another_disk(me, other)
+    } else if why.contains("removed") {
+        format!(
+            "this node was removed from the cluster, according to {other}: stop its services, or move its data directory away and add this host under a new node id"
+        )
+    } else if why.contains("not in the specification") {
+        format!(
+            "the cluster does not know this node, according to {other}: add it with `twinsite members add`"
+        )
+    } else {
+        format!("{other} refuses this node: {why}")
+    }
+}
+
+/// Returns the remedy for a node whose data directory was emptied or replaced.
+pub fn another_disk(me: &str, other: &str) -> String {
+    format!(
+        "{other} knows this node with another disk, so this node has lost its Raft state: stop it, move the data directory away, and give it a new node id with `twinsite members replace {me}`"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_consensus::MessageRejection;
+    use twinsite_model::NodeId;
+
+    fn nodes() -> Vec<NodeSpec> {
+        let spec = include_str!("../../../../../../deploy/example/cluster.toml");
+        twinsite_model::spec::from_toml(spec).unwrap().nodes
+    }
+
+    fn found(answers: &[PeerProbeResult], own: Option<&str>) -> Option<String> {
+        let nodes = nodes();
+        let answers: Vec<_> = nodes.iter().skip(1).zip(answers.iter().cloned()).collect();
+        reason("gra-1", &answers, own.map(str::to_owned), WallTime(86_400_000))
+    }
+
+    fn unreachable() -> PeerProbeResult {
+        PeerProbeResult::NoConnection(TlsProbeError::Unreachable("connection refused".to_owned()))
+    }
+
+    #[test]
+    fn one_accepting_peer_suffices_unless_another_refuses() {
+        assert_eq!(found(&[], None), None, "a node alone");
+        assert_eq!(found(&[unreachable(), PeerProbeResult::Accepted], Some("ended")), None);
+        let disk = MessageRejection::OtherDisk(NodeId(1)).to_string();
+        let diagnosis = found(&[PeerProbeResult::Accepted, PeerProbeResult::Refused(disk)], None).unwrap();
+        assert!(
+            diagnosis.contains("another disk") && diagnosis.contains("members replace gra-1"),
+            "{diagnosis}"
+        );
+    }
+
+    #[test]
+    fn another_history_counts_only_if_no_peer_accepts() {
+        assert_eq!(found(&[PeerProbeResult::OtherHistory, PeerProbeResult::Accepted], None), None);
+        let diagnosis = found(&[PeerProbeResult::OtherHistory, unreachable()], None).unwrap();
+        assert!(diagnosis.contains("founded twice"), "{diagnosis}");
+    }
+
+    #[test]
+    fn a_refusal_text_maps_to_its_remedy() {
+        let removed =
+            [MessageRejection::Retired(NodeId(1)).to_string(), "node 1 was removed permanently".to_owned()];
+        for why in removed {
+            let diagnosis = found(&[PeerProbeResult::Refused(why)], None).unwrap();
+            assert!(
+                diagnosis.contains("this node was removed") && diagnosis.contains("new node id"),
+                "{diagnosis}"
+            );
+        }
+        let diagnosis =
+            found(&[PeerProbeResult::Refused("node 9 is not in the specification".to_owned())], None)
+                .unwrap();
+        assert!(diagnosis.contains("`twinsite members add`"), "{diagnosis}");
+        let diagnosis = found(&[PeerProbeResult::Refused("something new".to_owned())], None).unwrap();
+        assert!(diagnosis.contains("something new"), "{diagnosis}");
+    }
+
+    #[test]
+    fn a_specific_reason_beats_unreachability() {
+        let diagnosis = found(&[unreachable(), unreachable()], None).unwrap();
+        assert!(
+            diagnosis.contains("no other node is reached") && diagnosis.contains("connection refused"),
+            "{diagnosis}"
+        );
+        let clock = PeerProbeResult::NoConnection(TlsProbeError::TheirsBeginsLater);
+        let diagnosis = found(&[unreachable(), clock.clone()], None).unwrap();
+        assert!(diagnosis.contains("1970-01-02") && diagnosis.contains("set the clock"), "{diagnosis}");
+        assert_eq!(found(&[unreachable(), clock], Some("it has ended")).unwrap(), "it has ended");
+    }
+}

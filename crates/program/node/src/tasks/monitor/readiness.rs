@@ -1,0 +1,268 @@
+//! Readiness of a node: whether it runs, takes part and could serve, and if not, why. `/ready`, systemd and the journal
+//! report the same status. Lesser faults, which `self_check` finds, leave a node ready.
+
+mod self_check;
+
+use super::peer_diagnosis;
+use crate::tasks::address::paths::PathFindings;
+use crate::tasks::address::preflight::{PreflightFailures, eligible_ips};
+use crate::tasks::removed::{REMOVED, is_removed};
+use crate::tasks::shared::NodeShared;
+use arc_swap::ArcSwapOption;
+use futures_util::future::join;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::timing;
+use twinsite_consensus::TokioRuntime;
+use twinsite_model::{NodeId, State};
+use twinsite_node_config::config::HostConfig;
+use twinsite_node_config::service_manager;
+
+/// Interval between readiness checks.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Time out of contact after which a node diagnoses the cause. An election or a restart of the others takes less.
+const ALONE_MAX: Duration = Duration::from_secs(5);
+/// Interval between diagnoses while this node is out of contact.
+const ASK_EVERY: Duration = Duration::from_secs(5);
+/// Minimum interval between two warnings in the journal.
+const LOG_EVERY: Duration = Duration::from_mins(1);
+/// Reason for a node whose incarnation is older than the one that the cluster has recorded.
+const RESTORED: &str = "the data directory is an old copy, such as a backup, so the cluster ignores this node: stop it, \
+                        move the directory away, and give the host a new id with `twinsite members replace`";
+
+/// Whether this node should be given work. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Readiness(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    running: AtomicBool,
+    problem: ArcSwapOption<String>,
+}
+
+impl Readiness {
+    /// Sets whether the node is running, rather than starting or stopping.
+    pub(crate) fn set(&self, running: bool) {
+        self.0.running.store(running, Ordering::Relaxed);
+    }
+
+    /// Checks whether the node is ready.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why it is not, which is empty during start-up and shutdown.
+    pub(crate) fn get(&self) -> Result<(), String> {
+        if !self.0.running.load(Ordering::Relaxed) {
+            return Err(String::new());
+        }
+        self.0.problem.load().as_ref().map_or(Ok(()), |problem| Err(problem.to_string()))
+    }
+
+    fn set_problem(&self, problem: Option<String>) {
+        self.0.problem.store(problem.map(Arc::new));
+    }
+}
+
+/// Updates the readiness of a running node.
+pub(crate) struct ReadinessMonitor {
+    /// State shared by the node's tasks.
+    pub shared: Arc<NodeShared>,
+    /// Receives the result.
+    pub readiness: Readiness,
+    /// This host's local configuration.
+    pub loaded: HostConfig,
+    /// Obstacles that keep this node from serving its addresses.
+    pub obstacles: watch::Receiver<Arc<PreflightFailures>>,
+    /// Findings about this node's paths to clients.
+    pub paths: watch::Receiver<Arc<PathFindings>>,
+    /// Short description of the node, for systemd.
+    pub about: String,
+}
+
+impl ReadinessMonitor {
+    /// Repeats the checks until cancelled. The task only informs, so the node keeps running without it.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let checks = join(self.check_readiness(), self_check::run(&self.shared, &self.loaded.node));
+        stop.run_until_cancelled(checks).await;
+    }
+
+    async fn check_readiness(&self) {
+        let mut report = ReadinessLog::default();
+        let mut doubt = DiagnosisSchedule::new(Instant::now());
+        let mut isolated = None;
+        loop {
+            let now = Instant::now();
+            if doubt.is_due(self.is_in_touch(), now) {
+                isolated = peer_diagnosis::problem(&self.shared, &self.loaded).await;
+                doubt.record_result(isolated.is_none(), Instant::now());
+            }
+            let state = self.shared.raft.state();
+            let unable = || {
+                let mut obstacles = PreflightFailures::clone(&self.obstacles.borrow());
+                obstacles.extend(self.paths.borrow().certain_faults());
+                unable_to_serve(&state, self.shared.me, &obstacles)
+            };
+            let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
+            let recorded = state.nodes.get(&self.shared.me).map(|known| known.incarnation);
+            let restored = (recorded > Some(self.shared.incarnation)).then(|| RESTORED.to_owned());
+            let problem = removed.or_else(|| isolated.clone()).or(restored).or_else(unable);
+            self.readiness.set_problem(problem.clone());
+            report.publish(&self.about, problem, now);
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Whether this node reaches a peer, knows of a quorum and has the committed specification.
+    fn is_in_touch(&self) -> bool {
+        let shared = &self.shared;
+        let heard: BTreeSet<NodeId> = shared.peers_heard.lock().clone();
+        let quorum = shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft));
+        let is_alone = shared.raft.status().borrow().members.len() == 1;
+        quorum && (is_alone || !heard.is_empty()) && shared.raft.state().spec.is_some()
+    }
+}
+
+/// Schedule for checking that the other nodes accept this one: after start-up, and whenever it is out of
+/// contact. The start-up check detects an emptied disk: such a node receives all messages, but its own are
+/// refused.
+#[derive(Debug)]
+struct DiagnosisSchedule {
+    since: Option<Instant>,
+    asked_at: Option<Instant>,
+}
+
+impl DiagnosisSchedule {
+    const fn new(start: Instant) -> Self {
+        Self { since: Some(start), asked_at: None }
+    }
+
+    fn is_due(&mut self, in_touch: bool, now: Instant) -> bool {
+        if !in_touch {
+            self.since.get_or_insert(now);
+        }
+        let is_due = self.asked_at.is_none_or(|at| now - at >= ASK_EVERY);
+        is_due && self.since.is_some_and(|since| now - since >= ALONE_MAX)
+    }
+
+    /// Records a check's result. `accepted` means that it found no problem.
+    fn record_result(&mut self, accepted: bool, now: Instant) {
+        if accepted {
+            self.since = None;
+        }
+        self.asked_at = Some(now);
+    }
+}
+
+/// Returns why a node could serve none of the addresses that it may own. `None` if it could serve one, or may own none.
+pub(crate) fn unable_to_serve(state: &State, me: NodeId, obstacles: &PreflightFailures) -> Option<String> {
+    let spec = state.spec.as_ref()?;
+    let mut first = None;
+    for ip in eligible_ips(spec, me) {
+        let why = obstacles.get(&ip.name)?;
+        first.get_or_insert_with(|| format!("{} could not be served here: {why}", ip.name));
+    }
+    first
+}
+
+/// Status last reported to systemd and the journal.
+#[derive(Default)]
+struct ReadinessLog {
+    last_problem: Option<String>,
+    logged_at: Option<Instant>,
+    /// Whether the newest line in the journal reports that the node is not ready.
+    is_open: bool,
+}
+
+impl ReadinessLog {
+    fn publish(&mut self, about: &str, problem: Option<String>, now: Instant) {
+        match &problem {
+            Some(why) if self.logged_at.is_none_or(|at| now - at >= LOG_EVERY) => {
+                (self.logged_at, self.is_open) = (Some(now), true);
+                tracing::warn!(%why, "not ready");
+            }
+            None if self.is_open => {
+                self.is_open = false;
+                tracing::info!("ready again");
+            }
+            _ => {}
+        }
+        if problem != self.last_problem {
+            let status =
+                problem.as_ref().map_or_else(|| about.to_owned(), |why| format!("{about}: NOT READY: {why}"));
+            service_manager::status(&status);
+            self.last_problem = problem;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_running_node_without_problems_is_ready() {
+        let readiness = Readiness::default();
+        assert_eq!(readiness.get(), Err(String::new()));
+        readiness.set(true);
+        assert_eq!(readiness.get(), Ok(()));
+        readiness.clone().set_problem(Some("its clock is wrong".to_owned()));
+        assert_eq!(readiness.get(), Err("its clock is wrong".to_owned()));
+        readiness.set_problem(None);
+        assert_eq!(readiness.get(), Ok(()));
+    }
+
+    #[test]
+    fn peers_are_probed_after_start_and_on_lost_contact() {
+        let start = Instant::now();
+        let mut doubt = DiagnosisSchedule::new(start);
+        assert!(!doubt.is_due(true, start), "the others may be starting, too");
+        let soon = start + ALONE_MAX;
+        assert!(doubt.is_due(true, soon));
+        doubt.record_result(false, soon);
+        assert!(!doubt.is_due(true, soon));
+        assert!(doubt.is_due(true, soon + ASK_EVERY), "until they accept this node");
+        doubt.record_result(true, soon + ASK_EVERY);
+        let later = start + Duration::from_hours(1);
+        assert!(!doubt.is_due(true, later));
+        assert!(!doubt.is_due(false, later));
+        assert!(doubt.is_due(false, later + ALONE_MAX));
+    }
+
+    #[test]
+    fn one_address_that_could_be_served_is_enough() {
+        let spec = include_str!("../../../../../../deploy/example/cluster.toml");
+        let mut spec = twinsite_model::spec::from_toml(spec).unwrap();
+        let mut second = spec.floating_ips[0].clone();
+        second.name = "second".parse().unwrap();
+        let names = [spec.floating_ips[0].name.clone(), second.name.clone()];
+        spec.floating_ips = vec![spec.floating_ips[0].clone(), second];
+        let me = spec.candidates(&spec.floating_ips[0]).next().unwrap().id;
+        let state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let why = "port 80 is taken".to_owned();
+        let mut obstacles = PreflightFailures::from([(names[0].clone(), why.clone())]);
+        assert_eq!(unable_to_serve(&state, me, &obstacles), None);
+        obstacles.insert(names[1].clone(), why);
+        assert!(unable_to_serve(&state, me, &obstacles).is_some_and(|reason| reason.contains("port 80")));
+        assert_eq!(unable_to_serve(&state, NodeId(99), &obstacles), None, "it may own none");
+    }
+
+    #[test]
+    fn the_warning_is_logged_at_most_once_a_minute() {
+        let (mut report, begin) = (ReadinessLog::default(), Instant::now());
+        let problem = || Some("its clock is wrong".to_owned());
+        report.publish("gra-1", problem(), begin);
+        report.publish("gra-1", problem(), begin + LOG_EVERY / 2);
+        assert_eq!(report.logged_at, Some(begin));
+        report.publish("gra-1", problem(), begin + LOG_EVERY);
+        assert_eq!(report.logged_at, Some(begin + LOG_EVERY));
+        report.publish("gra-1", None, begin + LOG_EVERY);
+        assert_eq!((&report.last_problem, report.is_open), (&None, false));
+        report.publish("gra-1", problem(), begin + LOG_EVERY * 3 / 2);
+        assert!(!report.is_open, "it goes to and fro, and the journal has a line already");
+    }
+}

@@ -1,0 +1,200 @@
+//! Limits the connections to the peer and API servers. A client that opens connections endlessly can neither
+//! lock out others nor use up the proxy's descriptors.
+
+use futures_util::Stream;
+use futures_util::stream::unfold;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::HashMap;
+use std::io::{self, IoSlice};
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tonic::transport::server::{Connected, TcpConnectInfo};
+
+/// Pause after a failed accept. The likely cause is a lack of descriptors, and queued connections are not lost.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Minimum interval between warnings about failed accepts.
+const WARN_EVERY: Duration = Duration::from_secs(30);
+/// Maximum concurrent connections per source address. A node needs a few to each peer, an operator one.
+const OF_ONE_MAX: usize = 64;
+/// Maximum concurrent connections in total.
+const OF_ALL_MAX: usize = 512;
+
+/// The newest failure of any listener of this process, as one line with cause and remedy.
+static FAILURE: Mutex<Option<String>> = Mutex::new(None);
+
+/// Returns why a connection could not be accepted since the last call, if any.
+pub(crate) fn take_failure() -> Option<String> {
+    FAILURE.lock().take()
+}
+
+fn record_failure(problem: String) {
+    *FAILURE.lock() = Some(problem);
+}
+
+/// Returns an endless stream of admitted connections. tonic's own stream retries a failed accept immediately,
+/// which would busy-loop on the threads that renew the lease.
+pub(crate) fn incoming(
+    listener: TcpListener,
+    at: &'static str,
+) -> impl Stream<Item = io::Result<AdmittedConnection>> + Send {
+    unfold(
+        (listener, ConnectionLimiter::default(), None::<Instant>),
+        move |(listener, places, mut warned)| async move {
+            loop {
+                match listener.accept().await {
+                    Ok((stream, from)) => {
+                        let Some(place) = places.try_acquire(from.ip()) else {
+                            metrics::counter!("twinsite_guests_refused_total", "at" => at).increment(1);
+                            if places.is_full() {
+                                record_failure(format!(
+                                    "the {at} port has {OF_ALL_MAX} connections, and rejects more: find their sources (`ss -tn`), and block them"
+                                ));
+                            }
+                            continue; // dropping the stream closes it
+                        };
+                        stream.set_nodelay(true).ok(); // only an optimisation
+                        return Some((
+                            Ok(AdmittedConnection { stream, _place: place }),
+                            (listener, places, warned),
+                        ));
+                    }
+                    Err(error) => {
+                        metrics::counter!("twinsite_accept_failures_total", "at" => at).increment(1);
+                        record_failure(format!(
+                            "the {at} port cannot accept connections ({error}): raise LimitNOFILE, or restart the node"
+                        ));
+                        if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+                            warned = Some(Instant::now());
+                            tracing::warn!(%error, at, "cannot accept; if too many files are open, raise LimitNOFILE");
+                        }
+                        tokio::time::sleep(PAUSE).await;
+                    }
+                }
+            }
+        },
+    )
+}
+
+/// Counts and limits the connections of each source address.
+#[derive(Debug, Clone, Default)]
+struct ConnectionLimiter(Arc<Mutex<HashMap<IpAddr, usize>>>);
+
+impl ConnectionLimiter {
+    fn counts(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
+        self.0.lock()
+    }
+
+    fn is_full(&self) -> bool {
+        self.counts().values().sum::<usize>() >= OF_ALL_MAX
+    }
+
+    fn try_acquire(&self, of: IpAddr) -> Option<ConnectionSlot> {
+        let mut taken = self.counts();
+        let all: usize = taken.values().sum();
+        let own = taken.get(&of).copied().unwrap_or_default();
+        if own >= OF_ONE_MAX || all >= OF_ALL_MAX {
+            return None;
+        }
+        taken.insert(of, own + 1);
+        Some(ConnectionSlot { places: self.clone(), of })
+    }
+}
+
+/// One connection's slot, released on drop.
+#[derive(Debug)]
+struct ConnectionSlot {
+    places: ConnectionLimiter,
+    of: IpAddr,
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        let mut taken = self.places.counts();
+        if let Some(own) = taken.get_mut(&self.of) {
+            *own -= 1;
+            if *own == 0 {
+                taken.remove(&self.of);
+            }
+        }
+    }
+}
+
+/// A connection that holds a slot.
+#[derive(Debug)]
+pub(crate) struct AdmittedConnection {
+    stream: TcpStream,
+    _place: ConnectionSlot,
+}
+
+impl Connected for AdmittedConnection {
+    type ConnectInfo = TcpConnectInfo;
+
+    fn connect_info(&self) -> TcpConnectInfo {
+        self.stream.connect_info()
+    }
+}
+
+impl AsyncRead for AdmittedConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, into)
+    }
+}
+
+impl AsyncWrite for AdmittedConnection {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_address_cannot_take_all_slots() {
+        let places = ConnectionLimiter::default();
+        let address = |last: u8| IpAddr::from([10, 0, 0, last]);
+        let mut held: Vec<_> = (0..OF_ONE_MAX).map(|_| places.try_acquire(address(1)).unwrap()).collect();
+        assert!(places.try_acquire(address(1)).is_none());
+        assert!(!places.is_full(), "one address causes no fault of the node");
+        held.push(places.try_acquire(address(2)).unwrap());
+        held.remove(0);
+        held.push(places.try_acquire(address(1)).unwrap());
+        for other in 3..=200 {
+            held.extend((0..OF_ONE_MAX).map_while(|_| places.try_acquire(address(other))));
+        }
+        assert_eq!(held.len(), OF_ALL_MAX);
+        assert!(places.is_full());
+        held.clear();
+        assert!(places.counts().is_empty(), "who has gone takes no memory");
+    }
+}

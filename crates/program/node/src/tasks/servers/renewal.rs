@@ -1,0 +1,89 @@
+//! Renewed certificates for the connections to other nodes.
+
+use crate::peer::PeerClient;
+use arc_swap::ArcSwap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::Supervisor;
+use twinsite_consensus::grpc::{GrpcTransport, TlsError};
+use twinsite_consensus::{
+    RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError, pb,
+};
+use twinsite_model::ClusterName;
+use twinsite_model::dial::DialMap;
+use twinsite_node_config::live_credentials::LiveCredentials;
+
+/// Transport of the consensus. After a renewal it dials with the new certificate; messages in flight finish
+/// on the old connections.
+#[derive(Clone)]
+pub struct RenewableTransport {
+    cluster: ClusterName,
+    dial: DialMap,
+    now: Arc<ArcSwap<GrpcTransport>>,
+}
+
+impl RenewableTransport {
+    /// Creates the transport with the current certificate.
+    pub fn new(cluster: ClusterName, dial: DialMap, credentials: &LiveCredentials) -> Result<Self, TlsError> {
+        let tls = credentials.now().peer_tls()?;
+        let first = GrpcTransport::new(cluster.clone(), dial.clone(), Some(tls));
+        Ok(Self { cluster, dial, now: Arc::new(ArcSwap::from_pointee(first)) })
+    }
+}
+
+impl Transport for RenewableTransport {
+    async fn exchange(
+        &self,
+        to: &RaftDestination,
+        lane: RaftTrafficClass,
+        message: pb::ExchangeRequest,
+        ttl: Duration,
+    ) -> Result<pb::ExchangeResponse, TransportError> {
+        self.now.load_full().exchange(to, lane, message, ttl).await
+    }
+
+    async fn install_snapshot(
+        &self,
+        to: &RaftDestination,
+        snapshot: SnapshotTransfer,
+        ttl: Duration,
+    ) -> Result<pb::InstallSnapshotResponse, TransportError> {
+        self.now.load_full().install_snapshot(to, snapshot, ttl).await
+    }
+}
+
+/// Starts the tasks that watch for new certificate files and switch to them.
+pub(crate) fn start(
+    credentials: &LiveCredentials,
+    peers: &PeerClient,
+    transport: RenewableTransport,
+    supervisor: &Supervisor,
+    stop: &CancellationToken,
+) {
+    let following = follow(credentials.clone(), peers.clone(), Some(transport), stop.clone());
+    tokio::spawn(supervisor.permanent("connections with the renewed certificate", following));
+    let looking = credentials.clone().follow_files(stop.clone());
+    tokio::spawn(supervisor.permanent("certificate files", looking));
+}
+
+/// Replaces all peer connections whenever the certificate changes.
+pub async fn follow(
+    credentials: LiveCredentials,
+    peers: PeerClient,
+    transport: Option<RenewableTransport>,
+    stop: CancellationToken,
+) {
+    let mut changes = credentials.subscribe();
+    while let Some(Ok(())) = stop.run_until_cancelled(changes.changed()).await {
+        let now = Arc::clone(&changes.borrow_and_update());
+        // Mismatched files are never published, so this is not expected to fail.
+        if let Ok(tls) = now.peer_tls() {
+            if let Some(RenewableTransport { cluster, dial, now }) = &transport {
+                now.store(Arc::new(GrpcTransport::new(cluster.clone(), dial.clone(), Some(tls.clone()))));
+            }
+            peers.renew_certificate(tls);
+        }
+    }
+    stop.cancelled().await;
+}

@@ -1,0 +1,12 @@
+//! Connects the proxy with upstreams, rooms, media, Redis and certificates.
+
+pub(crate) mod acme;
+pub(crate) mod announcing;
+pub(crate) mod dynamic_upstreams;
+pub(crate) mod file_roots;
+pub(crate) mod media;
+pub(crate) mod passive;
+pub(crate) mod redis;
+pub(crate) mod restarting;
+pub(crate) mod rooms;
+pub(crate) mod ticket_keys;

@@ -1,0 +1,98 @@
+//! Automatic HTTPS on a node. The leader appoints the issuer, the issuer orders, and every serving node keeps the keys.
+
+mod api;
+mod keys;
+mod link;
+
+use crate::tasks::proposer;
+use crate::tasks::shared::NodeShared;
+use futures_util::FutureExt;
+use keys::{CHECK_INTERVAL, serving_nodes};
+use link::NodeLink;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use twinsite_acme::CertificateIssuer;
+use twinsite_model::acme::{AcmeCommand, HostNames, choose_issuer};
+use twinsite_model::spec::AcmeSpec;
+use twinsite_model::{Command, Event, Format};
+
+/// Starts the tasks.
+pub(crate) fn start(shared: &Arc<NodeShared>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+    let mut spawn = |name, task| {
+        let task = stop.clone().run_until_cancelled_owned(task).map(drop);
+        tasks.spawn(shared.supervisor.permanent(name, task));
+    };
+    spawn("the appointment of the certificate issuer", appoint_issuer(Arc::clone(shared)).boxed());
+    if shared.proxy.is_some() {
+        spawn("the certificate issuer", issue(Arc::clone(shared)).boxed());
+        spawn("the replication of private keys", keys::replicate(Arc::clone(shared)).boxed());
+    }
+}
+
+/// Logs the events of automatic HTTPS.
+pub(crate) fn report(events: &[Event]) {
+    for event in events {
+        match event {
+            Event::CertificateIssued { hosts, serial, expires } => {
+                tracing::info!(%hosts, serial, %expires, "certificate issued");
+            }
+            Event::CertificateOrderFailed { hosts, error } => {
+                tracing::warn!(%hosts, error, "certificate order failed");
+            }
+            _ => {}
+        }
+    }
+}
+
+async fn appoint_issuer(shared: Arc<NodeShared>) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let state = shared.raft.state();
+        let is_in_use =
+            state.format >= Format::WEB && state.spec.as_ref().is_some_and(|spec| spec.acme.is_some());
+        if !is_in_use || !shared.raft.status().borrow().is_leader {
+            continue;
+        }
+        let reachable: Vec<_> =
+            serving_nodes(&state).intersection(&shared.reachable_nodes()).copied().collect();
+        if let Some(node) =
+            choose_issuer(&state.acme, &reachable).filter(|node| Some(*node) != state.acme.issuer)
+        {
+            let command = Command::Acme(AcmeCommand::AppointIssuer { node });
+            if let Ok(Ok(_)) = timeout(4 * CHECK_INTERVAL, proposer::commit(&shared, command)).await {
+                tracing::info!(%node, "certificate issuer appointed");
+            }
+        }
+    }
+}
+
+/// Returns the issuer's work, if this node is the issuer.
+fn assignment(shared: &NodeShared) -> Option<(AcmeSpec, BTreeSet<HostNames>)> {
+    let state = shared.raft.state();
+    let spec = state.spec.as_ref().filter(|_| state.acme.issuer == Some(shared.me))?;
+    Some((spec.acme.clone()?, spec.acme_certificates()))
+}
+
+/// Runs the issuer while this node is appointed, and restarts it when its settings change.
+async fn issue(shared: Arc<NodeShared>) {
+    loop {
+        let current = assignment(&shared);
+        let changed = async {
+            while assignment(&shared) == current {
+                sleep(CHECK_INTERVAL).await;
+            }
+        };
+        let Some((acme, certificates)) = current.clone() else {
+            changed.await;
+            continue;
+        };
+        let issuer = CertificateIssuer::new(Arc::new(NodeLink(Arc::clone(&shared))), acme, certificates);
+        tokio::select! {
+            () = changed => {}
+            () = issuer.run() => {}
+        }
+    }
+}

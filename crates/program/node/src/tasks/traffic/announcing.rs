@@ -1,0 +1,164 @@
+//! Delivers `announcedIp` to this site's meeting instances, and reads it back. `twinsite-cluster-tasks` decides the
+//! value and the timing.
+
+use crate::tasks::monitor::observe::outside_view;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use tokio::sync::{Notify, watch};
+use twinsite_announce::{AnnounceEndpoint, Announcement, Announcer, InstanceReport, ReconcileResult};
+use twinsite_cluster_tasks::{ExternalProbes, InstanceClient};
+use twinsite_connector::ConnectTarget;
+use twinsite_controller::OutsideView;
+use twinsite_health::{AnnouncedPage, AnnouncementPoller, ExternalProbeResults};
+use twinsite_model::{ClusterName, ClusterSpec, FloatingIpName, UpstreamName};
+
+/// Host names that sites announce instead of their addresses.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AnnouncedNames(Arc<Mutex<BTreeMap<IpAddr, String>>>);
+
+impl AnnouncedNames {
+    fn configure(&self, spec: &ClusterSpec) {
+        let named =
+            spec.sites.iter().filter_map(|site| Some((site.announced_ip?, site.announced_name.clone()?)));
+        *self.0.lock() = named.collect();
+    }
+
+    /// Returns the name that stands for an address, if there is one.
+    fn of(&self, address: IpAddr) -> Option<String> {
+        self.0.lock().get(&address).cloned()
+    }
+
+    /// Resolves an instance's announced text to an address.
+    fn address(&self, announced: &str) -> Option<IpAddr> {
+        announced.parse().ok().or_else(|| {
+            let names = self.0.lock();
+            names.iter().find(|(_, name)| *name == announced).map(|(address, _)| *address)
+        })
+    }
+}
+
+/// Handle for delivering announced addresses.
+#[derive(Clone)]
+pub(crate) struct AnnouncementHandle {
+    /// Notified of changes that may require a new announcement.
+    pub again: Arc<Notify>,
+    /// The endpoint at which instances fetch their address and report the one in use.
+    pub endpoint: AnnounceEndpoint,
+    names: AnnouncedNames,
+    read_back: Arc<AnnouncementPoller>,
+    instances: Arc<BTreeSet<UpstreamName>>,
+}
+
+impl AnnouncementHandle {
+    /// Creates the handle for the instances in this node's configuration.
+    pub(crate) fn new(read_back: Arc<AnnouncementPoller>, instances: Vec<UpstreamName>) -> Self {
+        let endpoint = AnnounceEndpoint::new(instances.iter().cloned());
+        let (again, names) = (Arc::default(), AnnouncedNames::default());
+        Self { again, endpoint, names, read_back, instances: Arc::new(instances.into_iter().collect()) }
+    }
+
+    /// Applies a new specification.
+    pub(crate) fn configure(&self, spec: &ClusterSpec) {
+        self.names.configure(spec);
+        self.endpoint.set_forwarded(spec.media.forward);
+        let mine = spec.upstreams.iter().filter(|upstream| self.instances.contains(&upstream.name));
+        self.read_back
+            .configure(mine.map(|upstream| (upstream.name.clone(), ConnectTarget::of(upstream))).collect());
+    }
+
+    /// Returns a sink that delivers through these files and through the endpoint.
+    pub(crate) fn files(&self, announcer: Announcer) -> AnnouncementFiles {
+        AnnouncementFiles { announcer: Some(announcer), announced: self.clone() }
+    }
+
+    /// Returns a view of the addresses that the instances announce.
+    pub(crate) fn view(&self) -> AnnouncementView {
+        AnnouncementView {
+            read_back: self.read_back.announced(),
+            reports: self.endpoint.reports(),
+            names: self.names.clone(),
+        }
+    }
+}
+
+/// The addresses that this node's instances announce, as read back from them or else as reported to the endpoint.
+pub(crate) struct AnnouncementView {
+    read_back: watch::Receiver<BTreeMap<UpstreamName, AnnouncedPage>>,
+    reports: watch::Receiver<BTreeMap<UpstreamName, InstanceReport>>,
+    names: AnnouncedNames,
+}
+
+impl AnnouncementView {
+    /// Returns the address of each responding instance. The error is its invalid text, or `None` if it reports no address.
+    pub(crate) fn now(&self) -> BTreeMap<UpstreamName, Result<IpAddr, Option<String>>> {
+        let parse = |text: String| self.names.address(&text).ok_or(Some(text));
+        let mut all = BTreeMap::new();
+        for (upstream, report) in self.reports.borrow().iter() {
+            all.extend(
+                report.announces().map(|text| (upstream.clone(), parse(text.escape_debug().to_string()))),
+            );
+        }
+        for (upstream, page) in self.read_back.borrow().iter() {
+            let known = all.entry(upstream.clone()).or_insert(Err(None));
+            if let AnnouncedPage::Text(text) = page {
+                *known = parse(text.clone());
+            }
+        }
+        all
+    }
+
+    /// Completes when an instance's announcement changes.
+    pub(crate) async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.read_back.changed() => {}
+            Ok(()) = self.reports.changed() => {}
+            else => std::future::pending().await, // the node is shutting down
+        }
+    }
+}
+
+/// Writes the instances' address files on a blocking thread.
+pub(crate) struct AnnouncementFiles {
+    announcer: Option<Announcer>,
+    announced: AnnouncementHandle,
+}
+
+impl InstanceClient for AnnouncementFiles {
+    async fn deliver(&mut self, wanted: Announcement) -> Option<Vec<ReconcileResult>> {
+        let mut writer = self.announcer.take()?;
+        let name = self.announced.names.of(wanted.address);
+        let text = name.clone().unwrap_or_else(|| wanted.address.to_string());
+        let written = tokio::task::spawn_blocking(move || {
+            let done = writer.reconcile(&wanted, name.as_deref());
+            (writer, done)
+        });
+        let (writer, done) = written.await.ok()?; // fails only during process shutdown
+        self.announcer = Some(writer);
+        for delivered in done.iter().filter(|delivered| delivered.result.is_ok()) {
+            self.announced.endpoint.publish(&delivered.upstream, &text);
+        }
+        Some(done)
+    }
+
+    fn read_soon(&self) {
+        self.announced.read_back.read_soon();
+    }
+}
+
+/// Results of this node's external probes.
+pub(crate) struct ExternalProbeReceiver(pub watch::Receiver<ExternalProbeResults>);
+
+impl ExternalProbes for ExternalProbeReceiver {
+    fn answers(&mut self, cluster: &ClusterName) -> BTreeMap<FloatingIpName, OutsideView> {
+        let answers = self.0.borrow_and_update();
+        answers.iter().map(|(ip, answer)| (ip.clone(), outside_view(answer.for_cluster(cluster)))).collect()
+    }
+
+    async fn changed(&mut self) {
+        if self.0.changed().await.is_err() {
+            std::future::pending::<()>().await; // the probes have stopped, so the node is shutting down
+        }
+    }
+}

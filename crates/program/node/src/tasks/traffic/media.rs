@@ -1,0 +1,338 @@
+//! Media sent to a floating IP. Forwards it to the instance that owns the port, probes it from outside, and
+//! reconnects rooms whose instance announces a new address.
+
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use twinsite_controller::MediaView;
+use twinsite_controller::report::REPORT_MEDIA_MAX;
+use twinsite_floating_ip::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
+use twinsite_health::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, stale_announcement_age};
+use twinsite_model::spec::{
+    AnnounceMode, FloatingIpSpec, MediaPlan, NodeSpec, ProviderKind, SiteSpec, UpstreamSpec,
+};
+use twinsite_model::{ClusterSpec, FloatingIpName, SiteName, State, Step, UpstreamName};
+use twinsite_proxy::Proxy;
+
+/// Interval at which this host's forwarding rules are reconciled.
+const COMPARE_EVERY: Duration = Duration::from_secs(1);
+/// Period over which rooms are reconnected, one at a time.
+const REJOIN_PERIOD: Duration = Duration::from_secs(2);
+/// Time by which a tunnel may be newer than its participant's address, because Socket.IO can begin with polling.
+const UPGRADE_TIME: Duration = Duration::from_secs(1);
+
+/// Handle for this node's media forwarding and probes.
+#[derive(Clone)]
+pub(crate) struct MediaForwarder {
+    /// This node's site, if the node may hold addresses.
+    site: Option<SiteName>,
+    wanted: Arc<Mutex<DesiredMediaRules>>,
+    again: Arc<Notify>,
+    probes: Arc<MediaProbes>,
+}
+
+#[derive(Default)]
+struct DesiredMediaRules {
+    rules: Vec<ForwardedAddress>,
+    /// Whether our rules may exist, including leftovers of an earlier incarnation.
+    may_be_there: bool,
+    /// The last error, kept so that it is logged only once.
+    failure: Option<String>,
+}
+
+impl MediaForwarder {
+    /// Creates the handle without any rules. A node that never holds an address only probes.
+    pub(crate) fn new(me: &NodeSpec, probes: MediaProbes) -> Self {
+        let site = me.kind.may_own().then(|| me.site.clone());
+        let wanted = DesiredMediaRules { may_be_there: site.is_some(), ..DesiredMediaRules::default() };
+        Self { site, wanted: Arc::new(Mutex::new(wanted)), again: Arc::default(), probes: Arc::new(probes) }
+    }
+
+    /// Applies a new specification.
+    pub(crate) fn configure(&self, spec: &ClusterSpec) {
+        let on_network = || spec.floating_ips.iter().filter(|ip| ip.provider != ProviderKind::Loopback);
+        let may_hold = |ip: &&FloatingIpSpec| {
+            self.site.as_ref().is_some_and(|site| spec.owner_sites(ip).contains(&site))
+        };
+        let rules = on_network().filter(may_hold).map(|ip| {
+            let routes = spec.media_routes(ip.address);
+            ForwardedAddress { address: ip.address, routes }
+        });
+        let rules = rules.filter(|forwarded| !forwarded.routes.is_empty()).collect();
+        self.wanted.lock().rules = rules;
+        self.again.notify_one();
+    }
+
+    /// Chooses the targets of the probes, which depend on the specification and the owners.
+    pub(crate) fn choose_targets(&self, state: &State) {
+        let Some(spec) = &state.spec else { return };
+        let floats = |site: &SiteSpec| site.announce == AnnounceMode::Floating;
+        if !spec.media.forward && !spec.sites.iter().any(floats) {
+            return self.probes.configure(Vec::new());
+        }
+        let (plan, mut targets) = (MediaPlan::of(spec).unwrap_or_default(), Vec::new());
+        for ip in spec.floating_ips.iter().filter(|ip| ip.provider != ProviderKind::Loopback) {
+            let owner = state.owner(&ip.name).and_then(|owner| spec.node(owner.node));
+            let host =
+                owner.filter(|node| spec.site(&node.site).is_some_and(floats)).map(|node| node.peer.ip());
+            // Without forwarding, media reaches only the instances on the owner's host.
+            let receives = |upstream: &&UpstreamSpec| {
+                spec.media.forward || host.is_some() && address_of(upstream) == host
+            };
+            targets.extend(spec.upstreams.iter().filter(receives).filter_map(|upstream| {
+                let address = SocketAddr::new(ip.address, plan.ports(&upstream.name)?.probe());
+                Some(MediaTarget { ip: ip.name.clone(), upstream: upstream.name.clone(), address })
+            }));
+        }
+        self.probes.configure(targets);
+    }
+
+    /// Probes again soon, because an address has moved.
+    pub(crate) fn moved(&self, state: &State) {
+        self.choose_targets(state);
+        self.probes.probe_soon();
+    }
+
+    /// Returns the results of this node's media probes.
+    pub(crate) fn answers(&self) -> tokio::sync::watch::Receiver<MediaAnswers> {
+        self.probes.answers()
+    }
+
+    /// Reconciles this host's rules until cancelled.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        if self.site.is_none() {
+            return stop.cancelled().await;
+        }
+        loop {
+            self.reconcile().await;
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = self.again.notified() => {}
+                () = tokio::time::sleep(COMPARE_EVERY) => {}
+            }
+        }
+    }
+
+    /// Stops forwarding and removes all rules.
+    pub(crate) async fn end(&self) {
+        self.wanted.lock().rules.clear();
+        self.reconcile().await;
+    }
+
+    async fn reconcile(&self) {
+        let wanted = Arc::clone(&self.wanted);
+        // The lock serialises the calls, and each uses the latest desired rules.
+        let work = move || wanted.lock().reconcile();
+        drop(tokio::task::spawn_blocking(work).await); // fails only during process shutdown
+    }
+}
+
+impl DesiredMediaRules {
+    fn reconcile(&mut self) {
+        if self.rules.is_empty() && !self.may_be_there {
+            return;
+        }
+        let failure = match forward_media(&self.rules) {
+            Ok(changed) => {
+                self.may_be_there = !self.rules.is_empty();
+                if changed {
+                    tracing::info!(addresses = self.rules.len(), "media forwarding rules updated");
+                    metrics::counter!("twinsite_media_rules_written_total").increment(1);
+                }
+                let setting = self.rules.iter().find_map(|rules| packets_are_not_forwarded(rules.address));
+                setting.map(|key| format!("packet forwarding is disabled; set {key} = 1"))
+            }
+            // Without permission to create rules, there are none to remove.
+            Err(ForwardingError::NotAllowed) if self.rules.is_empty() => {
+                self.may_be_there = false;
+                None
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        metrics::gauge!("twinsite_media_forwarding").set(if failure.is_none() && !self.rules.is_empty() {
+            1.0
+        } else {
+            0.0
+        });
+        if let Some(failure) = failure.as_ref().filter(|failure| self.failure.as_ref() != Some(failure)) {
+            tracing::error!("{failure}");
+        }
+        self.failure = failure;
+    }
+}
+
+fn address_of(upstream: &UpstreamSpec) -> Option<IpAddr> {
+    upstream.address.parse().ok().as_ref().map(SocketAddr::ip)
+}
+
+/// Summarises the media probes of one floating IP for the node's report.
+pub(crate) fn view(answers: &MediaAnswers, ip: &FloatingIpName) -> Option<MediaView> {
+    let mut view = None;
+    for ((_, upstream), answer) in answers.iter().filter(|((of, _), _)| of == ip) {
+        let view: &mut MediaView = view.get_or_insert_default();
+        let lost = match answer {
+            MediaAnswer::Reached => {
+                view.reached += 1;
+                continue;
+            }
+            // The instance does not use our configuration and ignores probes, so only its host is known to be up.
+            MediaAnswer::Unattended => continue,
+            MediaAnswer::Misled { by } => format!("`{by}` answers at its ports"),
+            MediaAnswer::Silent => "no answer at its ports".to_owned(),
+        };
+        if view.lost.len() < REPORT_MEDIA_MAX {
+            view.lost.insert(upstream.clone(), lost);
+        }
+    }
+    view
+}
+
+/// Returns the gauge that is 1 while an instance announces an address.
+pub(crate) fn announced_gauge(upstream: &UpstreamName, address: IpAddr) -> metrics::Gauge {
+    metrics::gauge!("twinsite_announced", "upstream" => upstream.to_string(), "address" => address.to_string())
+}
+
+/// Reconnects rooms whose instance announces a new address, because participants keep the old address while
+/// they stay connected.
+#[derive(Debug, Default)]
+pub(crate) struct RoomReconnector {
+    announced: BTreeMap<UpstreamName, IpAddr>,
+    /// The addresses that a provider is moving. Each token is cancelled at the end of that move.
+    moving: BTreeMap<IpAddr, CancellationToken>,
+}
+
+impl RoomReconnector {
+    /// Records the current announcements as the baseline. Earlier changes need no action.
+    pub(crate) fn begin(&mut self, state: &State) {
+        self.announced.clear();
+        for (upstream, record) in &state.announced {
+            self.record(upstream, record.address);
+        }
+    }
+
+    /// Tracks the routed addresses whose new route has not been observed yet.
+    pub(crate) fn follow_moves(&mut self, state: &State) {
+        let is_moving = |ip: &&FloatingIpSpec| {
+            let operation = state.floating_ips.get(&ip.name).and_then(|entry| entry.operation.as_ref());
+            ip.provider.is_routed()
+                && operation
+                    .is_some_and(|it| it.step(Step::Observe).is_none_or(|step| step.finished.is_none()))
+        };
+        let mut ended = std::mem::take(&mut self.moving);
+        for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips).filter(is_moving) {
+            self.moving.insert(ip.address, ended.remove(&ip.address).unwrap_or_default());
+        }
+        ended.values().for_each(CancellationToken::cancel);
+    }
+
+    /// Records an instance's announced address. Returns the previous address if it differs.
+    fn record(&mut self, upstream: &UpstreamName, address: IpAddr) -> Option<IpAddr> {
+        let before = self.announced.insert(upstream.clone(), address).filter(|before| *before != address);
+        if let Some(before) = before {
+            announced_gauge(upstream, before).set(0.0);
+        }
+        announced_gauge(upstream, address).set(1.0);
+        before
+    }
+
+    /// Whether the instance's participants must reconnect. They need not if they use the site's own address
+    /// or a forwarding one, which keep working.
+    fn is_stale(&mut self, state: &State, upstream: &UpstreamName, address: IpAddr) -> bool {
+        let Some(before) = self.record(upstream, address) else { return false };
+        let spec = state.spec.as_ref();
+        let site = spec.and_then(|spec| spec.site(&spec.upstream(upstream)?.site));
+        let forwards =
+            spec.is_some_and(|it| it.media.forward && it.floating_ips.iter().any(|ip| ip.address == before));
+        !forwards && site.is_some_and(|site| site.announced_ip != Some(before))
+    }
+
+    /// Closes the tunnels of the affected rooms, one room at a time. Clients treat it as a network error and reconnect.
+    pub(crate) fn announced(
+        &mut self,
+        state: &State,
+        upstream: &UpstreamName,
+        address: IpAddr,
+        proxy: Option<&Proxy>,
+    ) {
+        let move_ended = self.announced.get(upstream).and_then(|before| self.moving.get(before)).cloned();
+        let is_stale = self.is_stale(state, upstream, address);
+        let Some(proxy) = proxy.filter(|_| is_stale) else { return };
+        let mut rooms = proxy.rooms_at(upstream);
+        if rooms.is_empty() {
+            return;
+        }
+        let instance = state.spec.as_ref().and_then(|spec| {
+            let port = MediaPlan::of(spec).ok()?.ports(upstream)?.probe();
+            Some(SocketAddr::new(address_of(spec.upstream(upstream)?)?, port))
+        });
+        let upstream = upstream.clone();
+        fastrand::shuffle(&mut rooms);
+        tokio::spawn(
+            async move {
+                // The former address works until the route changes, and that closes its tunnels anyway.
+                if let Some(move_ended) = move_ended {
+                    move_ended.cancelled().await;
+                }
+                // The read-back may come minutes after the change. Only the instance knows who has joined since.
+                if let Some(instance) = instance
+                    && let Some(age) = stale_announcement_age(instance).await
+                {
+                    let changed = (Instant::now() + UPGRADE_TIME).checked_sub(age);
+                    rooms = rooms.into_iter().filter_map(|room| room.opened_before(changed?)).collect();
+                }
+                tracing::info!(%upstream, rooms = rooms.len(), "announced address changed; reconnecting rooms");
+                let pause = REJOIN_PERIOD / u32::try_from(rooms.len().max(1)).unwrap_or(u32::MAX);
+                for room in rooms {
+                    room.end();
+                    tokio::time::sleep(pause).await;
+                }
+            }
+            .boxed(),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_clients_of_a_moved_address_reconnect() {
+        let spec = include_str!("../../../../../../deploy/example/cluster.toml");
+        let spec = twinsite_model::spec::from_toml(spec).unwrap();
+        let upstream = spec.upstreams[0].name.clone();
+        let (own, floating) = (spec.sites[0].announced_ip.unwrap(), spec.floating_ips[0].address);
+        let state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let mut rejoining = RoomReconnector::default();
+        let mut after = |address: IpAddr| rejoining.is_stale(&state, &upstream, address);
+        assert!(!after(own), "the first that is known");
+        assert!(!after(floating), "the site's own address goes on working");
+        assert!(!after(floating));
+        assert!(after(own));
+        assert!(!after(own), "once");
+    }
+
+    #[test]
+    fn lost_media_is_reported_but_unattended_ports_are_not() {
+        let (ip, other): (FloatingIpName, FloatingIpName) =
+            ("public".parse().unwrap(), "other".parse().unwrap());
+        let name = |name: &str| UpstreamName::new(name).unwrap();
+        let answers = [
+            ((ip.clone(), name("a")), MediaAnswer::Reached),
+            ((ip.clone(), name("b")), MediaAnswer::Unattended),
+            ((ip.clone(), name("c")), MediaAnswer::Silent),
+            ((ip.clone(), name("d")), MediaAnswer::Misled { by: "a".to_owned() }),
+        ];
+        let answers = Arc::new(BTreeMap::from(answers));
+        let view = view(&answers, &ip).unwrap();
+        assert_eq!(view.reached, 1);
+        assert_eq!(view.lost.keys().map(ToString::to_string).collect::<Vec<_>>(), ["c", "d"]);
+        assert_eq!(super::view(&answers, &other), None);
+    }
+}

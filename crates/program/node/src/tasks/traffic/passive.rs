@@ -1,0 +1,116 @@
+//! Uses real traffic as evidence. An upstream that fails a request is probed immediately, and live tunnels
+//! show where rooms are. In return, the proxy learns from the probes which unhealthy upstreams are gone or
+//! hung.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::broadcast::error::RecvError;
+use tokio_util::sync::CancellationToken;
+use twinsite_health::{HealthStatuses, UpstreamProbes};
+use twinsite_model::state::shared_map::changed_keys;
+use twinsite_model::{RoomKey, UpstreamName};
+use twinsite_proxy::{Proxy, Reachability};
+use twinsite_rooms::{NodeConnections, PinEvent, Sessions};
+
+/// Interval at which live tunnels are reported to the session service.
+const LIVE_EVERY: Duration = Duration::from_secs(1);
+/// Time between two reviews of the unhealthy upstreams.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Exchanges the evidence in both directions until cancelled.
+pub(crate) async fn run(
+    proxy: Proxy,
+    probes: Arc<UpstreamProbes>,
+    sessions: Sessions,
+    stop: CancellationToken,
+) {
+    let mut rooms = sessions.subscribe();
+    let mut failures = proxy.upstream_failures();
+    let mut live = tokio::time::interval(LIVE_EVERY);
+    let (opinions, mut reviews) = (probes.opinions(), tokio::time::interval(REVIEW_INTERVAL));
+    reviews.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut reviewed = HealthStatuses::new();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            failed = failures.recv() => match failed {
+                Ok(upstream) => probes.suspect(&upstream),
+                Err(RecvError::Lagged(_)) => {} // the regular probes will detect the failures
+                Err(RecvError::Closed) => return,
+            },
+            _ = live.tick() => report_live_rooms(&proxy, &sessions),
+            _ = reviews.tick() => {
+                let before = std::mem::replace(&mut reviewed, opinions.borrow().clone());
+                review(&proxy, &before, &reviewed);
+            }
+            event = rooms.next() => match event {
+                Some(PinEvent::Changed { room, upstream }) => proxy.room_moved(room, &upstream),
+                Some(PinEvent::Removed { .. }) => {}
+                Some(PinEvent::Resync) => move_misplaced_tunnels(&proxy, &sessions),
+                None => return,
+            },
+        }
+    }
+}
+
+fn review(proxy: &Proxy, before: &HealthStatuses, opinions: &HealthStatuses) {
+    proxy.review_upstreams(changed_keys(before, opinions), |upstream| {
+        // A long interval between successful probes does not count as silence.
+        let opinion = opinions.get(upstream).filter(|opinion| opinion.responded_at < opinion.probed_at)?;
+        Some(Reachability { gone: opinion.gone, silence: opinion.responded_at.elapsed() })
+    });
+}
+
+/// Moves every misplaced tunnel to its room's upstream.
+fn move_misplaced_tunnels(proxy: &Proxy, sessions: &Sessions) {
+    for (room, place) in
+        misplaced_rooms(proxy.live_rooms(), |room| sessions.answer(room).map(|pin| pin.upstream))
+    {
+        proxy.room_moved(room, &place);
+    }
+}
+
+/// Returns the rooms that have a tunnel to the wrong upstream, each with its correct upstream. Checks only
+/// rooms with tunnels, because a node remembers many more.
+fn misplaced_rooms(
+    tunnels: Vec<(RoomKey, UpstreamName)>,
+    place: impl Fn(RoomKey) -> Option<UpstreamName>,
+) -> BTreeMap<RoomKey, UpstreamName> {
+    let stray = |(room, at): (RoomKey, UpstreamName)| Some((room, place(room).filter(|place| *place != at)?));
+    tunnels.into_iter().filter_map(stray).collect()
+}
+
+fn report_live_rooms(proxy: &Proxy, sessions: &Sessions) {
+    let rooms = proxy.live_rooms();
+    let mut counts: BTreeMap<_, u32> = BTreeMap::new();
+    for (room, _) in &rooms {
+        *counts.entry(*room).or_default() += 1;
+    }
+    sessions.put_connections(NodeConnections { rooms: counts, upstreams: proxy.connections() });
+    sessions.observe_live(rooms);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_rooms_with_a_misplaced_tunnel_are_selected() {
+        let name = |text: &str| UpstreamName::new(text).unwrap();
+        let (here, strayed_one, unknown) = (RoomKey([1; 16]), RoomKey([2; 16]), RoomKey([3; 16]));
+        let tunnels = vec![
+            (here, name("one")),
+            (strayed_one, name("one")),
+            (strayed_one, name("two")),
+            (strayed_one, name("one")),
+            (unknown, name("one")),
+        ];
+        let place = |room| match room {
+            room if room == here => Some(name("one")),
+            room if room == strayed_one => Some(name("two")),
+            _ => None,
+        };
+        assert_eq!(misplaced_rooms(tunnels, place), BTreeMap::from([(strayed_one, name("two"))]));
+    }
+}

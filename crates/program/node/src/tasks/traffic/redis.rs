@@ -1,0 +1,329 @@
+//! This host's part of the managed Redis: the local server, and the connection to the endpoint.
+
+use crate::redis_protocol::{
+    LINE_BYTES_MAX, REPORT_INTERVAL, RedisEndpointMessage, RedisRouteMessage, socket,
+};
+use crate::tasks::Raft;
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::{
+    LocalRedisStatus, PermitIssuer, QuorumWatch, RedisControl, RedisEndpointStatus, RedisObservation,
+    RedisPosition, RedisRoleChange, timing,
+};
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::report::{RedisAccessFailure, RedisCondition};
+use twinsite_controller::{RedisRole, RedisServerView, RedisView};
+use twinsite_model::RedisIncarnation;
+use twinsite_node_config::config::NodeConfig;
+use twinsite_node_config::redis_settings::EndpointSettings;
+use twinsite_redis_endpoint::RedisEndpointStats;
+use twinsite_rooms::{
+    RedisAdmin, RedisCredentials, RedisServer, RedisServerInfo, SecretSource, StoreDownReason,
+};
+
+/// Time between two comparisons of the specification with the endpoint's settings.
+const SETTINGS_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause after the settings could not be written.
+const SETTINGS_RETRY: Duration = Duration::from_secs(10);
+/// Response timeout of a probe. It equals the endpoint's, so that both judge a slow path alike.
+const PROBE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A probe's connection is closed after this time without use, because its server has left the specification.
+const PROBE_IDLE_MAX: Duration = Duration::from_secs(60);
+const PASSWORD_VARIABLE: &str = "TWINSITE_REDIS_PASSWORD";
+
+/// Status of this host's Redis server and endpoint, for reports and metrics. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct HostRedisStatus {
+    /// Status of the local server.
+    pub beside: LocalRedisStatus,
+    /// The endpoint's latest counters, with their arrival time.
+    endpoint: Arc<Mutex<Option<(Instant, RedisEndpointStats)>>>,
+    /// Failure of the last completed inspection of the server.
+    error: Arc<Mutex<Option<StoreDownReason>>>,
+    /// The server's version, as of the last successful inspection.
+    version: Arc<Mutex<String>>,
+}
+
+impl HostRedisStatus {
+    /// Returns the Redis part of the report to the leader.
+    pub(crate) fn view(&self, permits: Option<&PermitIssuer>) -> RedisView {
+        RedisView {
+            endpoint: permits.map(PermitIssuer::view).unwrap_or_default(),
+            server_error: self.error.lock().map(failure),
+            server_version: self.version.lock().clone(),
+            ..self.beside.view::<TokioRuntime>()
+        }
+    }
+
+    fn record_counts(&self, counts: RedisEndpointStats) {
+        let now = Some((Instant::now(), counts));
+        *self.endpoint.lock() = now;
+    }
+
+    /// Returns the endpoint's counters; `None` if there is no endpoint or its counters are stale.
+    pub(crate) fn endpoint(&self) -> Option<RedisEndpointStats> {
+        let known = *self.endpoint.lock();
+        known.filter(|(at, _)| at.elapsed() < 5 * REPORT_INTERVAL).map(|(_, counts)| counts)
+    }
+}
+
+/// Returns this host's Redis credentials.
+pub fn credentials(node: &NodeConfig) -> RedisCredentials {
+    let own = &node.sessions;
+    RedisCredentials {
+        username: SecretSource::file_or_environment(own.username_file.as_deref(), "TWINSITE_REDIS_USERNAME"),
+        password: SecretSource::file_or_environment(own.password_file.as_deref(), PASSWORD_VARIABLE),
+    }
+}
+
+/// Returns the connection settings for the managed server at an address.
+pub fn managed(node: &NodeConfig, at: SocketAddr) -> Option<RedisServer> {
+    let mut server = RedisServer::new(&format!("redis://{at}"), None).ok()?;
+    (server.credentials, server.dial) = (credentials(node), node.dial.clone());
+    let is_configured =
+        node.sessions.password_file.is_some() || std::env::var_os(PASSWORD_VARIABLE).is_some();
+    if let Some(file) = node.sessions.default_password_file.clone().filter(|_| !is_configured) {
+        server.credentials.password = SecretSource::File(file);
+    }
+    Some(server)
+}
+
+/// Describes a failure of a managed server, with its remedy.
+pub fn failure(why: StoreDownReason) -> String {
+    let remedy = match why {
+        StoreDownReason::Authentication => {
+            "put its password into credentials/redis.password, and restart twinsite-node"
+        }
+        StoreDownReason::Refused => {
+            "start it (`systemctl start redis-server@twinsite`), and check its `bind` and `port`"
+        }
+        StoreDownReason::Loading => "wait until it has finished",
+        _ => "see `journalctl -u redis-server@twinsite` on its host",
+    };
+    format!("{why}; {remedy}")
+}
+
+/// Keeps the endpoint's settings in sync with the committed specification.
+pub(crate) async fn publish_settings(data: PathBuf, raft: Raft, quorum: QuorumWatch) {
+    let mut stored = None;
+    loop {
+        tokio::time::sleep(SETTINGS_INTERVAL).await;
+        let state = raft.state();
+        // Until it knows of a quorum, a starting node may have an older state than the file.
+        if stored == Some(state.spec_changed()) || !quorum.is_known::<TokioRuntime>(&timing(&raft)) {
+            continue;
+        }
+        let Some(spec) = &state.spec else { continue };
+        let (settings, data) = (EndpointSettings::of(spec), data.clone());
+        let store = tokio::task::spawn_blocking(move || EndpointSettings::store(settings.as_ref(), &data));
+        if let Ok(Err(error)) = store.await {
+            tracing::warn!(%error, "Redis endpoint settings could not be written");
+            tokio::time::sleep(SETTINGS_RETRY).await;
+        } else {
+            stored = Some(state.spec_changed());
+        }
+    }
+}
+
+/// Inspects and controls the local Redis server, and probes all servers.
+pub(crate) struct LocalRedisDriver {
+    config: NodeConfig,
+    here: HostRedisStatus,
+    admin: Mutex<Option<(SocketAddr, Arc<RedisAdmin>)>>,
+    /// The clients for probes, with the time of their last use.
+    probes: Mutex<BTreeMap<SocketAddr, (Instant, Arc<RedisAdmin>)>>,
+}
+
+impl LocalRedisDriver {
+    pub(crate) fn new(config: NodeConfig, here: HostRedisStatus) -> Self {
+        Self { config, here, admin: Mutex::default(), probes: Mutex::default() }
+    }
+
+    fn probe_client(&self, at: SocketAddr) -> Option<Arc<RedisAdmin>> {
+        let mut known = self.probes.lock();
+        known.retain(|_, (used, _)| used.elapsed() < PROBE_IDLE_MAX);
+        let client = if let Some((_, client)) = known.get(&at) {
+            Arc::clone(client)
+        } else {
+            Arc::new(
+                RedisAdmin::new(managed(&self.config, at)?, at).with_response_timeout(PROBE_RESPONSE_TIMEOUT),
+            )
+        };
+        known.insert(at, (Instant::now(), Arc::clone(&client)));
+        Some(client)
+    }
+
+    fn admin(&self, at: SocketAddr) -> Option<Arc<RedisAdmin>> {
+        let mut known = self.admin.lock();
+        if let Some((_, admin)) = known.as_ref().filter(|(known, _)| *known == at) {
+            return Some(Arc::clone(admin));
+        }
+        let server = managed(&self.config, at)?;
+        let admin = Arc::new(RedisAdmin::new(server, at));
+        *known = Some((at, Arc::clone(&admin)));
+        Some(admin)
+    }
+}
+
+impl RedisControl for LocalRedisDriver {
+    async fn inspect(&self, at: SocketAddr) -> Option<RedisObservation> {
+        let seen = self.admin(at)?.examine().await;
+        let error = seen
+            .as_ref()
+            .map_or_else(|why| Some(*why), |seen| seen.partial.then_some(StoreDownReason::Loading));
+        let before = std::mem::replace(&mut *self.here.error.lock(), error);
+        if let Some(why) = error.filter(|_| error != before) {
+            tracing::warn!(%at, why = %failure(why), "this node cannot use its local Redis");
+        }
+        let seen = seen.ok()?;
+        self.here.version.lock().clone_from(&seen.version);
+        (!seen.partial).then(|| observation(&seen))
+    }
+
+    async fn probe(&self, at: SocketAddr) -> Result<RedisPosition, RedisAccessFailure> {
+        match self.probe_client(at).ok_or(RedisAccessFailure::Connection)?.inspect().await {
+            Ok(RedisServerInfo { incarnation, leads, history, offset, .. }) => {
+                Ok(RedisPosition { incarnation: RedisIncarnation(incarnation), leads, history, offset })
+            }
+            Err(StoreDownReason::Authentication) => Err(RedisAccessFailure::Login),
+            Err(_) => Err(RedisAccessFailure::Connection),
+        }
+    }
+
+    fn endpoint(&self) -> RedisEndpointStatus {
+        match self.here.endpoint() {
+            Some(counts) if counts.away_ms > 0 => RedisEndpointStatus::Waiting,
+            Some(_) => RedisEndpointStatus::Connected,
+            None if self.config.redis.is_some() => RedisEndpointStatus::Silent,
+            None => RedisEndpointStatus::Absent,
+        }
+    }
+
+    async fn change_role(&self, at: SocketAddr, order: RedisRoleChange) {
+        let Some(admin) = self.admin(at) else { return };
+        let done = match order {
+            RedisRoleChange::Lead { paired } => admin.lead(paired).await,
+            RedisRoleChange::Follow(other) => admin.follow(other).await,
+            RedisRoleChange::HandOver(other) => admin.hand_over(other).await.inspect(|()| {
+                if let Some(replica) = managed(&self.config, other) {
+                    tokio::spawn(RedisAdmin::new(replica, other).request_acknowledgement().boxed());
+                }
+            }),
+        };
+        if let Err(why) = done {
+            tracing::warn!(%at, ?order, %why, "this node could not change the role of its local Redis");
+        }
+    }
+}
+
+fn observation(seen: &RedisServerInfo) -> RedisObservation {
+    let server = RedisServerView {
+        incarnation: RedisIncarnation(seen.incarnation),
+        part: if seen.leads {
+            RedisRole::Primary { replicas: seen.replicas }
+        } else {
+            RedisRole::Replica { linked: seen.linked }
+        },
+        offset: seen.offset,
+        keys: seen.keys,
+        age: Duration::ZERO,
+        silence: seen.silence,
+        condition: RedisCondition::default(),
+    };
+    RedisObservation {
+        server,
+        follows: seen.follows,
+        paired: seen.paired,
+        history: seen.history,
+        acknowledged: seen.acknowledged,
+        persistent: seen.persistent,
+        disk_fails: seen.disk_fails,
+        memory_percent: seen.memory_percent,
+        out_of_memory: seen.out_of_memory,
+    }
+}
+
+/// Sends route updates to this host's endpoint until cancelled.
+pub(crate) async fn serve_endpoint(
+    data: &Path,
+    permits: PermitIssuer,
+    here: HostRedisStatus,
+    stop: CancellationToken,
+) -> io::Result<()> {
+    let path = socket(data);
+    if path.exists() {
+        std::fs::remove_file(&path)?; // left by an earlier incarnation
+    }
+    let listener = UnixListener::bind(&path)?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = stop.cancelled() => return Ok(()),
+            accepted = listener.accept() => accepted,
+        };
+        let Ok((stream, _)) = accepted else {
+            tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors
+            continue;
+        };
+        let (permits, here, stop) = (permits.clone(), here.clone(), stop.clone());
+        tokio::spawn(
+            async move {
+                tracing::info!("Redis endpoint connected");
+                let end = stop.run_until_cancelled(serve_connection(stream, permits, &here)).await;
+                tracing::info!(?end, "Redis endpoint is gone");
+            }
+            .boxed(),
+        );
+    }
+}
+
+async fn serve_connection(
+    stream: UnixStream,
+    permits: PermitIssuer,
+    here: &HostRedisStatus,
+) -> io::Result<()> {
+    let (read, mut write) = stream.into_split();
+    let mut route_update = permits.subscribe();
+    let telling = async {
+        loop {
+            let guide = RedisRouteMessage::from(&*route_update.borrow_and_update());
+            let mut line = serde_json::to_vec(&guide)?;
+            line.push(b'\n');
+            write.write_all(&line).await?;
+            if route_update.changed().await.is_err() {
+                return Ok(());
+            }
+        }
+    };
+    let hearing = async {
+        let mut read = BufReader::new(read);
+        loop {
+            let mut line = Vec::new();
+            if (&mut read).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
+                return Ok(());
+            }
+            let message: RedisEndpointMessage = serde_json::from_slice(&line)?;
+            if let Some(upto) = message.upto {
+                permits.confirm_stopped(upto.into());
+            }
+            if let Some(counts) = message.counts {
+                here.record_counts(counts);
+            }
+        }
+    };
+    tokio::select! {
+        result = telling => result,
+        heard = hearing => heard,
+    }
+}

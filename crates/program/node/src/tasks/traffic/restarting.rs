@@ -1,0 +1,298 @@
+//! Restarts instances that read their announced address only at start-up: one per site at a time, empty ones first.
+
+use crate::tasks::Raft;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::Command;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use twinsite_announce::{AnnounceEndpoint, Instance, next_to_restart};
+use twinsite_cluster_tasks::NodeRuntime;
+use twinsite_connector::{ConnectTarget, Connector, Purpose};
+use twinsite_consensus::TokioRuntime;
+use twinsite_model::dial::DialMap;
+use twinsite_model::{NodeId, State, UpstreamName, Verdict};
+use twinsite_node_config::config::{CommandLine, InstanceConfig};
+use twinsite_rooms::Sessions;
+
+/// Interval for checking whether a restart is due.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Time that an instance must be next in line before its restart. Updates from other nodes take a moment, and
+/// addresses may move back.
+const SETTLED: Duration = Duration::from_secs(10);
+/// Time after which an instance that no node has restarted is skipped in favour of the next one.
+const TURN_MAX: Duration = Duration::from_mins(3);
+/// Timeout for the restart command, and for the instance to respond afterwards.
+const RESTART_TIMEOUT: Duration = Duration::from_mins(1);
+/// Pause after a failed restart.
+const AFTER_FAILURE: Duration = Duration::from_mins(1);
+
+/// Maximum size of the file with an instance's start address, in bytes.
+const STARTED_BYTES_MAX: usize = 4_096;
+/// Maximum size of the line of standard error that a failure quotes, in bytes.
+const STDERR_BYTES_MAX: u64 = 200;
+/// Timeout of one attempt to connect to a restarted instance.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A local instance with its restart command.
+struct RestartableInstance {
+    upstream: UpstreamName,
+    command: CommandLine,
+    /// File with the address that the instance was last started with.
+    started: PathBuf,
+}
+
+/// Restarts this node's instances.
+pub(crate) struct InstanceRestarter {
+    me: NodeId,
+    raft: Raft,
+    sessions: Sessions,
+    endpoint: AnnounceEndpoint,
+    connector: Connector,
+    instances: Vec<RestartableInstance>,
+}
+
+/// Why an instance was not restarted.
+#[derive(Debug, thiserror::Error)]
+enum InstanceRestartError {
+    #[error("`{program}`: {source}")]
+    Start { program: String, source: io::Error },
+    #[error("`{program}` ended with {status}: {stderr}")]
+    Failed { program: String, status: std::process::ExitStatus, stderr: String },
+    #[error("`{program}` took longer than a minute")]
+    Late { program: String },
+    #[error("the instance did not accept connections within a minute after its restart")]
+    Silent,
+    #[error("{}: {source}", path.display())]
+    Note { path: PathBuf, source: io::Error },
+}
+
+impl InstanceRestarter {
+    /// Creates the restarter for the instances that have a restart command.
+    pub(crate) fn new(
+        me: NodeId,
+        raft: Raft,
+        sessions: Sessions,
+        endpoint: AnnounceEndpoint,
+        dial: DialMap,
+        instances: &[InstanceConfig],
+    ) -> Self {
+        let instances = instances.iter().filter_map(|instance| {
+            let mut started = instance.announced_file.clone().into_os_string();
+            started.push(".started");
+            let (upstream, command) = (instance.upstream.clone(), instance.restart.clone()?);
+            Some(RestartableInstance { upstream, command, started: started.into() })
+        });
+        Self { me, raft, sessions, endpoint, connector: Connector::new(dial), instances: instances.collect() }
+    }
+
+    /// Restarts instances as they become due, until cancelled.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        if self.instances.is_empty() {
+            return stop.cancelled().await;
+        }
+        let mut looks = interval(LOOK_EVERY);
+        let mut turn: Option<(UpstreamName, Instant)> = None;
+        let mut passed_over = BTreeSet::new();
+        while stop.run_until_cancelled(looks.tick()).await.is_some() {
+            let Some(wrong) = stop.run_until_cancelled(self.outdated_instances()).await else { return };
+            let next = self.next(&self.raft.state(), &wrong, &passed_over);
+            if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
+                turn = next.map(|upstream| (upstream, Instant::now()));
+                if turn.is_none() {
+                    passed_over.clear();
+                }
+                continue;
+            }
+            let Some((upstream, since)) = &turn else { continue };
+            let mine = self.instances.iter().find(|instance| instance.upstream == *upstream);
+            let Some(instance) = mine else {
+                if since.elapsed() > TURN_MAX {
+                    passed_over.insert(upstream.clone());
+                }
+                continue;
+            };
+            let Some(address) = wrong.get(upstream).filter(|_| since.elapsed() >= SETTLED) else { continue };
+            tracing::warn!(%upstream, address, "restarting meeting instance to change its announced address");
+            let listening =
+                async { timeout(RESTART_TIMEOUT, self.wait_until_listening(upstream)).await.is_ok() };
+            let Some(done) = stop.run_until_cancelled(instance.restart(address, listening)).await else {
+                return;
+            };
+            let outcome = if done.is_ok() { "done" } else { "failed" };
+            metrics::counter!("twinsite_instance_restarts_total", "outcome" => outcome).increment(1);
+            if let Err(error) = done {
+                tracing::error!(%upstream, %error, "meeting instance restart failed");
+                if stop.run_until_cancelled(sleep(AFTER_FAILURE)).await.is_none() {
+                    return;
+                }
+            }
+            turn = None;
+        }
+    }
+
+    /// Returns the local instances that were started with an outdated address, each with the correct one.
+    /// Also reports each instance's address to the endpoint, because the instance cannot.
+    async fn outdated_instances(&self) -> BTreeMap<UpstreamName, String> {
+        let mut wrong = BTreeMap::new();
+        for instance in &self.instances {
+            let Some(wanted) = self.endpoint.published(&instance.upstream) else { continue };
+            let started = instance.start_address(&wanted).await;
+            self.endpoint.record_report(&instance.upstream, started.clone(), 10 * LOOK_EVERY);
+            if started != wanted {
+                wrong.insert(instance.upstream.clone(), wanted);
+            }
+        }
+        wrong
+    }
+
+    fn next(
+        &self,
+        state: &State,
+        mine: &BTreeMap<UpstreamName, String>,
+        passed_over: &BTreeSet<UpstreamName>,
+    ) -> Option<UpstreamName> {
+        let spec = state.spec.as_ref().filter(|spec| !spec.policy.observe_only)?;
+        let site = &spec.node(self.me)?.site;
+        let expected = state.expected_announcement(site);
+        let now = TokioRuntime::wall_now().max(state.wall);
+        let connections = self.sessions.connections();
+        let is_ours = |upstream: &UpstreamName| self.instances.iter().any(|ours| ours.upstream == *upstream);
+        let instances = spec.upstreams.iter().filter(|upstream| upstream.site == *site).map(|upstream| {
+            let name = &upstream.name;
+            let announced = state.announced.get(name).map(|record| record.address);
+            let is_wrong = if is_ours(name) {
+                mine.contains_key(name)
+            } else {
+                announced.is_some() && announced != expected && !passed_over.contains(name)
+            };
+            let down = state.verdicts.get(name).filter(|record| record.health == Verdict::Unhealthy);
+            let down_for = down.map(|record| Duration::from_millis(now.0.saturating_sub(record.since.0)));
+            let people = connections.values().filter_map(|counts| counts.upstreams.get(name)).sum();
+            Instance { upstream: name.clone(), is_wrong, down_for, people }
+        });
+        next_to_restart(&instances.collect::<Vec<_>>()).cloned()
+    }
+
+    /// Completes when the instance accepts connections.
+    async fn wait_until_listening(&self, upstream: &UpstreamName) {
+        loop {
+            sleep(LOOK_EVERY / 2).await;
+            let state = self.raft.state();
+            let Some(upstream) = state.spec.as_ref().and_then(|spec| spec.upstream(upstream)) else { return };
+            let target = ConnectTarget::cleartext(&*upstream.address);
+            if self.connector.connect(&target, Purpose::Requests, CONNECT_TIMEOUT).await.is_ok() {
+                return;
+            }
+        }
+    }
+}
+
+impl RestartableInstance {
+    /// Returns the address that the instance was started with. An instance that was never restarted from here is
+    /// assumed to have started with the `current` one.
+    async fn start_address(&self, current: &str) -> String {
+        let path = self.started.clone();
+        let text =
+            spawn_blocking(move || twinsite_diagnostics::read_text(&path, STARTED_BYTES_MAX).ok()).await;
+        let text = text.ok().flatten().unwrap_or_default();
+        if !text.trim().is_empty() {
+            return text.trim().to_owned();
+        }
+        if let Err(error) = self.record_start_address(current).await {
+            tracing::warn!(upstream = %self.upstream, %error, "instance start address not recorded");
+        }
+        current.to_owned()
+    }
+
+    async fn record_start_address(&self, address: &str) -> Result<(), InstanceRestartError> {
+        let (path, text) = (self.started.clone(), format!("{address}\n"));
+        let written = tokio::fs::write(&path, text).await;
+        written.map_err(|source| InstanceRestartError::Note { path, source })
+    }
+
+    /// Runs the restart command. `listens` then returns whether the instance accepts connections in time.
+    async fn restart(
+        &self,
+        address: &str,
+        listens: impl Future<Output = bool>,
+    ) -> Result<(), InstanceRestartError> {
+        run_command(&self.command).await?;
+        // A slow instance has the new address too. Another restart would only delay it.
+        self.record_start_address(address).await?;
+        if listens.await { Ok(()) } else { Err(InstanceRestartError::Silent) }
+    }
+}
+
+async fn run_command(CommandLine { program, arguments }: &CommandLine) -> Result<(), InstanceRestartError> {
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let failed = |source| InstanceRestartError::Start { program: program.clone(), source };
+    let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
+    let (pipe, mut first_line) = (child.stderr.take(), Vec::new());
+    let status = {
+        // The command would block on a full pipe, so all its output is read.
+        let reading = async {
+            let Some(mut pipe) = pipe.map(BufReader::new) else { return };
+            drop((&mut pipe).take(STDERR_BYTES_MAX).read_until(b'\n', &mut first_line).await);
+            drop(tokio::io::copy_buf(&mut pipe, &mut tokio::io::sink()).await);
+        };
+        let (mut reading, mut waiting) = (pin!(reading), pin!(timeout(RESTART_TIMEOUT, child.wait())));
+        tokio::select! {
+            () = &mut reading => waiting.await,
+            status = &mut waiting => {
+                // A child of the command may keep the pipe open.
+                drop(timeout(LOOK_EVERY, reading).await);
+                status
+            }
+        }
+    };
+    let status =
+        status.map_err(|_| InstanceRestartError::Late { program: program.clone() })?.map_err(failed)?;
+    if status.success() {
+        return Ok(());
+    }
+    let stderr = String::from_utf8_lossy(&first_line).trim_end().to_owned();
+    Err(InstanceRestartError::Failed { program: program.clone(), status, stderr })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn instance(folder: &tempfile::TempDir, script: &str) -> RestartableInstance {
+        let command =
+            CommandLine { program: "sh".to_owned(), arguments: vec!["-c".to_owned(), script.to_owned()] };
+        RestartableInstance {
+            upstream: "meet-1".parse().unwrap(),
+            command,
+            started: folder.path().join("started"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_command_may_write_more_than_a_pipe_holds() {
+        let folder = tempfile::tempdir().unwrap();
+        let instance = instance(&folder, "echo no such unit >&2; head -c 1000000 /dev/zero >&2; exit 5");
+        assert_eq!(instance.start_address("192.0.2.1").await, "192.0.2.1");
+        let error = instance.restart("192.0.2.2", async { true }).await.unwrap_err();
+        assert_eq!(error.to_string(), "`sh` ended with exit status: 5: no such unit");
+        assert_eq!(instance.start_address("192.0.2.2").await, "192.0.2.1");
+    }
+
+    #[tokio::test]
+    async fn an_instance_that_listens_late_counts_as_restarted() {
+        let folder = tempfile::tempdir().unwrap();
+        let instance = instance(&folder, "true");
+        assert_eq!(instance.start_address("192.0.2.1").await, "192.0.2.1");
+        let result = instance.restart("192.0.2.2", async { false }).await;
+        assert!(matches!(result, Err(InstanceRestartError::Silent)), "{result:?}");
+        assert_eq!(instance.start_address("192.0.2.2").await, "192.0.2.2");
+    }
+}

@@ -1,0 +1,47 @@
+//! The leader rotates the key of TLS session tickets in time. The secret is replicated, so that every node
+//! can read the tickets of all others.
+
+use crate::tasks::Raft;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::ControllerHandle;
+use twinsite_consensus::TokioRuntime;
+use twinsite_model::state::ticket_keys;
+use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, WallTime};
+
+/// Interval for checking whether a rotation is due.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Rotates the key whenever it is due, until cancelled.
+pub(crate) async fn rotate(raft: Raft, controller_task: ControllerHandle, stop: CancellationToken) {
+    let mut looks = tokio::time::interval(LOOK_EVERY);
+    while stop.run_until_cancelled(looks.tick()).await.is_some() {
+        if !raft.status().borrow().is_leader {
+            continue;
+        }
+        let now = controller_task.proposal_time::<TokioRuntime>().await;
+        if !is_due(&raft.state(), now) {
+            continue;
+        }
+        let mut secret = [0; 32];
+        if let Err(error) = getrandom::fill(&mut secret) {
+            tracing::warn!(%error, "session ticket key could not be generated");
+            continue;
+        }
+        let command = Command::RotateTicketKey { secret: TicketSecret::new(secret) };
+        match raft.propose(&Proposal::by_controller(now, command)).await.map(|applied| applied.result) {
+            Ok(Ok(Effect::Done)) => tracing::info!("session ticket key rotated"),
+            Ok(Ok(_)) => tracing::debug!("session ticket key needed no rotation"),
+            Ok(Err(refusal)) => tracing::warn!(%refusal, "session ticket key rotation was rejected"),
+            Err(error) => {
+                tracing::debug!(%error, "session ticket key rotation failed; retrying");
+            }
+        }
+    }
+}
+
+fn is_due(state: &State, now: WallTime) -> bool {
+    let speaks_tls = state.spec.as_ref().is_some_and(|spec| spec.speaks_tls());
+    // Use the later of both clocks, as the state machine will.
+    speaks_tls && state.format >= Format::EDGE && ticket_keys::is_due(&state.ticket_keys, now.max(state.wall))
+}

@@ -1,0 +1,13 @@
+//! The rules that every run must satisfy.
+
+pub(crate) mod addresses;
+pub(crate) mod announced;
+mod conditions;
+mod convergence;
+mod fingerprints;
+pub(crate) mod headlines;
+pub(crate) mod liveness;
+pub(crate) mod oracle;
+pub(crate) mod room_log;
+mod rooms_check;
+pub(crate) mod watch;

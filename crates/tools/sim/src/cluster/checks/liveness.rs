@@ -1,0 +1,379 @@
+//! The liveness rule. If one majority of the voters and one node that can serve an address stay healthy for a
+//! given time, external clients are served at that address.
+//!
+//! The majority must be the same throughout. "Some majority at each moment" would blame the nodes for
+//! elections that a changing network does not let them finish.
+
+use super::oracle::Oracle;
+use crate::clock::{TrueTime, nanos};
+use crate::cluster::plan::Plan;
+use crate::violation::Rule;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use twinsite_model::{FloatingIpName, Timing};
+
+/// A set of nodes, with one bit per index in the specification.
+pub(crate) type NodeSet = u8;
+
+/// Maximum number of nodes in a simulated cluster.
+pub(crate) const PLACES_MAX: usize = 5;
+
+/// Condition of all nodes between two moments at which it may change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Condition {
+    /// Nodes that have a vote.
+    pub(crate) voters: NodeSet,
+    /// Nodes that run.
+    pub(crate) running: NodeSet,
+    /// Nodes that run within the timings.
+    pub(crate) well: NodeSet,
+    /// Hosts that could serve external clients if they held the address.
+    pub(crate) able: NodeSet,
+    /// Hosts that serve external clients on the addresses that they hold.
+    pub(crate) serving: NodeSet,
+    /// For each node, the nodes with which it exchanges messages in both directions.
+    pub(crate) hears: [NodeSet; PLACES_MAX],
+    /// For each node, the nodes from and to which every message is lost.
+    pub(crate) apart: [NodeSet; PLACES_MAX],
+    /// Whether the provider of routed addresses executes calls.
+    pub(crate) provider: bool,
+}
+
+/// Time for which a routed address waits for its crashed owner to restart.
+const RESTART: Duration = Duration::from_secs(10);
+
+fn members(places: NodeSet) -> impl Iterator<Item = usize> {
+    (0..PLACES_MAX).filter(move |place| places >> place & 1 == 1)
+}
+
+impl Condition {
+    /// Whether the majority and the candidate are healthy, and no other node disrupts their elections.
+    fn is_well(&self, quorum: NodeSet, candidate: usize) -> bool {
+        let all = quorum | 1 << candidate;
+        let hear_all = |place: usize| (self.hears[place] | 1 << place) & all == all;
+        let hear_none = |place: usize| self.apart[place] & all == all;
+        quorum & self.voters == quorum
+            && all & self.well == all
+            && self.able >> candidate & 1 == 1
+            && members(all).all(hear_all)
+            // A node that reaches only some of them can disrupt their elections repeatedly.
+            && members(self.running & !all).all(|other| hear_all(other) || hear_none(other))
+    }
+}
+
+/// Time limits for restoring service to external clients.
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    /// The base limit after the owner is lost: its fencing, and leader elections.
+    takeover: TrueTime,
+    /// Extra time if the owner runs but clients cannot reach it.
+    detection: TrueTime,
+    /// The same extra time for a provider-routed address.
+    routed_detection: TrueTime,
+    /// Extra time for each node that gets the address first and cannot serve it.
+    attempt: TrueTime,
+    /// Extra time for a provider-routed address.
+    provider: TrueTime,
+}
+
+impl Limits {
+    fn of(timing: &Timing) -> Self {
+        // Nodes measure them by clocks that may be slow.
+        let drift = u64::from(timing.drift_ppm);
+        let limit = |time: Duration| nanos(time) / (1_000_000 - drift) * 1_000_000;
+        Self {
+            takeover: limit(timing.takeover_limit()),
+            detection: limit(timing.detection_time()),
+            routed_detection: limit(Duration::from_mins(1)),
+            attempt: limit(timing.attempt_limit()),
+            // The cluster waits for the owner to restart, then waits out the last owner's call. Another node
+            // then reads the routing, calls the provider and verifies the result.
+            provider: limit(RESTART + 4 * timing.outlast(timing.provider_call)),
+        }
+    }
+}
+
+/// A majority and a candidate owner.
+#[derive(Debug, Clone, Copy)]
+struct Group {
+    quorum: NodeSet,
+    candidate: usize,
+    is_well: bool,
+    /// When the group was last unhealthy.
+    since: TrueTime,
+}
+
+/// Record of an address.
+#[derive(Debug, Clone)]
+struct Address {
+    /// Nodes that may own it.
+    candidates: NodeSet,
+    is_routed: bool,
+    /// When an external client was last served.
+    answered: TrueTime,
+    /// The node that held it last.
+    holder: Option<usize>,
+}
+
+/// State of the liveness checker.
+pub(crate) struct LivenessChecker {
+    limits: Limits,
+    condition: Condition,
+    groups: Vec<Group>,
+    addresses: BTreeMap<FloatingIpName, Address>,
+    /// When each host last ran but could not serve external clients.
+    unable: [TrueTime; PLACES_MAX],
+    /// When the provider last failed to execute calls.
+    provider_failed: TrueTime,
+    /// Downtime before this time is ignored, because an operator requested a move or a pause.
+    excused: TrueTime,
+    /// Number of checks that found an address unserved for longer than the takeover limit.
+    pub(crate) judged: u64,
+}
+
+impl LivenessChecker {
+    /// Creates a checker for all addresses of a run, except those whose provider fails at random.
+    pub(crate) fn of(plan: &Plan) -> Self {
+        let spec = &plan.spec;
+        let ips = spec.floating_ips.iter().filter(|ip| !ip.provider.is_routed() || plan.behaviour.is_calm());
+        let addresses = ips.map(|ip| {
+            let owners: Vec<_> = spec.candidates(ip).map(|node| node.id).collect();
+            let places = spec.nodes.iter().enumerate().filter(|(_, node)| owners.contains(&node.id));
+            let places = places.fold(0, |places, (place, _)| places | 1 << place);
+            (ip.name.clone(), places, ip.provider.is_routed())
+        });
+        // Edge nodes follow the voters, and belong to no majority.
+        let voters = spec.nodes.iter().filter(|node| node.kind.votes()).count();
+        Self::new(&spec.timing(), voters, addresses)
+    }
+
+    /// `addresses`: each with the nodes that may own it, and whether a provider routes it.
+    fn new(
+        timing: &Timing,
+        nodes: usize,
+        addresses: impl IntoIterator<Item = (FloatingIpName, NodeSet, bool)>,
+    ) -> Self {
+        let majorities =
+            (1..1 << nodes).filter(|places: &NodeSet| places.count_ones() as usize == nodes / 2 + 1);
+        let group = |quorum, candidate| Group { quorum, candidate, is_well: false, since: 0 };
+        let groups = majorities.flat_map(|quorum| (0..nodes).map(move |candidate| group(quorum, candidate)));
+        let addresses = addresses.into_iter().map(|(ip, candidates, is_routed)| {
+            (ip, Address { candidates, is_routed, answered: 0, holder: None })
+        });
+        Self {
+            limits: Limits::of(timing),
+            condition: Condition::default(),
+            groups: groups.collect(),
+            addresses: addresses.collect(),
+            unable: [0; PLACES_MAX],
+            provider_failed: 0,
+            excused: 0,
+            judged: 0,
+        }
+    }
+
+    /// Returns the time for which an address may be unserved after its owner is lost.
+    pub(crate) const fn takeover(&self) -> TrueTime {
+        self.limits.takeover
+    }
+
+    /// Returns the longest downtime that the rule allows. `lives` means that the owner runs but clients cannot reach it.
+    pub(crate) fn longest(&self, incarnations: bool) -> TrueTime {
+        let Limits { takeover, detection, routed_detection, attempt, provider } = self.limits;
+        let routed = self.addresses.values().any(|address| address.is_routed);
+        let detection = if routed { routed_detection } else { detection };
+        let more = if incarnations { detection + 3 * attempt } else { 0 };
+        takeover + more + if routed { provider } else { 0 }
+    }
+
+    /// Returns the time that the rule adds if a provider routes an address.
+    pub(crate) fn provider_time(&self) -> TrueTime {
+        if self.addresses.values().any(|address| address.is_routed) { self.limits.provider } else { 0 }
+    }
+
+    /// Ignores downtime before this time.
+    pub(crate) fn excuse(&mut self, until: TrueTime) {
+        self.excused = self.excused.max(until);
+    }
+
+    /// Records the condition of all nodes. The previous condition held until now.
+    pub(crate) fn note(&mut self, condition: Condition, now: TrueTime) {
+        for group in &mut self.groups {
+            let is_well = condition.is_well(group.quorum, group.candidate);
+            if !is_well || !group.is_well {
+                (group.is_well, group.since) = (is_well, now);
+            }
+        }
+        let before = std::mem::replace(&mut self.condition, condition);
+        let unable = |condition: &Condition| condition.running & !condition.able;
+        for place in members(unable(&before) | unable(&condition)) {
+            self.unable[place] = now;
+        }
+        if !before.provider || !condition.provider {
+            self.provider_failed = now;
+        }
+    }
+
+    /// Checks one address. `holders` are the nodes that answer for it and to which it is routed.
+    pub(crate) fn check(
+        &mut self,
+        ip: &FloatingIpName,
+        holders: NodeSet,
+        applied: NodeSet,
+        now: TrueTime,
+        oracle: &mut Oracle,
+    ) {
+        let Some(address) = self.addresses.get_mut(ip) else { return };
+        address.holder = members(holders).next().or(address.holder);
+        if holders & self.condition.serving != 0 {
+            address.answered = now;
+            return;
+        }
+        let address = address.clone();
+        let unserved_since = address.answered.max(self.excused);
+        let routed = if address.is_routed { self.limits.provider } else { 0 };
+        let unserved_since =
+            if address.is_routed { unserved_since.max(self.provider_failed) } else { unserved_since };
+        if now.saturating_sub(unserved_since) <= self.limits.takeover + routed {
+            return;
+        }
+        self.judged += 1;
+        let may_own = |group: &&Group| address.candidates >> group.candidate & 1 == 1;
+        let candidates = self.groups.iter().filter(may_own).filter(|group| group.is_well);
+        let longest =
+            candidates.filter(|group| applied >> group.candidate & 1 == 1).min_by_key(|group| group.since);
+        let Some(group) = longest else { return };
+        let since = unserved_since.max(group.since);
+        let Some(more) = self.more_time(&address, group.candidate, since) else { return };
+        let allowed = self.limits.takeover + routed + more;
+        if now.saturating_sub(since) <= allowed {
+            return;
+        }
+        let detail = format!(
+            "{ip} is unserved for {:.3} s (limit {:.3} s), although the nodes {:05b} (one bit per node, from the right) were healthy and the node at index {} could serve it",
+            (now - since) as f64 / 1e9,
+            allowed as f64 / 1e9,
+            group.quorum,
+            group.candidate
+        );
+        oracle.report(Rule::Served, now, detail);
+    }
+
+    /// Returns the extra time for an unreachable owner and for each failed attempt. `None` means that the
+    /// rule does not apply.
+    fn more_time(&self, address: &Address, candidate: usize, since: TrueTime) -> Option<TrueTime> {
+        let was_unable = |place: &usize| self.unable[*place] >= since;
+        let holder = address.holder;
+        let tried = members(address.candidates)
+            .filter(|place| *place != candidate && Some(*place) != holder)
+            .filter(was_unable)
+            .count() as u64;
+        // A routed address tries its next candidate only an hour later.
+        if address.is_routed && tried > 0 {
+            return None;
+        }
+        let detection = match holder.filter(was_unable) {
+            Some(_) if address.is_routed => self.limits.routed_detection,
+            Some(_) => self.limits.detection,
+            None => 0,
+        };
+        Some(detection + self.limits.attempt * tried)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_model::Profile;
+
+    const MS: TrueTime = 1_000_000;
+    const WHOLE: NodeSet = 0b11111;
+
+    fn ip() -> FloatingIpName {
+        "public".parse().unwrap()
+    }
+
+    /// Five healthy nodes; the last is a witness.
+    fn well() -> Condition {
+        Condition {
+            voters: WHOLE,
+            running: WHOLE,
+            well: WHOLE,
+            able: 0b01111,
+            serving: 0b01111,
+            hears: [WHOLE; PLACES_MAX],
+            apart: [0; PLACES_MAX],
+            provider: true,
+        }
+    }
+
+    fn liveness() -> LivenessChecker {
+        LivenessChecker::new(&Timing::of(Profile::Lan), 5, [(ip(), 0b01111, false)])
+    }
+
+    /// Returns how long the address was unserved under this condition before the rule was violated.
+    fn broken_after(
+        liveness: &mut LivenessChecker,
+        condition: Condition,
+        holders: NodeSet,
+    ) -> Option<TrueTime> {
+        let mut oracle = Oracle::default();
+        let began = 10_000 * MS;
+        liveness.note(well(), 0);
+        liveness.check(&ip(), 1, WHOLE, began, &mut oracle);
+        liveness.note(condition, began);
+        let mut moments = (1..60_000).map(|ms| began + ms * MS);
+        moments.find_map(|now| {
+            liveness.check(&ip(), holders, WHOLE, now, &mut oracle);
+            oracle.violation().map(|_| now - began)
+        })
+    }
+
+    #[test]
+    fn downtime_violates_the_rule_with_a_healthy_majority() {
+        let limits = Limits::of(&Timing::of(Profile::Lan));
+        assert!((1_600 * MS..1_700 * MS).contains(&limits.takeover), "{}", limits.takeover);
+        let after = broken_after(&mut liveness(), well(), 0).unwrap();
+        assert!(after.abs_diff(limits.takeover) <= MS, "{after}");
+
+        // Two of five nodes are not a majority.
+        let two = Condition { running: 0b00011, well: 0b00011, ..well() };
+        assert_eq!(broken_after(&mut liveness(), two, 0), None);
+        let three = Condition { running: 0b10011, well: 0b10011, ..well() };
+        assert!(broken_after(&mut liveness(), three, 0).is_some());
+        // The witness and unreachable hosts are not candidates.
+        let none = Condition { able: 0, serving: 0, ..well() };
+        assert_eq!(broken_after(&mut liveness(), none, 0b00001), None);
+    }
+
+    #[test]
+    fn a_partially_connected_node_suspends_the_rule() {
+        let mut bridged = well();
+        (bridged.hears[0], bridged.apart[0]) = (0b00010, 0b11100);
+        (bridged.hears[1], bridged.apart[1]) = (0b00001, 0b11100);
+        for place in 2..5 {
+            (bridged.hears[place], bridged.apart[place]) = (0b11100, 0b00011);
+        }
+        assert!(broken_after(&mut liveness(), bridged, 0).is_some(), "two parts, of which one is a majority");
+        (bridged.hears[1], bridged.apart[1]) = (0b00101, 0b11000);
+        (bridged.hears[2], bridged.apart[2]) = (0b11110, 0b00001);
+        assert_eq!(broken_after(&mut liveness(), bridged, 0), None);
+    }
+
+    #[test]
+    fn an_unreachable_owner_gets_extra_time() {
+        let unreached = Condition { able: 0b01110, serving: 0b01110, ..well() };
+        let limits = Limits::of(&Timing::of(Profile::Lan));
+        let after = broken_after(&mut liveness(), unreached, 0b00001).unwrap();
+        assert!(after.abs_diff(limits.takeover + limits.detection) <= MS, "{after}");
+    }
+
+    #[test]
+    fn downtime_after_an_operator_move_is_excused() {
+        let mut excused = liveness();
+        excused.excuse(12_000 * MS);
+        let after = broken_after(&mut excused, well(), 0).unwrap();
+        let takeover = Limits::of(&Timing::of(Profile::Lan)).takeover;
+        assert!(after.abs_diff(takeover + 2_000 * MS) <= MS, "{after}");
+    }
+}

@@ -1,0 +1,137 @@
+//! Faults that keep an otherwise healthy host from serving external clients. Those clients use a separate
+//! network from the nodes.
+
+use twinsite_floating_ip::AddressProviderError;
+
+/// A host fault that affects only external clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Obstacle {
+    /// The clients' network does not reach the host's site.
+    Unreached,
+    /// The host's firewall drops packets to a service port.
+    PortDropped,
+    /// The certificate of a TLS port has expired.
+    CertificateEnded,
+    /// Another program listens at a service port.
+    PortInUse,
+    /// The host does not have the interface that the specification names.
+    NoInterface,
+    /// The public interface has no carrier.
+    NoCarrier,
+    /// The host has lost its default route.
+    NoRoute,
+    /// The router drops the host's packets, and still answers its ARP requests.
+    GatewayDrops,
+    /// The host's public link drops large packets.
+    BlackHole,
+    /// The host reaches no upstream.
+    NoUpstreams,
+    /// One client holds all connections that the node allows.
+    Full,
+    /// The host's firewall rejects the nodes beyond the router, and no client.
+    BansWitness,
+    /// The host's firewall admits only the floating IPs.
+    HidesOwnAddress,
+    /// The host cannot measure its path, as with a router that ignores a standby.
+    Unmeasured,
+    /// The host's own probes lose many packets.
+    LossyProbes,
+    /// The probe target does not respond.
+    TargetDead,
+    /// The node reports a lesser fault, for which a leader steps down.
+    WrongClock,
+}
+
+/// The place from which a connection comes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Distance {
+    /// The host's own site, on the same segment.
+    Site,
+    /// The other site, on the same segment.
+    Segment,
+    /// Beyond the router.
+    Routed,
+}
+
+impl Obstacle {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Unreached => "hosts that strangers did not reach",
+            Self::PortDropped => "service ports that a firewall dropped",
+            Self::CertificateEnded => "certificates that ended",
+            Self::PortInUse => "service ports in use by others",
+            Self::NoInterface => "interfaces that were missing",
+            Self::NoCarrier => "lost carriers",
+            Self::NoRoute => "lost default routes",
+            Self::GatewayDrops => "hosts that the router dropped",
+            Self::BlackHole => "black holes for large packets",
+            Self::NoUpstreams => "hosts that reached no upstream",
+            Self::Full => "nodes that a client filled",
+            Self::BansWitness => "bans of the witness",
+            Self::HidesOwnAddress => "tightened firewalls",
+            Self::Unmeasured => "paths that were not measured",
+            Self::LossyProbes => "lossy observers",
+            Self::TargetDead => "dead probe targets",
+            Self::WrongClock => "reports of a wrong clock",
+        }
+    }
+
+    /// Whether no external client gets a response from a host that holds the address. A full node serves the client that filled it.
+    pub(crate) const fn silences(self) -> bool {
+        !self.is_harmless()
+            && !matches!(self, Self::PortInUse | Self::NoInterface | Self::BlackHole | Self::Full)
+    }
+
+    /// Whether only the measurements are affected.
+    pub(crate) const fn is_harmless(self) -> bool {
+        matches!(
+            self,
+            Self::BansWitness
+                | Self::HidesOwnAddress
+                | Self::Unmeasured
+                | Self::LossyProbes
+                | Self::TargetDead
+                | Self::WrongClock
+        )
+    }
+
+    /// Whether packets between the host and this place are lost.
+    pub(crate) fn cuts_off(self, from: Distance) -> bool {
+        match self {
+            Self::NoCarrier => true,
+            Self::Unreached => from != Distance::Site,
+            Self::NoRoute | Self::GatewayDrops => from == Distance::Routed,
+            _ => false,
+        }
+    }
+
+    /// Whether TCP connections to a service port fail. With an expired certificate they succeed.
+    pub(crate) fn refuses_connections(self, from: Distance) -> bool {
+        self.cuts_off(from) || matches!(self, Self::PortDropped | Self::Full)
+    }
+
+    /// Returns the error that keeps the host from acquiring an address.
+    pub(crate) fn holding_error(self) -> Option<AddressProviderError> {
+        let address = ([203, 0, 113, 10], 443).into();
+        match self {
+            Self::PortInUse => Some(AddressProviderError::Held(address)),
+            Self::NoInterface => Some(AddressProviderError::Interface {
+                ip: address.ip(),
+                interface: "enp3s0".to_owned(),
+                why: "this host has no such interface".to_owned(),
+            }),
+            _ => None,
+        }
+    }
+
+    /// Returns the problem that the node's own checks detect. While the node holds the address, it owns the
+    /// ports and the interface.
+    pub(crate) fn found(self, holds: bool) -> Option<String> {
+        let is_found = match self {
+            Self::CertificateEnded => true,
+            Self::PortInUse | Self::NoInterface => !holds,
+            _ => false,
+        };
+        is_found.then(|| format!("{self:?}"))
+    }
+}

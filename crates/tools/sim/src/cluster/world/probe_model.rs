@@ -1,0 +1,185 @@
+//! The nodes' observations: upstream health after a probe delay, and the addresses as probed from outside.
+
+use super::kernel::Kernel;
+use super::provider::SimProvider;
+use crate::cluster::faults::obstacles::{Distance, Obstacle};
+use crate::runtime::{Executor, SimRuntime};
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use twinsite_consensus::AsyncRuntime;
+use twinsite_controller::OutsideView;
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, SiteName, Token, UpstreamName};
+
+/// Maximum time for probes to detect a change.
+const NOTICED_TIMEOUT: Duration = Duration::from_millis(150);
+
+/// Share of the handshakes that fail on a link that loses a fifth of its packets.
+const LOST_PERCENT: u32 = 36;
+
+pub(crate) type Health = BTreeMap<UpstreamName, bool>;
+
+/// The true state of the upstreams and machines. Clones share it.
+#[derive(Clone)]
+pub(crate) struct ProbeModel {
+    health: watch::Sender<Health>,
+    pub(crate) provider: SimProvider,
+    machines: Arc<Mutex<Machines>>,
+}
+
+/// The kernels of all machines, with the node that is on each and its site.
+#[derive(Default)]
+struct Machines {
+    now: BTreeMap<NodeId, (SiteName, Kernel)>,
+    /// The kernels of replaced nodes.
+    former: Vec<(SiteName, Kernel)>,
+    addresses: BTreeMap<IpAddr, FloatingIpName>,
+    /// The site of every current or former node.
+    sites: BTreeMap<NodeId, SiteName>,
+    /// The sites beyond the router.
+    far_sites: BTreeSet<SiteName>,
+}
+
+impl Machines {
+    fn is_far(&self, node: NodeId) -> bool {
+        self.sites.get(&node).is_some_and(|site| self.far_sites.contains(site))
+    }
+
+    fn obstacle(&self, node: NodeId) -> Option<Obstacle> {
+        self.now.get(&node)?.1.obstacle()
+    }
+
+    /// Whether an observer can open a connection to a host. A host's connection to itself passes no obstacle.
+    fn connects(&self, observer: NodeId, host: NodeId) -> bool {
+        let distance = match self.sites.get(&observer) {
+            _ if self.is_far(observer) => Distance::Routed,
+            site if site == self.sites.get(&host) => Distance::Site,
+            _ => Distance::Segment,
+        };
+        // `Unreached` concerns only incoming connections.
+        let is_blind =
+            self.obstacle(observer).is_some_and(|it| it != Obstacle::Unreached && it.cuts_off(distance));
+        let is_banned = distance == Distance::Routed && self.obstacle(host) == Some(Obstacle::BansWitness);
+        let is_lost = self.obstacle(observer) == Some(Obstacle::LossyProbes)
+            && Executor::random().u32(..100) < LOST_PERCENT;
+        observer == host
+            || !(is_blind
+                || is_banned
+                || is_lost
+                || self.obstacle(host).is_some_and(|it| it.refuses_connections(distance)))
+    }
+}
+
+impl ProbeModel {
+    /// Creates the model with all upstreams healthy.
+    pub(crate) fn new(spec: &ClusterSpec, provider: SimProvider) -> Self {
+        let health = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), true)).collect();
+        let addresses = spec.floating_ips.iter().map(|ip| (ip.address, ip.name.clone())).collect();
+        let far_sites = spec.sites.iter().filter(|site| site.witness).map(|site| site.name.clone()).collect();
+        let machines = Machines { addresses, far_sites, ..Machines::default() };
+        Self { health: watch::Sender::new(health), provider, machines: Arc::new(Mutex::new(machines)) }
+    }
+
+    fn machines(&self) -> MutexGuard<'_, Machines> {
+        self.machines.lock()
+    }
+
+    /// Registers a node with its machine and site.
+    pub(crate) fn put(&self, node: NodeId, site: SiteName, kernel: Kernel) {
+        let mut machines = self.machines();
+        machines.sites.insert(node, site.clone());
+        machines.now.insert(node, (site, kernel));
+    }
+
+    /// Removes a replaced node.
+    pub(crate) fn take(&self, node: NodeId) {
+        let mut machines = self.machines();
+        let former = machines.now.remove(&node);
+        machines.former.extend(former);
+    }
+
+    /// Returns the node that answers an observer's probe of an address, among the nodes that the observer reaches.
+    pub(crate) fn answers(
+        &self,
+        ip: &FloatingIpName,
+        observer: NodeId,
+        is_reached: impl Fn(NodeId) -> bool,
+    ) -> Option<(NodeId, Token)> {
+        let machines = self.machines();
+        // Packets to a routed address reach one machine only, even if others would answer.
+        let routed = self.provider.routing(ip);
+        let is_routed = |node: NodeId| routed.as_ref().is_none_or(|routed| routed.to == Some(node));
+        let reached = machines.now.iter().filter(|(node, _)| is_routed(**node) && is_reached(**node));
+        let mut reached = reached.filter(|(node, _)| machines.connects(observer, **node));
+        reached.find_map(|(node, (_, kernel))| Some((*node, kernel.answers(ip)?.0)))
+    }
+
+    /// Whether a node probes through a router.
+    pub(crate) fn is_far(&self, node: NodeId) -> bool {
+        self.machines().is_far(node)
+    }
+
+    /// Whether an observer can open a connection to a host's own address.
+    pub(crate) fn connects(&self, observer: NodeId, host: NodeId) -> bool {
+        let machines = self.machines();
+        machines.connects(observer, host) && machines.obstacle(host) != Some(Obstacle::HidesOwnAddress)
+    }
+
+    /// Whether clients open connections. They only use open ones while an observer is at fault, which is the harder case.
+    pub(crate) fn has_new_clients(&self) -> bool {
+        let machines = self.machines();
+        !machines.now.keys().any(|node| {
+            machines.obstacle(*node).is_some_and(|it| it == Obstacle::BansWitness || machines.is_far(*node))
+        })
+    }
+
+    /// Whether large packets pass between two hosts.
+    pub(crate) fn carries_large_packets(&self, hosts: [NodeId; 2]) -> bool {
+        hosts.iter().all(|host| self.machines().obstacle(*host) != Some(Obstacle::BlackHole))
+    }
+
+    /// The newest token under which a node of this site has ever answered for an address, if it is a floating one.
+    pub(crate) fn has_answered(&self, site: &SiteName, address: IpAddr) -> Option<Token> {
+        let machines = self.machines();
+        let ip = machines.addresses.get(&address)?;
+        let there = machines.now.values().chain(&machines.former).filter(|(at, _)| at == site);
+        there.filter_map(|(_, kernel)| kernel.has_answered(ip)).max()
+    }
+
+    /// Whether a node is, or was, at this site.
+    pub(crate) fn is_at(&self, node: NodeId, site: &SiteName) -> bool {
+        self.machines().sites.get(&node) == Some(site)
+    }
+
+    /// Changes the health of upstreams.
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Health)) {
+        self.health.send_modify(change);
+    }
+
+    /// Whether an upstream is healthy.
+    pub(crate) fn is_healthy(&self, upstream: &UpstreamName) -> bool {
+        self.health.borrow().get(upstream).copied().unwrap_or_default()
+    }
+
+    /// Returns one node incarnation's view of upstream health, which lags behind the truth.
+    pub(crate) fn observed_health(&self) -> watch::Receiver<Health> {
+        let mut truth = self.health.subscribe();
+        let seen = watch::Sender::new(truth.borrow_and_update().clone());
+        let opinions = seen.subscribe();
+        let mut random = Executor::random();
+        drop(SimRuntime::spawn(async move {
+            while truth.changed().await.is_ok() {
+                let notice = random.u64(..=NOTICED_TIMEOUT.as_nanos() as u64);
+                SimRuntime::sleep(Duration::from_nanos(notice)).await;
+                seen.send_replace(truth.borrow_and_update().clone());
+            }
+        }));
+        opinions
+    }
+}
+
+/// The latest probe result of each address.
+pub(crate) type ProbeResults = BTreeMap<FloatingIpName, OutsideView>;

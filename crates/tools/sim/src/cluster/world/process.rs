@@ -1,0 +1,328 @@
+//! One incarnation of a node: the real consensus, controller and agents, wired as in production, on a simulated machine.
+
+use super::driver::{KernelLatency, tools};
+use super::external_probes::{SimExternalProbes, probe};
+use super::guardian::Guardian;
+use super::instances::{Files, Writer};
+use super::kernel::Kernel;
+use super::net::{MessageHandlers, NetHandle};
+use super::paths::{HostProbes, PathMonitor};
+use super::probe_model::ProbeModel;
+use super::probes::SimProbes;
+use super::provider::SimProvider;
+use super::rooms::{Meetings, Rooms};
+use crate::cluster::checks::watch::Watches;
+use crate::cluster::managed::servers::{HostRedis, LocalRedisControl};
+use crate::cluster::seeded_bug::SeededBug;
+use crate::runtime::{Executor, JoinHandle, ProcessId, Raft, SimRuntime};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::transfer_leadership;
+use twinsite_cluster_tasks::{
+    AnnouncementTask, BootstrapInput, ControllerHandle, FloatingIpDeps, FloatingIpHandles, LocalRedisStatus,
+    MembershipReconciler, NodeContext, NodeHooks, PeerRequestHandler, PermitIssuer, ProviderCallRunner,
+    ProviderStatusMap, QuorumWatch, RecoveryNote, RedisRoleReconciler, Reporter, Routes, StateReconciler,
+    Supervisor, ping_peers, wait_for_redis_handover,
+};
+use twinsite_consensus::{AsyncRuntime, Disk, RaftOptions, RaftStartError, StateChange};
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{ClusterSpec, Event, FloatingIpName, Incarnation, NodeId, NodeName, SiteName, State};
+
+/// How long a drain takes at most.
+const DRAIN_MAX: Duration = Duration::from_millis(200);
+
+/// The inputs of a process start.
+#[derive(Clone)]
+pub(crate) struct ProcessStart {
+    pub(crate) process: ProcessId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) options: RaftOptions,
+    /// The note left by a forced recovery.
+    pub(crate) recovery: Option<RecoveryNote>,
+    /// The specification in the node's file.
+    pub(crate) spec: Arc<ClusterSpec>,
+    pub(crate) end: NetHandle,
+    pub(crate) kernel: Kernel,
+    pub(crate) guardian: Guardian,
+    pub(crate) sight: ProbeModel,
+    pub(crate) host_probes: HostProbes,
+    pub(crate) pace: KernelLatency,
+    pub(crate) provider: SimProvider,
+    pub(crate) mistake: Option<SeededBug>,
+    pub(crate) watches: Watches,
+    /// The node's site, and the announcement files.
+    pub(crate) site: SiteName,
+    pub(crate) files: Files,
+    pub(crate) meetings: Meetings,
+    /// The managed Redis resources of the host.
+    pub(crate) redis: Option<HostRedis>,
+}
+
+/// The handles of a running node.
+#[derive(Clone)]
+pub(crate) struct NodeHandles {
+    pub(crate) raft: Raft,
+    pub(crate) controller_task: ControllerHandle,
+    pub(crate) supervisor: Supervisor,
+    pub(crate) rooms: Rooms,
+    draining: Arc<AtomicBool>,
+    changed: Arc<Notify>,
+    letting_go: CancellationToken,
+    following: Arc<Mutex<Option<JoinHandle<()>>>>,
+}
+
+/// Starts all tasks of a node.
+pub(crate) async fn begin(
+    process_start: ProcessStart,
+    disk: Arc<dyn Disk>,
+) -> Result<NodeHandles, RaftStartError> {
+    let me = process_start.end.node;
+    let raft = Raft::prepare(process_start.options.clone(), disk, process_start.end.clone()).await?;
+    let stop = CancellationToken::new();
+    let supervisor = Supervisor::new(stop.clone());
+    let controller_task =
+        ControllerHandle::start(me, raft.clone(), process_start.end.clone(), &supervisor, stop.clone());
+    let (quorum, changed, letting_go) =
+        (QuorumWatch::default(), Arc::new(Notify::new()), CancellationToken::new());
+    let (draining, heard) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BTreeSet::new())));
+    let ip_driver = FloatingIpHandles::default();
+    let (provider_statuses, routes) = (ProviderStatusMap::default(), Routes::default());
+    let rooms = process_start.meetings.open(process_start.process, &process_start.end, &raft, quorum.view());
+    let node_context = NodeContext {
+        me,
+        incarnation: process_start.incarnation,
+        raft: raft.clone(),
+        controller_task: controller_task.clone(),
+        peers: process_start.end.clone(),
+        supervisor: supervisor.clone(),
+        ip_driver: ip_driver.clone(),
+        report_soon: Arc::clone(&changed),
+    };
+    let (probe_soon, read_soon, announce_again) = (Arc::default(), Arc::default(), Arc::default());
+    let here = SimNodeHooks {
+        process_start: process_start.clone(),
+        rooms: rooms.clone(),
+        probe_soon: Arc::clone(&probe_soon),
+        announce_again: Arc::clone(&announce_again),
+        random: Executor::random(),
+    };
+    let follower = StateReconciler::new(node_context, quorum.clone(), here);
+    let follow = supervisor.transient("the state reconciler", follower.run(letting_go.clone()));
+    let following = SimRuntime::spawn(follow);
+    let (sight, site) = (process_start.sight.clone(), process_start.site.clone());
+    let outside = probe(me, sight.clone(), process_start.end.net.clone(), raft.clone(), probe_soon);
+    let paths = PathMonitor {
+        me,
+        sight: sight.clone(),
+        net: process_start.end.net.clone(),
+        kernel: process_start.kernel.clone(),
+        host_probes: process_start.host_probes,
+        peers_heard: Arc::clone(&heard),
+    };
+    let announced = process_start.files.read_back(site.clone(), raft.clone(), Arc::clone(&read_soon));
+    let under = Arc::default();
+    let redis = start_redis_tasks(&process_start, &raft, &changed, &supervisor, &stop);
+    let observations = SimProbes {
+        incarnation: process_start.incarnation,
+        kernel: process_start.kernel.clone(),
+        sight: sight.clone(),
+        times: Mutex::default(),
+        opinions: sight.observed_health(),
+        votes: super::probe_model::Health::new(),
+        outside: outside.clone(),
+        paths: paths.start(raft.clone(), outside.clone()),
+        announced,
+        under: Arc::clone(&under),
+        ip_driver: ip_driver.clone(),
+        peers_heard: Arc::clone(&heard),
+        draining: Arc::clone(&draining),
+        changed: Arc::clone(&changed),
+        provider_statuses: provider_statuses.clone(),
+        format_max: process_start.options.format_max,
+        rooms: rooms.clone(),
+        redis,
+    };
+    start_provider_call_runners(&process_start, &raft, &provider_statuses, &changed, &supervisor, &stop);
+    let files = process_start.files.clone();
+    let announcing = AnnouncementTask {
+        me,
+        raft: raft.clone(),
+        quorum: quorum.clone(),
+        ip_driver,
+        provider_statuses: provider_statuses.clone(),
+        routes: routes.clone(),
+        instances: Writer { me, site, files, sight, soon: read_soon, random: Executor::random() },
+        outside: SimExternalProbes(outside),
+        under,
+        again: announce_again,
+    };
+    let announcing = announcing.run(stop.clone());
+    drop(SimRuntime::spawn(supervisor.permanent("the delivery of announced addresses", announcing)));
+    let reporter = Reporter {
+        me,
+        raft: raft.clone(),
+        controller_task: controller_task.clone(),
+        peers: process_start.end.clone(),
+        quorum,
+        routes,
+        provider_statuses,
+        observations,
+    };
+    drop(SimRuntime::spawn(supervisor.permanent("the reporter", reporter.run(stop.clone()))));
+    let listening = ping_peers(raft.clone(), process_start.end.clone(), heard, stop.clone());
+    drop(SimRuntime::spawn(supervisor.permanent("listening to the other nodes", listening)));
+    let reconciler = MembershipReconciler {
+        me,
+        name: name(me),
+        raft: raft.clone(),
+        controller_task: controller_task.clone(),
+        bootstrap_input: BootstrapInput {
+            spec: ClusterSpec::clone(&process_start.spec),
+            recovery: process_start.recovery.clone(),
+        },
+    };
+    drop(SimRuntime::spawn(supervisor.permanent("the membership reconciler", reconciler.run(stop))));
+    let request_handler = PeerRequestHandler {
+        me,
+        peers: process_start.end.clone(),
+        controller_task: controller_task.clone(),
+        raft: raft.clone(),
+    };
+    process_start.end.net.attach(
+        me,
+        process_start.process,
+        MessageHandlers { inbound: raft.inbound(), request_handler, sessions: rooms.sessions.clone() },
+    );
+    drop(SimRuntime::spawn(process_start.watches.clone().watch(me, raft.clone(), process_start.mistake)));
+    raft.set_ready();
+    let following = Arc::new(Mutex::new(Some(following)));
+    Ok(NodeHandles { raft, controller_task, supervisor, rooms, draining, changed, letting_go, following })
+}
+
+/// Starts the role reconciler for the local Redis server and the permit issuer for the local endpoint.
+fn start_redis_tasks(
+    process_start: &ProcessStart,
+    raft: &Raft,
+    changed: &Arc<Notify>,
+    supervisor: &Supervisor,
+    stop: &CancellationToken,
+) -> (Option<PermitIssuer>, LocalRedisStatus) {
+    let (me, beside) = (process_start.end.node, LocalRedisStatus::default());
+    let Some(HostRedis { servers, line }) = process_start.redis.clone() else { return (None, beside) };
+    let reconciler = RedisRoleReconciler {
+        me,
+        incarnation: process_start.incarnation,
+        raft: raft.clone(),
+        control: LocalRedisControl { servers, node: me },
+        beside: beside.clone(),
+        changed: Arc::clone(changed),
+    };
+    drop(SimRuntime::spawn(supervisor.permanent("the Redis beside a node", reconciler.run(stop.clone()))));
+    let permits = PermitIssuer::new(Arc::clone(changed));
+    let asking = permits.clone().run(
+        (me, process_start.incarnation),
+        raft.clone(),
+        process_start.end.clone(),
+        stop.clone(),
+    );
+    drop(SimRuntime::spawn(supervisor.permanent("permits for the primary Redis", asking)));
+    line.send_replace(Some(permits.clone()));
+    (Some(permits), beside)
+}
+
+/// Starts a provider call runner for every routed address. It polls the routing and makes the calls that the leader orders.
+fn start_provider_call_runners(
+    process_start: &ProcessStart,
+    raft: &Raft,
+    provider_statuses: &ProviderStatusMap,
+    changed: &Arc<Notify>,
+    supervisor: &Supervisor,
+    stop: &CancellationToken,
+) {
+    let me = process_start.end.node;
+    for ip in process_start.spec.floating_ips.iter().filter(|ip| process_start.provider.routes(&ip.name)) {
+        let runner = ProviderCallRunner {
+            ip: ip.name.clone(),
+            me,
+            incarnation: process_start.incarnation,
+            raft: raft.clone(),
+            peers: process_start.end.clone(),
+            api: process_start.provider.api(ip.name.clone(), me, process_start.kernel.clone()),
+            provider_statuses: provider_statuses.clone(),
+            changed: Arc::clone(changed),
+        };
+        drop(SimRuntime::spawn(supervisor.permanent("provider calls", runner.run(stop.clone()))));
+    }
+}
+
+fn name(node: NodeId) -> NodeName {
+    NodeName::new(format!("node-{node}")).expect("the name is valid")
+}
+
+impl NodeHandles {
+    /// Whether a graceful shutdown is in progress.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.draining.load(Ordering::Relaxed)
+    }
+
+    /// Shuts down gracefully: transfers leadership, releases the floating IPs, and closes the log.
+    pub(crate) async fn end(self, me: NodeId) {
+        self.draining.store(true, Ordering::Relaxed);
+        self.changed.notify_one();
+        transfer_leadership(me, &self.raft, &self.controller_task).await;
+        self.letting_go.cancel();
+        let following = self.following.lock().take();
+        if let Some(following) = following {
+            let _killed = following.await;
+        }
+        wait_for_redis_handover(me, &self.raft).await;
+        self.raft.shutdown().await;
+    }
+}
+
+/// The hooks through which a simulated machine follows the committed state.
+struct SimNodeHooks {
+    process_start: ProcessStart,
+    rooms: Rooms,
+    probe_soon: Arc<Notify>,
+    announce_again: Arc<Notify>,
+    random: fastrand::Rng,
+}
+
+impl NodeHooks for SimNodeHooks {
+    fn begin(&mut self, state: &Arc<State>) {
+        self.rooms.mark_all_upstreams_lost(state);
+    }
+
+    fn publish(&mut self, _: &StateChange) {}
+
+    fn configure(&mut self, spec: &ClusterSpec) {
+        self.process_start.end.set_nodes(spec.nodes.iter().map(|node| node.id).collect());
+    }
+
+    fn follow(&mut self, _: &State, events: &[Event]) {
+        if events.iter().any(|event| matches!(event, Event::OwnerChanged { .. })) {
+            self.probe_soon.notify_one();
+        }
+        self.rooms.handle_events(events);
+        self.announce_again.notify_one();
+    }
+
+    fn driver_deps(&mut self, ip: &FloatingIpSpec) -> Option<FloatingIpDeps> {
+        let ProcessStart { kernel, guardian, incarnation, pace, mistake, .. } = &self.process_start;
+        Some(tools(&ip.name, kernel, guardian, *incarnation, *pace, *mistake))
+    }
+
+    fn drain(&mut self, _: &FloatingIpName) -> BoxFuture<'static, ()> {
+        let takes = Duration::from_nanos(self.random.u64(..=DRAIN_MAX.as_nanos() as u64));
+        Box::pin(SimRuntime::sleep(takes))
+    }
+
+    fn undrain(&mut self, _: &FloatingIpName) {}
+}

@@ -1,0 +1,400 @@
+//! A simulated provider that routes addresses. As the public contracts describe, a call becomes a task that
+//! runs for a while, and the last call wins. As users report, tasks can fail, hang or take effect twice,
+//! responses get lost, and operators move addresses in the console.
+
+use super::kernel::Kernel;
+use crate::clock::{TrueTime, nanos};
+use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
+use crate::trace::Trace;
+use crate::violation::{Rule, Violation};
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use twinsite_cluster_tasks::NodeRuntime;
+use twinsite_consensus::AsyncRuntime;
+use twinsite_floating_ip::ProviderFuture;
+use twinsite_floating_ip::routed::{RoutedApi, RoutedError, Routing};
+use twinsite_model::{BootTime, FloatingIpName, NodeId, ProviderCall, ProviderCallId, Token};
+
+/// A provider's behaviour. Probabilities are percentages.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ProviderBehaviour {
+    /// Maximum one-way network delay.
+    pub(crate) way_max: Duration,
+    /// Maximum time to connect. A call that is abandoned while connecting has no effect.
+    pub(crate) connect_max: Duration,
+    /// Maximum duration of a task.
+    pub(crate) task_max: Duration,
+    /// Probability that a response is lost.
+    pub(crate) lost: u32,
+    /// Probability that a call is rejected without a reason.
+    pub(crate) refused: u32,
+    /// Probability that a task ends without effect.
+    pub(crate) fail: u32,
+    /// Probability that a task hangs until the provider's staff end it.
+    pub(crate) hang: u32,
+    /// Probability, per request slot, that an operator moves an address in the console.
+    pub(crate) restless: u32,
+    /// Probability that a task takes effect again later, invisibly.
+    pub(crate) twice: u32,
+}
+
+impl ProviderBehaviour {
+    /// A provider that accepts every call and completes it quickly.
+    pub(crate) const CALM: Self = Self {
+        way_max: Duration::from_millis(20),
+        connect_max: Duration::from_millis(20),
+        task_max: Duration::from_millis(100),
+        lost: 0,
+        refused: 0,
+        fail: 0,
+        hang: 0,
+        restless: 0,
+        twice: 0,
+    };
+
+    /// Whether the provider has no random failures.
+    pub(crate) const fn is_calm(&self) -> bool {
+        self.lost + self.refused + self.fail + self.hang + self.restless + self.twice == 0
+    }
+}
+
+/// Maximum time for the provider's staff to end a hung task.
+const ENDED_BY_PEOPLE: Duration = Duration::from_secs(3);
+
+/// Maximum duration of a console move.
+const BY_HAND_MAX: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+struct Address {
+    to: Option<NodeId>,
+    /// Previous destinations, each with its end time.
+    before: Vec<(TrueTime, NodeId)>,
+    /// Tasks that are not finished.
+    tasks: u32,
+    /// Token and ID of the newest call that was sent.
+    newest: Option<(Token, ProviderCallId)>,
+    /// Calls in flight, each with the caller's kernel and its deadline on that clock.
+    under_way: BTreeMap<ProviderCallId, (Kernel, BootTime)>,
+}
+
+/// The effect of a finished task.
+#[derive(Debug, Clone, Copy)]
+enum TaskEffect {
+    RoutedTo(NodeId),
+    RoutedElsewhere,
+    Nothing,
+}
+
+impl Address {
+    fn route(&mut self, to: Option<NodeId>) {
+        self.before.extend(self.to.map(|node| (Executor::now(), node)));
+        self.to = to;
+    }
+}
+
+/// Event counters of the provider.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Counts {
+    pub(crate) calls: u64,
+    pub(crate) tasks_failed: u64,
+    pub(crate) tasks_hung: u64,
+    pub(crate) tasks_twice: u64,
+    pub(crate) answers_lost: u64,
+    pub(crate) conflicts: u64,
+}
+
+struct SimProviderState {
+    behaviour: ProviderBehaviour,
+    addresses: BTreeMap<FloatingIpName, Address>,
+    /// The nodes that cannot reach the provider.
+    away_from: BTreeSet<NodeId>,
+    well: bool,
+    random: fastrand::Rng,
+    violation: Option<Violation>,
+    counts: Counts,
+    trace_lines: Vec<String>,
+}
+
+/// The simulated provider. Clones share its state.
+#[derive(Clone)]
+pub(crate) struct SimProvider(Arc<Mutex<SimProviderState>>);
+
+impl SimProvider {
+    pub(crate) fn new(behaviour: ProviderBehaviour, ips: impl IntoIterator<Item = FloatingIpName>) -> Self {
+        let addresses = ips.into_iter().map(|ip| (ip, Address::default())).collect();
+        Self(Arc::new(Mutex::new(SimProviderState {
+            behaviour,
+            addresses,
+            away_from: BTreeSet::new(),
+            well: false,
+            random: Executor::random(),
+            violation: None,
+            counts: Counts::default(),
+            trace_lines: Vec::new(),
+        })))
+    }
+
+    fn state(&self) -> MutexGuard<'_, SimProviderState> {
+        self.0.lock()
+    }
+
+    /// Whether it routes any address.
+    pub(crate) fn is_used(&self) -> bool {
+        !self.state().addresses.is_empty()
+    }
+
+    /// Whether it routes this address.
+    pub(crate) fn routes(&self, ip: &FloatingIpName) -> bool {
+        self.state().addresses.contains_key(ip)
+    }
+
+    /// Returns an address's destination, and whether a task is about to change it.
+    pub(crate) fn routing(&self, ip: &FloatingIpName) -> Option<Routing> {
+        let inside = self.state();
+        let address = inside.addresses.get(ip)?;
+        Some(Routing { to: address.to, busy: address.tasks > 0 })
+    }
+
+    /// Whether it routed an address to one of these nodes at any time since then.
+    pub(crate) fn has_routed(
+        &self,
+        ip: &FloatingIpName,
+        since: TrueTime,
+        is_one: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let inside = self.state();
+        let Some(address) = inside.addresses.get(ip) else { return false };
+        let mut before = address.before.iter().filter(|(until, _)| *until >= since);
+        address.to.is_some_and(&is_one) || before.any(|(_, node)| is_one(*node))
+    }
+
+    /// Sets the nodes that cannot reach the provider.
+    pub(crate) fn set_away_from(&self, nodes: BTreeSet<NodeId>) {
+        self.state().away_from = nodes;
+    }
+
+    /// Moves the addresses in the console, as an operator would.
+    pub(crate) fn moved_by_hand(&self, to: Option<NodeId>) {
+        let mut inside = self.state();
+        let ips: Vec<_> = inside.addresses.keys().cloned().collect();
+        for ip in ips {
+            let works = inside.random.u64(..=nanos(BY_HAND_MAX));
+            if let Some(address) = inside.addresses.get_mut(&ip) {
+                address.tasks += 1;
+            }
+            let provider = self.clone();
+            drop(spawn(ProcessId::WORLD, async move {
+                SimRuntime::sleep(Duration::from_nanos(works)).await;
+                provider.task_ends(&ip, to.map_or(TaskEffect::RoutedElsewhere, TaskEffect::RoutedTo));
+            }));
+        }
+    }
+
+    /// Whether every node can reach the provider.
+    pub(crate) fn is_reached(&self) -> bool {
+        self.state().away_from.is_empty()
+    }
+
+    /// Stops all faults. Running tasks still finish.
+    pub(crate) fn heal(&self) {
+        let mut inside = self.state();
+        inside.well = true;
+        inside.away_from.clear();
+    }
+
+    /// Writes the pending lines to the trace, and returns the first rule violation, if any.
+    pub(crate) fn check(&self, now: TrueTime, trace: &mut Trace) -> Option<Violation> {
+        let mut inside = self.state();
+        for line in std::mem::take(&mut inside.trace_lines) {
+            trace.note(now, || line);
+        }
+        inside.violation.clone()
+    }
+
+    pub(crate) fn counts(&self) -> Counts {
+        self.state().counts
+    }
+
+    /// Returns a node's API client for an address.
+    pub(crate) fn api(&self, ip: FloatingIpName, from: NodeId, kernel: Kernel) -> Arc<dyn RoutedApi> {
+        Arc::new(Api { provider: self.clone(), ip, from, kernel })
+    }
+
+    /// Handles an arriving call. Its task runs outside all node processes.
+    fn arrives(&self, ip: &FloatingIpName, call: &ProviderCall) -> Result<(), RoutedError> {
+        let mut inside = self.state();
+        let well = inside.well;
+        let SimProviderState { behaviour, addresses, random, counts, .. } = &mut *inside;
+        let Some(address) = addresses.get_mut(ip) else {
+            return Err(RoutedError::Refused("no such address".to_owned()));
+        };
+        let mut happens = |chance| !well && random.u32(..100) < chance;
+        if happens(behaviour.refused) {
+            return Err(RoutedError::Refused("not now".to_owned()));
+        }
+        if address.tasks > 0 {
+            counts.conflicts += 1;
+            return Err(RoutedError::Refused("another task works on this address".to_owned()));
+        }
+        let (fails, hangs, twice) =
+            (happens(behaviour.fail), happens(behaviour.hang), happens(behaviour.twice));
+        counts.tasks_failed += u64::from(fails);
+        counts.tasks_hung += u64::from(hangs);
+        counts.tasks_twice += u64::from(twice && !fails && !hangs);
+        address.tasks += 1;
+        let works = random.u64(..=nanos(if hangs { ENDED_BY_PEOPLE } else { behaviour.task_max }));
+        let again = random.u64(..=nanos(2 * behaviour.task_max));
+        let (provider, ip, to) = (self.clone(), ip.clone(), call.to);
+        drop(inside);
+        drop(spawn(ProcessId::WORLD, async move {
+            SimRuntime::sleep(Duration::from_nanos(works)).await;
+            provider
+                .task_ends(&ip, if fails || hangs { TaskEffect::Nothing } else { TaskEffect::RoutedTo(to) });
+            if twice && !fails && !hangs {
+                SimRuntime::sleep(Duration::from_nanos(again)).await;
+                let mut inside = provider.state();
+                let well = inside.well;
+                if let Some(address) = inside.addresses.get_mut(&ip).filter(|_| !well) {
+                    address.route(Some(to));
+                }
+            }
+        }));
+        Ok(())
+    }
+
+    fn task_ends(&self, ip: &FloatingIpName, done: TaskEffect) {
+        let mut inside = self.state();
+        let Some(address) = inside.addresses.get_mut(ip) else { return };
+        address.tasks -= 1;
+        match done {
+            TaskEffect::Nothing => {}
+            TaskEffect::RoutedTo(node) => address.route(Some(node)),
+            TaskEffect::RoutedElsewhere => address.route(None),
+        }
+        let line = match done {
+            TaskEffect::RoutedTo(node) => format!("the provider routes {ip} to {node}"),
+            TaskEffect::RoutedElsewhere => format!("the provider routes {ip} to none of the nodes"),
+            TaskEffect::Nothing => format!("a provider task for {ip} is done without effect"),
+        };
+        inside.trace_lines.push(line);
+    }
+
+    /// Records a sent call. Checks that no newer call preceded it and that no other call is in flight.
+    fn record_sent(&self, ip: &FloatingIpName, call: &ProviderCall, kernel: &Kernel, until: BootTime) {
+        let mut inside = self.state();
+        inside.counts.calls += 1;
+        let ProviderCall { id, by, to, token, .. } = call;
+        inside.trace_lines.push(format!("{by} calls the provider: {ip} to {to} (call {id})"));
+        let Some(address) = inside.addresses.get_mut(ip) else { return };
+        let other = address.under_way.iter().find(|(_, (kernel, until))| {
+            !kernel.is_excused() && Executor::boot(kernel.machine()).is_some_and(|now| now < *until)
+        });
+        let other =
+            other.map(|(other, _)| format!("{ip}: {by} makes call {id} while call {other} is under way"));
+        let newer = address.newest.filter(|newest| *newest >= (*token, *id) && !kernel.is_excused());
+        let newer = newer.map(|(after, other)| {
+            format!("{ip}: {by} makes call {id} under {token} after call {other} under {after}")
+        });
+        address.newest = address.newest.max(Some((*token, *id)));
+        address.under_way.insert(*id, (kernel.clone(), until));
+        let wrong = newer.map(|detail| (Rule::TokensGrow, detail));
+        if let Some((rule, detail)) = wrong.or(other.map(|detail| (Rule::OneCall, detail))) {
+            let at_seconds = Executor::now() as f64 / 1e9;
+            inside.violation.get_or_insert(Violation { rule, at_seconds, detail });
+        }
+    }
+
+    fn record_finished(&self, ip: &FloatingIpName, id: ProviderCallId) {
+        if let Some(address) = self.state().addresses.get_mut(ip) {
+            address.under_way.remove(&id);
+        }
+    }
+
+    fn time(&self, max: impl FnOnce(&ProviderBehaviour) -> Duration) -> Duration {
+        let mut inside = self.state();
+        let max = if inside.well { Duration::from_millis(5) } else { max(&inside.behaviour) };
+        Duration::from_nanos(inside.random.u64(..=nanos(max)))
+    }
+
+    fn loses_an_answer(&self) -> bool {
+        let mut inside = self.state();
+        let lost = inside.behaviour.lost;
+        let lost = !inside.well && inside.random.u32(..100) < lost;
+        inside.counts.answers_lost += u64::from(lost);
+        lost
+    }
+}
+
+/// One node's client for the provider.
+struct Api {
+    provider: SimProvider,
+    ip: FloatingIpName,
+    from: NodeId,
+    kernel: Kernel,
+}
+
+impl Api {
+    /// Waits until the connection is established. A caller that gives up before then has made no call.
+    async fn connect(&self) {
+        SimRuntime::sleep(self.provider.time(|behaviour| behaviour.connect_max)).await;
+        if self.provider.state().away_from.contains(&self.from) {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Marks a call as in flight while its node waits for the response.
+struct InFlightCall<'a>(&'a Api, ProviderCallId);
+
+impl Drop for InFlightCall<'_> {
+    fn drop(&mut self) {
+        self.0.provider.record_finished(&self.0.ip, self.1);
+    }
+}
+
+impl RoutedApi for Api {
+    fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
+        Box::pin(async move {
+            self.connect().await;
+            SimRuntime::sleep(self.provider.time(|behaviour| behaviour.way_max)).await;
+            let seen = self.provider.routing(&self.ip);
+            SimRuntime::sleep(self.provider.time(|behaviour| behaviour.way_max)).await;
+            seen.ok_or_else(|| RoutedError::Refused("no such address".to_owned()))
+        })
+    }
+
+    fn route<'a>(
+        &'a self,
+        call: &'a ProviderCall,
+        until: BootTime,
+    ) -> ProviderFuture<'a, Result<(), RoutedError>> {
+        Box::pin(async move {
+            self.connect().await;
+            if SimRuntime::boot_now() >= until {
+                return Err(RoutedError::Refused("too late to be sent".to_owned()));
+            }
+            self.provider.record_sent(&self.ip, call, &self.kernel, until);
+            let _under_way = InFlightCall(self, call.id);
+            // From here on the call proceeds even if the node crashes.
+            let (provider, ip, call) = (self.provider.clone(), self.ip.clone(), call.clone());
+            let (way, back) =
+                (provider.time(|behaviour| behaviour.way_max), provider.time(|behaviour| behaviour.way_max));
+            let (sender, receiver) = oneshot::channel();
+            drop(spawn(ProcessId::WORLD, async move {
+                SimRuntime::sleep(way).await;
+                let answer = provider.arrives(&ip, &call);
+                SimRuntime::sleep(back).await;
+                if !provider.loses_an_answer() {
+                    let _gone = sender.send(answer);
+                }
+            }));
+            match receiver.await {
+                Ok(answer) => answer,
+                Err(_) => Err(RoutedError::Unanswered("the connection broke".to_owned())),
+            }
+        })
+    }
+}

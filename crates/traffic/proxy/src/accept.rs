@@ -1,0 +1,22 @@
+//! Step 1: admits a client's connection, and serves HTTP on it.
+
+pub(crate) mod admission;
+pub(crate) mod client_body;
+pub(crate) mod client_io;
+pub(crate) mod client_stream;
+pub(crate) mod connection;
+pub(crate) mod connection_tracker;
+pub(crate) mod fair_share;
+pub(crate) mod group;
+mod handshake;
+pub(crate) mod http1_client_io;
+pub(crate) mod http2;
+pub(crate) mod last_clients;
+pub(crate) mod lease_check;
+pub(crate) mod listeners;
+mod outbox;
+mod proxy_protocol;
+pub(crate) mod read_ahead;
+pub(crate) mod rejections;
+mod target_encoder;
+pub(crate) mod tls;

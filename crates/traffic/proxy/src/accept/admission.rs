@@ -1,0 +1,208 @@
+//! Admission control: limits connections by the configured maximum and the available descriptors. Some
+//! rejected clients get an overload response.
+
+use super::fair_share::{Applicant, ClientKey, FairShare, SharePermit};
+use crate::observe::overload::{Limit, OverloadRecord};
+use crate::runtime::descriptors::Descriptors;
+use crate::runtime::memory::MemoryLedger;
+use socket2::SockRef;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Instant;
+use twinsite_model::spec::ProxySpec;
+
+/// Seconds between two warnings of the same kind, because one per connection would fill the disk.
+const WARN_EVERY: u64 = 30;
+
+/// The node's counts of open connections and streams, and their limits.
+pub(crate) struct Admission {
+    descriptors: Descriptors,
+    connections: Arc<FairShare>,
+    goodbyes: Arc<FairShare>,
+    /// HTTP/2 requests in flight. One connection may carry many, and each needs its own upstream connection.
+    streams: Arc<FairShare>,
+    /// The connection limit at the time of the last accepted connection.
+    max: AtomicU32,
+    pub(crate) memory: MemoryLedger,
+    pub(crate) overload: OverloadRecord,
+    full: LogThrottle,
+    exhausted: LogThrottle,
+}
+
+/// Counts one connection against its core and the node until dropped.
+pub(crate) struct ConnectionPermit {
+    core: Arc<AtomicU32>,
+    pub(crate) share: SharePermit,
+    is_for_rejection: bool,
+}
+
+/// Reasons for rejecting clients: `proxy.connections_max`, or too few descriptors.
+const BY_SPECIFICATION: &str = "connections_max";
+const BY_DESCRIPTORS: &str = "descriptors";
+
+fn refusals(why: &'static str) -> metrics::Counter {
+    metrics::counter!("twinsite_proxy_connections_refused_total", "why" => why)
+}
+
+fn evictions() -> metrics::Counter {
+    metrics::counter!("twinsite_proxy_evictions_total")
+}
+
+impl Admission {
+    pub(crate) fn new(descriptors: Descriptors) -> Arc<Self> {
+        // Start at zero, because Prometheus sees no increase in a series that has just appeared.
+        for why in [BY_SPECIFICATION, BY_DESCRIPTORS] {
+            refusals(why).increment(0);
+        }
+        evictions().increment(0);
+        Arc::new(Self {
+            descriptors,
+            connections: Arc::default(),
+            goodbyes: Arc::default(),
+            streams: Arc::default(),
+            max: AtomicU32::new(descriptors.connections_max()),
+            memory: MemoryLedger::default(),
+            overload: OverloadRecord::default(),
+            full: LogThrottle::new(),
+            exhausted: LogThrottle::new(),
+        })
+    }
+
+    /// Acquires a permit for a new connection. At the limit, a client with more connections gives way.
+    ///
+    /// If none does, the permit is only for an overload response, provided that the last argument
+    /// allows one. `None` means that the connection must be closed without a response.
+    pub(crate) fn acquire(
+        self: &Arc<Self>,
+        core: &Arc<AtomicU32>,
+        stream: &(impl AsRawFd + AsFd),
+        limits: &ProxySpec,
+        allows_overload_response: bool,
+    ) -> Option<ConnectionPermit> {
+        let allowed = limits.connections_max;
+        self.max.store(allowed.min(self.descriptors.connections_max()), Ordering::Relaxed);
+        let max = allowed.min(self.descriptors.connections_beside(self.streams.open()));
+        let enough = self.descriptors.leaves_reserve(stream);
+        let peer = || Some(SockRef::from(stream).peer_addr().ok()?.as_socket()?.ip().to_canonical());
+        let by_specification = enough && max == allowed;
+        let free = enough.then(|| self.connections.take(max, || peer().map(ClientKey::of))).flatten();
+        let taken = free.or_else(|| {
+            let peer = peer()?;
+            let is_proxy =
+                limits.trusted_proxies.iter().chain(&limits.proxy_protocol_from).any(|it| it.contains(peer));
+            self.take_over(
+                &self.connections,
+                Applicant { key: ClientKey::of(peer), is_proxy },
+                by_specification,
+            )
+        });
+        let is_for_rejection = taken.is_none();
+        let share = taken.or_else(|| {
+            self.refused(allowed, by_specification);
+            allows_overload_response
+                .then(|| self.goodbyes.take(self.descriptors.overload_responses_max(), || None))?
+        })?;
+        core.fetch_add(1, Ordering::AcqRel);
+        Some(ConnectionPermit { core: Arc::clone(core), share, is_for_rejection })
+    }
+
+    /// Acquires a permit for an HTTP/2 request. The limit equals the connection limit.
+    pub(crate) fn stream(&self, client: impl Fn() -> ClientKey) -> Option<SharePermit> {
+        let allowed = self.max.load(Ordering::Relaxed);
+        let max = allowed.min(self.descriptors.streams_beside(self.connections.open()));
+        self.streams.take(max, || Some(client())).or_else(|| {
+            let by_specification = max == allowed && max < self.descriptors.connections_max();
+            self.take_over(&self.streams, Applicant { key: client(), is_proxy: false }, by_specification)
+        })
+    }
+
+    #[cold]
+    fn take_over(
+        &self,
+        share: &Arc<FairShare>,
+        applicant: Applicant,
+        by_specification: bool,
+    ) -> Option<SharePermit> {
+        let limit = if by_specification { Limit::Connections } else { Limit::Descriptors };
+        self.overload.record(limit, || share.dominant());
+        share.take_over(applicant, self.descriptors.leaving_max()).inspect(|_| evictions().increment(1))
+    }
+
+    /// Records that a connection is closed because its client holds too much memory.
+    pub(crate) fn record_memory_excess(&self, client: ClientKey) {
+        self.overload.record(Limit::Memory, || Some(client));
+        evictions().increment(1);
+    }
+
+    /// Whether the node is nearly full. Idle connections are then closed.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        let max = self.max.load(Ordering::Relaxed);
+        self.connections.open() > max - max / 8
+    }
+
+    /// Whether nearly all permits for HTTP/2 requests are taken.
+    pub(crate) fn has_few_streams_left(&self) -> bool {
+        let max = self.max.load(Ordering::Relaxed);
+        self.streams.open() > max - max / 8
+    }
+
+    fn refused(&self, allowed: u32, by_specification: bool) {
+        refusals(if by_specification { BY_SPECIFICATION } else { BY_DESCRIPTORS }).increment(1);
+        if !self.full.should_log() {
+            return;
+        }
+        let open = self.connections.open();
+        if by_specification {
+            tracing::warn!(
+                open,
+                "the node is full: rejecting new clients; if the upstreams can take more, raise proxy.connections_max"
+            );
+        } else {
+            let advice = self.descriptors.shortage(allowed).unwrap_or_default();
+            tracing::warn!(open, advice, "no descriptors left for clients: rejecting new connections");
+        }
+    }
+
+    /// Counts and logs a failed `accept`.
+    pub(crate) fn cannot_accept(&self, error: &io::Error) {
+        metrics::counter!("twinsite_accept_failures_total", "at" => "proxy").increment(1);
+        if self.exhausted.should_log() {
+            tracing::warn!(%error, "cannot accept; if too many files are open, raise LimitNOFILE of the node's unit");
+        }
+    }
+}
+
+impl ConnectionPermit {
+    /// Whether this permit is only for an overload response.
+    pub(crate) fn is_for_rejection(&self) -> bool {
+        self.is_for_rejection
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.core.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+/// Limits the rate of a warning.
+#[derive(Debug)]
+pub(crate) struct LogThrottle {
+    born: Instant,
+    /// Earliest time of the next warning, in seconds since `born`.
+    next: AtomicU64,
+}
+
+impl LogThrottle {
+    pub(crate) fn new() -> Self {
+        Self { born: Instant::now(), next: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn should_log(&self) -> bool {
+        let (now, next) = (self.born.elapsed().as_secs(), self.next.load(Ordering::Relaxed));
+        let later = now + WARN_EVERY;
+        now >= next && self.next.compare_exchange(next, later, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+    }
+}

@@ -1,0 +1,112 @@
+//! A request body as it arrives from a client, by HTTP/1.1 or HTTP/2.
+
+use super::http2::{SharedUpload, StreamBuffers};
+use crate::respond::direct_response::RequestError;
+use bytes::Bytes;
+use h2::RecvStream;
+use http::{Request, header};
+use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
+use std::error::Error;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+/// The body of a client's request.
+#[derive(Debug)]
+pub(crate) enum ClientBody {
+    Http1(Incoming),
+    Http2 {
+        stream: SharedUpload,
+        /// Number of bytes still to come, if the request states its length. h2 enforces it.
+        left: Option<u64>,
+    },
+    /// An HTTP/2 request that ends with its head.
+    Empty,
+}
+
+impl ClientBody {
+    /// Wraps the body of an HTTP/2 request.
+    pub(crate) fn wrap_http2(request: Request<RecvStream>, buffers: &StreamBuffers) -> Request<Self> {
+        let length = request.headers().get(header::CONTENT_LENGTH);
+        let left = length.and_then(|length| length.to_str().ok()?.parse().ok());
+        request.map(|stream| {
+            if stream.is_end_stream() {
+                Self::Empty
+            } else {
+                Self::Http2 { stream: buffers.upload(stream), left }
+            }
+        })
+    }
+}
+
+/// Separates invalid chunks from a connection that ended early.
+fn classify(error: hyper::Error) -> BodyError {
+    match error.source().and_then(|source| source.downcast_ref::<io::Error>()).map(io::Error::kind) {
+        Some(io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData) => BodyError::Malformed,
+        _ => BodyError::Broken(Box::new(error)),
+    }
+}
+
+impl Body for ClientBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let (stream, left) = match self.get_mut() {
+            Self::Http1(body) => return Pin::new(body).poll_frame(cx).map_err(classify),
+            Self::Http2 { stream, left } => (stream, left),
+            Self::Empty => return Poll::Ready(None),
+        };
+        let frame = ready!(stream.borrow_mut().poll_frame(cx));
+        if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
+            *left = left.map(|left| left.saturating_sub(data.len() as u64));
+        }
+        Poll::Ready(frame).map_err(|error| BodyError::Broken(Box::new(error)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Http1(body) => body.is_end_stream(),
+            Self::Http2 { stream, .. } => stream.borrow().is_end_stream(),
+            Self::Empty => true,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Http1(body) => body.size_hint(),
+            Self::Http2 { left, .. } => left.map_or_else(SizeHint::default, SizeHint::with_exact),
+            Self::Empty => SizeHint::with_exact(0),
+        }
+    }
+}
+
+/// Reasons for which a body is aborted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BodyError {
+    #[error("the body is larger than {0} bytes")]
+    TooLarge(u64),
+    #[error("nothing came for {0:?}")]
+    Silent(Duration),
+    #[error("the body comes too slowly")]
+    Slow,
+    #[error("a chunk is malformed")]
+    Malformed,
+    #[error(transparent)]
+    Broken(Box<dyn Error + Send + Sync>),
+}
+
+impl From<&BodyError> for RequestError {
+    fn from(error: &BodyError) -> Self {
+        match error {
+            BodyError::TooLarge(_) => Self::TooLarge,
+            BodyError::Malformed => Self::MalformedBody,
+            BodyError::Silent(_) | BodyError::Slow | BodyError::Broken(_) => Self::Unfinished,
+        }
+    }
+}

@@ -1,0 +1,342 @@
+//! A client connection that reads and writes only while the lease is held.
+
+use super::group::{CloseMode, Group, Phase};
+use super::outbox::Outbox;
+use super::read_ahead::{READ_BYTES, read_some};
+use crate::runtime::memory::{Charge, MemoryAccount};
+use bytes::Bytes;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+
+/// The timeout state of a connection, shared between its reader and its watchdog.
+#[derive(Debug)]
+pub(crate) struct ClientTimeouts {
+    born: Instant,
+    /// Timeout for a request head. `idle` is the timeout between requests.
+    head: Duration,
+    idle: Duration,
+    /// Start of the current state in milliseconds since `born`, shifted left by two. The low two bits hold the state.
+    since: AtomicU64,
+    /// Requests in flight; HTTP/2 allows several.
+    requests: AtomicU32,
+    /// Whether the protocol is HTTP/2, where incoming bytes need not start a request head. A connection
+    /// without requests then keeps the idle timeout.
+    is_framed: AtomicBool,
+    /// Whether the proxy has sent anything.
+    has_written: AtomicBool,
+    /// Time at which writes began to block, in milliseconds since `born`; [`FLOWING`] if they do not block.
+    stalled_since: AtomicU64,
+    /// How long writes may block, in milliseconds. The request's route sets it, and it is at least `stall_min`.
+    stall: AtomicU64,
+    stall_min: Duration,
+    /// Output that bypasses hyper. It is kept here, so that a connection needs only one shared allocation.
+    pub(crate) outbox: Outbox,
+    pub(crate) memory: Arc<MemoryAccount>,
+}
+
+/// Vectored writes up to this size are coalesced, because one buffer is cheaper for the kernel than several.
+const SMALL: usize = 1024;
+/// Output that waits above a socket whose writes block: up to two reads from an upstream, and the buffer of TLS.
+const STALLED_BYTES: usize = 3 * READ_BYTES;
+
+const KIND_HEAD: u64 = 0;
+const KIND_IDLE: u64 = 1;
+const KIND_BUSY: u64 = 2;
+const FLOWING: u64 = u64::MAX;
+
+impl ClientTimeouts {
+    fn new(head: Duration, idle: Duration, stall_min: Duration) -> Self {
+        Self {
+            born: Instant::now(),
+            head,
+            idle,
+            since: AtomicU64::new(KIND_HEAD),
+            requests: AtomicU32::new(0),
+            is_framed: AtomicBool::new(false),
+            has_written: AtomicBool::new(false),
+            stalled_since: AtomicU64::new(FLOWING),
+            stall: AtomicU64::new(idle.as_millis() as u64),
+            stall_min,
+            outbox: Outbox::default(),
+            memory: Arc::default(),
+        }
+    }
+
+    fn set(&self, kind: u64, at: Duration) {
+        self.since.store((at.as_millis() as u64) << 2 | kind, Ordering::Relaxed);
+    }
+
+    /// Records that a complete request head has arrived.
+    pub(crate) fn busy(&self, at: Instant) {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        self.set(KIND_BUSY, at.saturating_duration_since(self.born));
+    }
+
+    /// Records that a response has been sent.
+    pub(crate) fn idle(&self, at: Instant) {
+        if self.requests.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.set(KIND_IDLE, at.saturating_duration_since(self.born));
+        }
+    }
+
+    /// Records that the connection uses HTTP/2.
+    pub(crate) fn set_framed(&self) {
+        self.is_framed.store(true, Ordering::Relaxed);
+    }
+
+    /// Starts the head timeout on an idle connection. `at` is evaluated lazily, because a tunnel reads constantly.
+    fn on_read(&self, at: impl FnOnce() -> Duration) {
+        if self.is_idle() && !self.is_framed.load(Ordering::Relaxed) {
+            self.set(KIND_HEAD, at());
+        }
+    }
+
+    /// Whether no bytes have arrived since the last response.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.since.load(Ordering::Relaxed) & 3 == KIND_IDLE
+    }
+
+    /// Whether the connection has been idle for at least `time`.
+    pub(crate) fn is_idle_for(&self, time: Duration) -> bool {
+        let since = self.since.load(Ordering::Relaxed);
+        since & 3 == KIND_IDLE && self.born.elapsed() >= Duration::from_millis(since >> 2) + time
+    }
+
+    /// Sets how long writes of the response may block.
+    pub(crate) fn set_stall(&self, limit: Duration) {
+        self.stall.store(limit.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the age of the connection, if the proxy has sent anything on it.
+    pub(crate) fn age_if_written(&self) -> Option<Duration> {
+        self.has_written.load(Ordering::Relaxed).then(|| self.born.elapsed())
+    }
+
+    fn wrote(&self, stalls: bool) {
+        self.has_written.store(true, Ordering::Relaxed);
+        if !stalls {
+            self.stalled_since.store(FLOWING, Ordering::Relaxed);
+        } else if !self.is_stalled() {
+            self.stalled_since.store(self.born.elapsed().as_millis() as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the last write has blocked.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stalled_since.load(Ordering::Relaxed) != FLOWING
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        self.deadline().is_some_and(|over| self.born.elapsed() >= over)
+    }
+
+    /// Returns the time of the next check: the current deadline, or the earliest deadline that could be set meanwhile.
+    pub(crate) fn next_check(&self) -> Instant {
+        let now = self.born.elapsed();
+        let soonest = now + self.head.min(self.idle).min(self.stall_min);
+        self.born + self.deadline().map_or(soonest, |over| over.min(soonest))
+    }
+
+    /// Returns the current deadline, measured from `born`.
+    fn deadline(&self) -> Option<Duration> {
+        let since = self.since.load(Ordering::Relaxed);
+        let started = Duration::from_millis(since >> 2);
+        let asking = match since & 3 {
+            KIND_HEAD => Some(started + self.head),
+            KIND_IDLE => Some(started + self.idle),
+            _ => None,
+        };
+        let stalled = Duration::from_millis(self.stalled_since.load(Ordering::Relaxed));
+        let taking = self.is_stalled().then(|| stalled + self.stall_limit());
+        asking.into_iter().chain(taking).min()
+    }
+
+    fn stall_limit(&self) -> Duration {
+        Duration::from_millis(self.stall.load(Ordering::Relaxed))
+    }
+}
+
+/// A client's TCP stream with its lease check and timeout state.
+pub(crate) struct ClientIo {
+    stream: TcpStream,
+    /// Input that was read to detect the protocol.
+    unread: Bytes,
+    group: Arc<Group>,
+    pub(crate) waiting: Arc<ClientTimeouts>,
+    output: Charge,
+}
+
+impl ClientIo {
+    /// Wraps a new connection, given its head timeout, idle timeout and shortest write timeout.
+    pub(crate) fn new(
+        stream: TcpStream,
+        group: Arc<Group>,
+        head: Duration,
+        idle: Duration,
+        stall_min: Duration,
+    ) -> Self {
+        let waiting = Arc::new(ClientTimeouts::new(head, idle, stall_min));
+        Self { stream, unread: Bytes::new(), group, output: waiting.memory.charge(0), waiting }
+    }
+
+    /// Whether the input begins with these bytes. It consumes none.
+    pub(crate) async fn begins_with(&mut self, start: &[u8]) -> io::Result<bool> {
+        while self.unread.len() < start.len() && start.starts_with(&self.unread) {
+            if poll_fn(|cx| read_some(cx, &mut self.stream, &mut self.unread, None)).await? == 0 {
+                break;
+            }
+        }
+        Ok(self.unread.starts_with(start))
+    }
+
+    fn wrote(&mut self, stalls: bool) {
+        self.waiting.wrote(stalls);
+        self.output.set(if stalls { STALLED_BYTES } else { 0 });
+    }
+
+    fn check(&self) -> io::Result<()> {
+        if self.group.holds() {
+            return Ok(());
+        }
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, "the lease for this address has ended"))
+    }
+}
+
+impl Drop for ClientIo {
+    /// Resets the connection if the lease is lost or the client has stalled, so that the kernel discards unsent data.
+    fn drop(&mut self) {
+        let silenced = !self.group.holds() || self.group.phase() == Phase::Closed(CloseMode::Involuntary);
+        if silenced || self.waiting.is_stalled() {
+            drop(self.stream.set_zero_linger()); // fails only if the socket is already broken
+        }
+    }
+}
+
+impl AsyncRead for ClientIo {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        if self.unread.is_empty() {
+            std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        } else {
+            let count = self.unread.len().min(buf.remaining());
+            buf.put_slice(&self.unread.split_to(count));
+        }
+        self.check()?;
+        if buf.filled().len() > before {
+            self.waiting.on_read(|| self.waiting.born.elapsed());
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for ClientIo {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.check()?;
+        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.wrote(written.is_pending());
+        written
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check()?;
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut small = [0; SMALL];
+        let mut length = 0;
+        for buf in bufs {
+            if let Some(place) = small.get_mut(length..length + buf.len()) {
+                place.copy_from_slice(buf);
+                length += buf.len();
+            } else {
+                self.check()?;
+                let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+                self.wrote(written.is_pending());
+                return written;
+            }
+        }
+        self.poll_write(cx, &small[..length])
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_head_and_an_idle_connection_have_limits_of_their_own() {
+        let at = Duration::from_secs;
+        let waiting = ClientTimeouts::new(at(10), at(75), at(5));
+        let is_over = |waiting: &ClientTimeouts, now| waiting.deadline().is_some_and(|over| at(now) >= over);
+        assert!(!is_over(&waiting, 9));
+        assert!(is_over(&waiting, 10), "a new connection must send a head");
+        waiting.set(KIND_BUSY, at(10));
+        assert!(!is_over(&waiting, 1_010), "a request takes its time");
+        waiting.set(KIND_IDLE, at(1_010));
+        assert!(!is_over(&waiting, 1_084));
+        assert!(is_over(&waiting, 1_085));
+        waiting.on_read(|| at(1_080));
+        assert!(!is_over(&waiting, 1_089));
+        waiting.on_read(|| at(1_089));
+        assert!(is_over(&waiting, 1_090), "dripping bytes wins no time");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_is_idle_only_after_its_last_request() {
+        let at = Duration::from_secs;
+        let waiting = ClientTimeouts::new(at(10), at(75), at(5));
+        waiting.set_framed();
+        waiting.busy(Instant::now());
+        waiting.busy(Instant::now());
+        waiting.idle(Instant::now());
+        assert_eq!(waiting.deadline(), None, "one is under way");
+        waiting.idle(Instant::now());
+        let over = waiting.deadline();
+        assert!(over.is_some_and(|over| over >= at(75)));
+        waiting.on_read(|| at(70));
+        assert_eq!(waiting.deadline(), over, "a frame is no request");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_stall_timeout_starts_at_the_first_blocked_write() {
+        let at = Duration::from_secs;
+        let waiting = ClientTimeouts::new(at(3_600), at(3_600), at(3));
+        waiting.busy(Instant::now());
+        waiting.set_stall(at(5));
+        assert_eq!(waiting.deadline(), None, "a request takes its time");
+        assert!(waiting.next_check() <= Instant::now() + at(3), "a shorter stall may begin at once");
+        waiting.wrote(true);
+        let over = waiting.deadline().unwrap();
+        assert!(over <= waiting.born.elapsed() + at(5));
+        waiting.stalled_since.store(0, Ordering::Relaxed);
+        waiting.wrote(true);
+        assert_eq!(waiting.deadline(), Some(at(5)), "the next refusal begins nothing");
+        waiting.wrote(false);
+        assert_eq!(waiting.deadline(), None);
+    }
+}

@@ -1,0 +1,239 @@
+//! One client connection, from its first byte to its end.
+
+use super::admission::Admission;
+use super::client_body::ClientBody;
+use super::client_io::{ClientIo, ClientTimeouts};
+use super::fair_share::{ClientKey, SharePermit};
+use super::group::{CloseMode, Group, LAST_BYTES, Phase, cut_off, is_closed};
+use super::handshake::{NegotiatedConnection, handshake};
+use super::http1_client_io::Http1ClientIo;
+use super::http2::Http2Server;
+use super::rejections;
+use crate::exchange::headers;
+use crate::respond::overload_response::send_overload_response;
+use crate::route::forward::answer;
+use crate::runtime::context::{ConnectionGuard, Context, Core};
+use crate::runtime::poll_on_wake::poll_on_wake;
+use http::{HeaderValue, Request};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use socket2::SockRef;
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{sleep_until, timeout};
+use twinsite_model::spec::Scheme;
+
+/// Idle timeout while the node is nearly full.
+const IDLE_WHEN_CROWDED: Duration = Duration::from_secs(1);
+/// Unsent bytes that the kernel keeps for a client. By default it keeps 4 MiB, and a few hundred clients that stop
+/// reading would use up the TCP memory of the host. All its connections would then lose packets.
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
+
+/// Serves a connection until it ends or becomes a tunnel.
+pub(crate) async fn serve(
+    core: Rc<Core>,
+    stream: TcpStream,
+    scheme: Scheme,
+    group: Arc<Group>,
+    place: ConnectionGuard,
+) {
+    if place.permit.is_for_rejection() {
+        send_overload_response(stream, group).await;
+        return;
+    }
+    let place = Rc::new(place);
+    // The socket is closed when this returns, so that an open socket never counts as closed.
+    serve_http(core, stream, scheme, group, &place).await;
+    drop(place);
+}
+
+async fn serve_http(
+    core: Rc<Core>,
+    stream: TcpStream,
+    scheme: Scheme,
+    group: Arc<Group>,
+    place: &Rc<ConnectionGuard>,
+) {
+    let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
+    drop(stream.set_nodelay(true)); // affects only latency
+    drop(SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)); // fails only if the socket is broken
+    crate::exchange::streams::watch_client(&stream);
+    let table = core.table();
+    let (limits, stall_min) = (table.limits.clone(), table.silence_min);
+    drop(table); // a connection must not keep an old table alive
+    let (head_timeout, idle_timeout) = (limits.head_timeout.0, limits.keep_alive_timeout.0);
+    let io = ClientIo::new(stream, Arc::clone(&group), head_timeout, idle_timeout, stall_min);
+    let waiting = Arc::clone(&io.waiting);
+    let mut phases = group.phases();
+    phases.mark_changed(); // also see a phase that was set before subscribing
+    let tls = (scheme == Scheme::Https).then_some(&*core.tls);
+    // Boxed, so that the handshake state is not kept for the life of the connection.
+    let greeting = Box::pin(handshake(io, peer, &limits.proxy_protocol_from, tls, &core.outcomes));
+    let negotiated = tokio::select! {
+        biased;
+        negotiated = timeout(head_timeout, greeting) => negotiated,
+        () = is_closed(&mut phases) => return,
+        () = place.permit.share.revoked() => return,
+    };
+    let NegotiatedConnection { edge, client, is_http2 } = match negotiated {
+        Ok(Ok(negotiated)) => negotiated,
+        Ok(Err(error)) => {
+            tracing::debug!(%peer, %error, "connection closed before HTTP began");
+            return;
+        }
+        Err(_too_late) => return,
+    };
+    phases.mark_changed();
+    if client != peer {
+        place.permit.share.assign(ClientKey::of(client.ip()));
+    }
+    waiting.memory.assign(&core.admission, ClientKey::of(client.ip()), &limits);
+    let token = group.authority.as_ref().map(|authority| authority.token().to_string());
+    let context = Rc::new(Context {
+        client,
+        address: headers::address(client.ip().to_canonical()),
+        port: local.port(),
+        local_ip: local.ip(),
+        scheme,
+        group: Arc::clone(&group),
+        token_header: token.and_then(|token| HeaderValue::from_str(&token).ok()),
+        waiting: Arc::clone(&waiting),
+        place: Rc::clone(place),
+    });
+    let admission = Arc::clone(&core.admission);
+    if is_http2 {
+        waiting.set_framed();
+        let connection = Http2Server::new(core, context, edge, limits.head_bytes_max);
+        drive(
+            connection,
+            Http2Server::graceful_shutdown,
+            ShutdownPolicy::WhenDraining,
+            &waiting,
+            &admission,
+            &place.permit.share,
+            &mut phases,
+        )
+        .await;
+    } else {
+        let service =
+            service_fn(|request: Request<Incoming>| answer(&core, &context, request.map(ClientBody::Http1)));
+        let buffer_bytes = (limits.head_bytes_max as usize).max(8 * 1024);
+        let io = Http1ClientIo::new(edge, Arc::clone(&waiting), buffer_bytes);
+        let connection = http1::Builder::new()
+            // The watchdog distinguishes a slow head from an idle connection, and needs no timer per request.
+            .header_read_timeout(None)
+            .max_buf_size(buffer_bytes)
+            .serve_connection(TokioIo::new(io), service)
+            .with_upgrades();
+        let ended = drive(
+            connection,
+            http1::UpgradeableConnection::graceful_shutdown,
+            ShutdownPolicy::WhenClosed,
+            &waiting,
+            &admission,
+            &place.permit.share,
+            &mut phases,
+        )
+        .await;
+        if let Some(Err(error)) = ended {
+            rejections::record_http1(&core, &context, &error);
+        }
+    }
+}
+
+/// When a connection is shut down gracefully.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ShutdownPolicy {
+    /// As soon as its group drains. HTTP/2's GOAWAY cannot race with a request (RFC 9113 section 6.8).
+    WhenDraining,
+    /// Only when its group closes. During a drain, each response asks the client to reconnect. An idle
+    /// connection stays open, because closing it could race with a request in transit.
+    WhenClosed,
+}
+
+/// An event other than traffic on the connection.
+enum Event {
+    Phase(Phase),
+    /// The timeouts are due to be checked.
+    Look,
+    /// The connection must give way to another client, or its client holds too much memory.
+    Revoked,
+}
+
+/// Drives a connection until it ends, its group closes, or it times out. `leave` starts a graceful shutdown.
+/// Returns the connection's result unless a timeout or its group ended it.
+async fn drive<C: Future>(
+    connection: C,
+    leave: impl Fn(Pin<&mut C>),
+    leaves: ShutdownPolicy,
+    waiting: &ClientTimeouts,
+    admission: &Admission,
+    permit: &SharePermit,
+    phases: &mut watch::Receiver<Phase>,
+) -> Option<C::Output> {
+    tokio::pin!(connection);
+    loop {
+        let event = {
+            let event = pin!(async {
+                tokio::select! {
+                    biased;
+                    Ok(()) = phases.changed() => Event::Phase(*phases.borrow_and_update()),
+                    () = permit.revoked() => Event::Revoked,
+                    () = waiting.memory.exceeded() => Event::Revoked,
+                    () = sleep_until(waiting.next_check()) => Event::Look,
+                }
+            });
+            tokio::select! {
+                biased;
+                ended = connection.as_mut() => return Some(ended),
+                event = poll_on_wake(event) => event,
+            }
+        };
+        match event {
+            Event::Phase(Phase::Open) => {}
+            Event::Phase(Phase::Draining(_)) => {
+                if leaves == ShutdownPolicy::WhenDraining {
+                    leave(connection.as_mut());
+                }
+            }
+            Event::Phase(Phase::Closed(CloseMode::Planned)) => {
+                // Let a new connection send its first request. hyper would close it immediately.
+                if leaves == ShutdownPolicy::WhenDraining || waiting.is_idle() {
+                    leave(connection.as_mut());
+                }
+                finish_gracefully(connection.as_mut(), phases).await;
+                break;
+            }
+            Event::Phase(Phase::Closed(CloseMode::Involuntary)) | Event::Revoked => break,
+            Event::Look => {
+                // When the node is nearly full, close idle connections to make room for new clients.
+                if waiting.has_expired()
+                    || (admission.is_nearly_full() && waiting.is_idle_for(IDLE_WHEN_CROWDED))
+                {
+                    if leaves == ShutdownPolicy::WhenDraining {
+                        leave(connection.as_mut());
+                        finish_gracefully(connection.as_mut(), phases).await;
+                    }
+                    break;
+                }
+            }
+        }
+    }
+    None
+}
+
+/// Gives a connection a short time to end gracefully, unless it is cut off first.
+async fn finish_gracefully<C: Future>(connection: Pin<&mut C>, phases: &mut watch::Receiver<Phase>) {
+    tokio::select! {
+        biased;
+        _ = timeout(LAST_BYTES, connection) => {}
+        () = cut_off(phases) => {}
+    }
+}

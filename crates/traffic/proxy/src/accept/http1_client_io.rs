@@ -1,0 +1,145 @@
+//! The stream on which hyper serves HTTP/1.1. It adds what hyper lacks: lenient request targets, interim
+//! responses, and notice of a completed flush.
+
+use super::client_io::ClientTimeouts;
+use super::client_stream::ClientStream;
+use super::read_ahead::read_and;
+use super::target_encoder::TargetEncoder;
+use crate::runtime::memory::Charge;
+use bytes::{Buf, Bytes};
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+/// Time for which the rest of a refused upload is discarded.
+const LINGER: Duration = Duration::from_secs(5);
+/// Number of copies of its input that a connection can hold: hyper's buffer, and those on the way to an upstream.
+const INPUT_COPIES: usize = 4;
+
+/// A client's stream while it carries HTTP/1.1.
+pub(crate) struct Http1ClientIo {
+    stream: ClientStream,
+    shared: Arc<ClientTimeouts>,
+    encoder: TargetEncoder,
+    /// Input that has grown by encoding and that hyper has not read yet.
+    unread: Bytes,
+    /// Output from the outbox that has not been written yet.
+    unwritten: Bytes,
+    linger: Option<Pin<Box<Sleep>>>,
+    /// Bytes of the current request, up to the size of hyper's buffer.
+    received: usize,
+    buffer_bytes: usize,
+    input: Charge,
+}
+
+impl Http1ClientIo {
+    pub(crate) fn new(stream: ClientStream, shared: Arc<ClientTimeouts>, buffer_bytes: usize) -> Self {
+        Self {
+            stream,
+            received: 0,
+            buffer_bytes,
+            input: shared.memory.charge(0),
+            shared,
+            encoder: TargetEncoder::default(),
+            unread: Bytes::new(),
+            unwritten: Bytes::new(),
+            linger: None,
+        }
+    }
+
+    /// Returns the stream of an upgraded connection and its unread input, which begins with `buffered`.
+    pub(crate) fn into_parts(self, buffered: Bytes) -> (ClientStream, Bytes) {
+        let unread = if self.unread.is_empty() { buffered } else { [buffered, self.unread].concat().into() };
+        (self.stream, unread)
+    }
+
+    fn poll_unwritten(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.unwritten.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.unwritten))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => self.unwritten.advance(count),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncRead for Http1ClientIo {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let (this, before) = (self.get_mut(), buf.filled().len());
+        if this.shared.is_idle() {
+            this.received = 0;
+        }
+        if this.unread.is_empty() {
+            ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
+            if let Some(encoded) = this.encoder.encode(&buf.filled()[before..]) {
+                this.unread = encoded.into();
+                buf.set_filled(before);
+            }
+        }
+        if !this.unread.is_empty() {
+            buf.put_slice(&this.unread.split_to(this.unread.len().min(buf.remaining())));
+        }
+        this.received = (this.received + buf.filled().len() - before).min(this.buffer_bytes);
+        this.input.raise(INPUT_COPIES * this.received);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Http1ClientIo {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_unwritten(cx))?;
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_unwritten(cx))?;
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    /// Writes the outbox. hyper flushes only with an empty buffer, so the bytes never land inside a message.
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.shared.outbox.poll_flushed().is_ready() {
+            return Pin::new(&mut this.stream).poll_flush(cx);
+        }
+        ready!(this.poll_unwritten(cx))?;
+        let queued = std::mem::take(&mut *this.shared.outbox.bytes.lock());
+        this.unwritten = queued.into();
+        ready!(this.poll_unwritten(cx))?;
+        ready!(Pin::new(&mut this.stream).poll_flush(cx))?;
+        this.shared.outbox.is_pending.store(false, Ordering::Relaxed);
+        cx.waker().wake_by_ref();
+        Poll::Ready(Ok(()))
+    }
+
+    /// Discards the rest of a refused upload. Closing with unread data resets the connection, and the client may lose
+    /// the response (RFC 9112 section 9.6).
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.linger.is_none() {
+            ready!(Pin::new(&mut this.stream).poll_shutdown(cx))?;
+        }
+        if this.encoder.is_within_body() {
+            let linger = this.linger.get_or_insert_with(|| Box::pin(sleep(LINGER)));
+            while linger.as_mut().poll(cx).is_pending()
+                && ready!(read_and(cx, &mut this.stream, |_, read| Poll::Ready(Ok(!read.is_empty()))))?
+            {
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,73 @@
+//! Decides whether an unhealthy upstream is lost. Only the tunnels to a lost upstream are closed.
+
+use crate::runtime::timers::coarse_now;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Time without any sign of life after which an upstream counts as hung. Socket.IO 4 clients give up after 45 s.
+const SILENCE_MAX: Duration = Duration::from_mins(1);
+/// Resolution of the last-byte time, in milliseconds. It keeps the cores from writing a shared cache line for
+/// every message.
+const RESOLUTION_MS: u64 = 100;
+
+/// This node's probe results for an upstream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Reachability {
+    /// Whether several probes in a row could not connect.
+    pub gone: bool,
+    /// Time since a probe last got a response.
+    pub silence: Duration,
+}
+
+/// Signs of life of one upstream.
+#[derive(Debug, Default)]
+pub(crate) struct LossDetector {
+    /// Time of the last byte from it on any tunnel, in milliseconds of [`coarse_now`].
+    last_byte: AtomicU64,
+    lost: AtomicBool,
+}
+
+impl LossDetector {
+    /// Records that a tunnel received data from the upstream.
+    pub(crate) fn received(&self, now: Duration) {
+        let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        if now.saturating_sub(self.last_byte.load(Ordering::Relaxed)) >= RESOLUTION_MS {
+            self.last_byte.store(now, Ordering::Relaxed);
+        }
+    }
+
+    /// Re-evaluates the upstream. Without probe results it is not lost.
+    pub(crate) fn review(&self, probes: Option<Reachability>) {
+        self.review_at(coarse_now(), probes);
+    }
+
+    fn review_at(&self, now: Duration, probes: Option<Reachability>) {
+        let on_tunnels = now.saturating_sub(Duration::from_millis(self.last_byte.load(Ordering::Relaxed)));
+        let lost = probes.is_some_and(|probes| probes.gone || probes.silence.min(on_tunnels) >= SILENCE_MAX);
+        self.lost.store(lost, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        self.lost.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reachable_upstream_is_lost_after_a_minute_of_silence_on_probes_and_tunnels() {
+        let seconds = Duration::from_secs;
+        let detector = LossDetector::default();
+        detector.received(seconds(1_000));
+        let is_lost = |now, gone, silence| {
+            detector.review_at(seconds(now), Some(Reachability { gone, silence: seconds(silence) }));
+            detector.is_lost()
+        };
+        assert!(is_lost(1_000, true, 0));
+        assert!(!is_lost(1_059, false, 600), "a tunnel received data");
+        assert!(!is_lost(1_600, false, 59), "a probe got a response");
+        assert!(is_lost(1_060, false, 60));
+    }
+}

@@ -1,0 +1,127 @@
+//! Client affinity (`sticky` of a route): sends a client's requests to one upstream, even if the client's address changes.
+//!
+//! Affinity is a preference. A request that names a room goes to the room. A request whose preferred upstream is unusable is
+//! balanced like any other.
+
+mod cookie;
+mod sid;
+
+pub(crate) use sid::{SidRecorder, SidTable};
+
+use super::room_name::parameter;
+use crate::route::table::{Route, RoutingTable, Upstream};
+use crate::runtime::context::Core;
+use cookie::{AffinityCookie, Entry};
+use http::{HeaderMap, Response, StatusCode, Uri, header};
+use std::sync::Arc;
+use twinsite_model::spec::{Scheme, Sticky};
+use twinsite_model::{ClusterName, RoomKey};
+
+/// Affinity of one request.
+pub(crate) struct Affinity {
+    mode: Sticky,
+    cookie: AffinityCookie,
+    /// Key of the Socket.IO session that the request continues.
+    sid: Option<RoomKey>,
+    /// Whether the request opens a Socket.IO session.
+    is_handshake: bool,
+}
+
+impl Affinity {
+    pub(crate) fn of(
+        mode: Sticky,
+        cluster: &ClusterName,
+        scheme: Scheme,
+        uri: &Uri,
+        headers: &HeaderMap,
+    ) -> Self {
+        let query = uri.query().unwrap_or_default();
+        let sid = parameter(query, "sid").map(|sid| sid::key(cluster, &sid));
+        let is_handshake = sid.is_none() && parameter(query, "EIO").is_some();
+        let name = if mode == Sticky::Websocket { "twinsite-websocket" } else { "twinsite-upstream" };
+        Self { mode, cookie: AffinityCookie::read(name, scheme, headers), sid, is_handshake }
+    }
+
+    /// The preferred upstream, if there is a usable one.
+    pub(crate) async fn upstream<'t>(
+        &self,
+        core: &Core,
+        table: &'t RoutingTable,
+        route: &Route,
+    ) -> Option<&'t Upstream> {
+        if self.mode == Sticky::Sid {
+            let name = core.sids.find(self.sid?, &*core.rooms).await?;
+            return table.of_route(route, &name).filter(|upstream| !upstream.load.is_lost());
+        }
+        let mut entries = self.cookie.entries();
+        let (entry, upstream) =
+            entries.find_map(|entry| Some((entry, resolve(core, table, route, entry)?)))?;
+        // An open session exists on no other upstream.
+        let has_session = || match entry {
+            Entry::Room(room) => core.live.upstream_of(room).is_some(),
+            Entry::Upstream(_) => self.sid.is_some(),
+        };
+        let is_usable = table.keeps_rooms(route, upstream) || (!upstream.load.is_lost() && has_session());
+        is_usable.then_some(upstream)
+    }
+
+    /// Sets the cookie on a response of `upstream`, if the client's affinity has changed. Returns whether it has.
+    pub(crate) fn set_cookie(
+        &self,
+        core: &Core,
+        (table, route): (&RoutingTable, &Route),
+        room: Option<RoomKey>,
+        upstream: &Upstream,
+        response: &mut Response<()>,
+    ) -> bool {
+        let opens = self.is_handshake || response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        let entry = match (self.mode, room) {
+            (Sticky::Cookie, _) => Entry::Upstream(upstream.id),
+            // The polls of a meeting in another tab must not divert a login.
+            (Sticky::Websocket, Some(room)) if opens || self.sid.is_none() => Entry::Room(room),
+            (Sticky::Websocket, None) if opens => Entry::Upstream(upstream.id),
+            (Sticky::Websocket | Sticky::Sid, _) => return false,
+        };
+        let is_of_route = |entry| resolve(core, table, route, entry).is_some();
+        let Some(value) = self.cookie.replacing(entry, is_of_route) else { return false };
+        response.headers_mut().append(header::SET_COOKIE, value);
+        true
+    }
+
+    /// The reader of a handshake's response body, if the route sticks by `sid`.
+    pub(crate) fn recorder(&self, core: &Core, upstream: &Upstream) -> Option<Box<SidRecorder>> {
+        (self.mode == Sticky::Sid && self.is_handshake).then(|| {
+            Box::new(SidRecorder::new(
+                Arc::clone(&core.sids),
+                core.options.cluster.clone(),
+                upstream.name.clone(),
+            ))
+        })
+    }
+}
+
+/// Removes the affinity cookie from a response for shared caches, which would give it to all their clients.
+pub(crate) fn withhold_if_public(headers: &mut HeaderMap) {
+    let is_shared = |token: &str| token.eq_ignore_ascii_case("public") || token.starts_with("s-maxage=");
+    if !headers
+        .get_all(header::CACHE_CONTROL)
+        .iter()
+        .flat_map(crate::exchange::headers::tokens)
+        .any(is_shared)
+    {
+        return;
+    }
+    let cookies: Vec<_> = headers.get_all(header::SET_COOKIE).iter().cloned().collect();
+    headers.remove(header::SET_COOKIE);
+    for cookie in cookies.into_iter().filter(|cookie| !cookie.as_bytes().starts_with(b"twinsite-")) {
+        headers.append(header::SET_COOKIE, cookie);
+    }
+}
+
+/// The upstream of the route that a cookie entry names. A forged entry creates no room and reaches no other upstream.
+fn resolve<'t>(core: &Core, table: &'t RoutingTable, route: &Route, entry: Entry) -> Option<&'t Upstream> {
+    match entry {
+        Entry::Room(room) => table.of_route(route, &core.rooms.last_known(room)?),
+        Entry::Upstream(id) => table.of_route_by_id(route, id),
+    }
+}

@@ -1,0 +1,357 @@
+//! An HTTP/1.1 client for upstreams (RFC 9112) that runs in the request's own task.
+//!
+//! hyper's client runs a task per connection and passes requests and responses through channels. For a small
+//! request, that costs more than the protocol itself. Here a request holds its connection until the response
+//! has been read. hyper parses client requests. Upstream responses are parsed with `httparse`, as in hyper.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `head` | parses the response head |
+//! | `framing` | finds the end of the response body |
+//! | `sending` | writes a request, as fast as its client and its upstream allow |
+
+mod framing;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod head;
+mod sending;
+
+pub(crate) use framing::ProtocolViolation;
+pub(crate) use sending::RequestHead;
+
+use super::upload::RequestBody;
+use crate::accept::read_ahead::read_some;
+use crate::runtime::timers::LazyTimer;
+use bytes::Bytes;
+use framing::{BodyItem, Framing};
+use http::Response;
+use http_body::Frame;
+use sending::RequestWriter;
+use std::future::{Future, poll_fn};
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::time::Instant;
+use twinsite_connector::Stream;
+
+/// Maximum number of interim responses (RFC 9110 section 15.2). No legitimate upstream sends many.
+const INTERIM_MAX: u8 = 16;
+/// The default time for which an idle connection is reused. Most servers close after five seconds (Node's default) or
+/// more, and a request that races with the close is lost.
+pub(crate) const IDLE_MAX: Duration = Duration::from_secs(4);
+
+/// A connection to an upstream.
+pub(crate) struct Http1Connection {
+    stream: Stream,
+    /// Received bytes that have not been parsed yet.
+    read: Bytes,
+    sending: RequestWriter,
+    framing: Framing,
+    /// Whether another request may follow.
+    keeps_alive: bool,
+    /// How long the connection may be idle before the next request. A response can shorten it.
+    pub(crate) idle_max: Duration,
+    /// Timer for the response head. It is reused across requests, so that it is rarely reset.
+    head_timer: LazyTimer,
+    /// The response timeout.
+    limit: Duration,
+}
+
+/// The time limits for a response head. They count only while the request waits for the upstream.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HeadLimits {
+    pub(crate) begun: Instant,
+    /// The wait after which the caller is notified.
+    pub(crate) overdue_after: Duration,
+    /// The wait after which the request fails.
+    pub(crate) timeout: Duration,
+}
+
+/// Reasons for which a request gets no response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UpstreamError {
+    /// The request was not sent. Returns its body.
+    #[error("the connection is closed")]
+    Unsent(Option<RequestBody>),
+    /// An error in the client's body ended the request.
+    #[error("{0}")]
+    Body(crate::respond::direct_response::RequestError),
+    #[error("timed out after {0:?}")]
+    Late(Duration),
+    #[error("{0}")]
+    Lost(#[from] io::Error),
+    #[error("{0}")]
+    Malformed(#[from] ProtocolViolation),
+}
+
+impl Http1Connection {
+    pub(crate) fn new(stream: Stream) -> Box<Self> {
+        Box::new(Self {
+            stream,
+            read: Bytes::new(),
+            sending: RequestWriter::default(),
+            framing: Framing::Ended,
+            keeps_alive: true,
+            idle_max: IDLE_MAX,
+            head_timer: LazyTimer::default(),
+            limit: Duration::ZERO,
+        })
+    }
+
+    /// Whether the upstream has neither closed the connection nor sent unsolicited data. Makes a system call
+    /// only if the socket is readable.
+    pub(crate) fn is_open(&mut self) -> bool {
+        let (mut byte, mut nobody) = ([0], Context::from_waker(Waker::noop()));
+        Pin::new(&mut self.stream).poll_read(&mut nobody, &mut ReadBuf::new(&mut byte)).is_pending()
+    }
+
+    /// Sends a request and waits for the response head.
+    ///
+    /// An upload may exceed the limits as long as it makes progress. `on_interim` receives the interim responses.
+    /// `on_overdue` is called at most once.
+    pub(crate) fn ask<'a, F: Fn(&Context<'_>, Response<()>), G: Fn()>(
+        &'a mut self,
+        request: &RequestHead<'_>,
+        body: Option<RequestBody>,
+        HeadLimits { begun, overdue_after, timeout }: HeadLimits,
+        head_bytes_max: u32,
+        on_interim: F,
+        on_overdue: G,
+    ) -> impl Future<Output = Result<Response<()>, UpstreamError>> + use<'a, F, G> {
+        self.sending.begin(request, body);
+        self.limit = timeout;
+        let mut limit = overdue_after.min(timeout);
+        let asked_for_head = *request.method == http::Method::HEAD;
+        let mut interim = 0;
+        poll_fn(move |cx| {
+            loop {
+                if let Some((length, head)) = self.read_head(asked_for_head, head_bytes_max)? {
+                    drop(self.read.split_to(length));
+                    let status = head.response.status();
+                    if status.is_informational() && status != http::StatusCode::SWITCHING_PROTOCOLS {
+                        interim += 1;
+                        if interim > INTERIM_MAX {
+                            return Poll::Ready(Err(ProtocolViolation::TooManyInterim.into()));
+                        }
+                        // The proxy answers `Expect` itself.
+                        if status != http::StatusCode::CONTINUE {
+                            let mut response = head.response;
+                            response.headers_mut().remove(http::header::CONTENT_LENGTH);
+                            on_interim(cx, response);
+                        }
+                        continue;
+                    }
+                    (self.framing, self.keeps_alive) = (head.framing, head.keeps_alive);
+                    self.idle_max = self.idle_max.min(head.idle_max.unwrap_or(Duration::MAX));
+                    return Poll::Ready(Ok(head.response));
+                }
+                // An upstream that does not read the whole request may still have responded.
+                match self.sending.poll(cx, &mut self.stream) {
+                    Poll::Ready(Err(sending::SendError::Body(error))) => {
+                        return Poll::Ready(Err(UpstreamError::Body((&error).into())));
+                    }
+                    Poll::Ready(Err(sending::SendError::Unsent)) => {
+                        return Poll::Ready(Err(UpstreamError::Unsent(self.sending.take_back())));
+                    }
+                    Poll::Ready(Ok(())) | Poll::Pending => {}
+                }
+                if self.poll_more(cx)?.is_ready() {
+                    continue;
+                }
+                let over = self.sending.upstreams_turn_since(begun) + limit;
+                ready!(self.head_timer.poll_until(cx, over));
+                if limit == timeout {
+                    return Poll::Ready(Err(UpstreamError::Late(limit)));
+                }
+                on_overdue();
+                limit = timeout;
+            }
+        })
+    }
+
+    fn read_head(
+        &self,
+        asked_for_head: bool,
+        bytes_max: u32,
+    ) -> Result<Option<(usize, head::Head)>, ProtocolViolation> {
+        if self.read.is_empty() {
+            Ok(None)
+        } else {
+            head::read(&self.read, asked_for_head, bytes_max as usize)
+        }
+    }
+
+    /// Reads more bytes. End of stream is an error.
+    fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let expected = self.framing.left();
+        if ready!(read_some(cx, &mut self.stream, &mut self.read, expected))? == 0 {
+            return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Polls the next frame of the response body; `None` at its end. Keeps sending the rest of the request meanwhile.
+    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let malformed = |why| io::Error::new(io::ErrorKind::InvalidData, why);
+        loop {
+            match self.framing.next(&mut self.read).map_err(malformed)? {
+                BodyItem::Data(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
+                BodyItem::Trailers(trailers) => return Poll::Ready(Some(Ok(Frame::trailers(trailers)))),
+                BodyItem::End => return Poll::Ready(None),
+                BodyItem::More => {}
+            }
+            // The upstream has already responded, so a send error no longer matters.
+            let _sent = self.sending.poll(cx, &mut self.stream);
+            match ready!(self.poll_more(cx)) {
+                Ok(()) => {}
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    self.framing.cut_off().map_err(malformed)?;
+                }
+                Err(error) => return Poll::Ready(Some(Err(error))),
+            }
+        }
+    }
+
+    /// Whether the whole response has arrived.
+    pub(crate) fn has_ended(&mut self) -> bool {
+        self.framing.is_over(&mut self.read)
+    }
+
+    /// Returns the number of remaining body bytes, if known.
+    pub(crate) const fn left(&self) -> Option<u64> {
+        self.framing.left()
+    }
+
+    /// Returns the number of bytes that were received and not yet passed on.
+    pub(crate) const fn buffered(&self) -> usize {
+        self.read.len()
+    }
+
+    /// Whether another request can be sent.
+    pub(crate) fn is_reusable(&self) -> bool {
+        self.keeps_alive && self.framing == Framing::Ended && self.read.is_empty() && self.sending.is_done()
+    }
+
+    /// Sends the rest of a request after an early response. Some servers respond with success first and keep reading.
+    pub(crate) async fn finish_sending(&mut self) {
+        let begun = Instant::now();
+        poll_fn(|cx| {
+            if self.sending.poll(cx, &mut self.stream).is_ready() {
+                return Poll::Ready(());
+            }
+            let over = self.sending.upstreams_turn_since(begun) + self.limit;
+            self.head_timer.poll_until(cx, over)
+        })
+        .await;
+    }
+
+    /// Whether a part of the request is still to be sent.
+    pub(crate) const fn is_sending(&self) -> bool {
+        !self.sending.is_over()
+    }
+
+    /// Returns the stream of an upgraded connection, and the bytes already read from it. The new protocol
+    /// begins after the request body, so that is sent first. Returns `None` if it cannot be sent.
+    pub(crate) async fn into_upgraded(mut self: Box<Self>) -> Option<(Stream, Bytes)> {
+        self.finish_sending().await;
+        self.sending.is_done().then_some((self.stream, self.read))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exchange::headers::tests::headers;
+    use crate::exchange::upstream_headers::UpstreamHeaders;
+    use http::Method;
+    use http::uri::PathAndQuery;
+    use http_body_util::BodyExt;
+    use std::net::SocketAddr;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio_util::either::Either;
+
+    const SOON: Duration = Duration::from_secs(10);
+
+    /// A connection, and its other end.
+    async fn connected() -> (Box<Http1Connection>, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at: SocketAddr = listener.local_addr().unwrap();
+        let (here, there) = tokio::join!(TcpStream::connect(at), listener.accept());
+        (Http1Connection::new(Either::Left(Either::Left(here.unwrap()))), there.unwrap().0)
+    }
+
+    async fn ask(
+        connection: &mut Http1Connection,
+        method: Method,
+        limit: Duration,
+    ) -> Result<Response<()>, UpstreamError> {
+        let (target, passed) =
+            (PathAndQuery::from_static("/x?y"), UpstreamHeaders::Edited(headers(&[("host", "a")])));
+        let request = RequestHead { method: &method, target: &target, headers: &passed };
+        let limits = HeadLimits { begun: Instant::now(), overdue_after: limit / 2, timeout: limit };
+        connection.ask(&request, None, limits, 1024, |_, _| (), || ()).await
+    }
+
+    async fn body(connection: &mut Http1Connection) -> Vec<u8> {
+        let frames =
+            http_body_util::StreamBody::new(futures_util::stream::poll_fn(|cx| connection.poll_frame(cx)));
+        frames.collect().await.unwrap().to_bytes().to_vec()
+    }
+
+    #[tokio::test]
+    async fn requests_follow_each_other_on_one_connection() {
+        let (mut connection, mut there) = connected().await;
+        for (method, wanted) in [
+            (Method::GET, "GET /x?y HTTP/1.1\r\nhost: a\r\n\r\n"),
+            (Method::POST, "POST /x?y HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n"),
+        ] {
+            let server = async {
+                let mut request = vec![0; wanted.len()];
+                there.read_exact(&mut request).await.unwrap();
+                assert_eq!(String::from_utf8(request).unwrap(), wanted);
+                there
+                    .write_all(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n")
+                    .await
+                    .unwrap();
+                there.write_all(b"ok").await.unwrap();
+            };
+            let (answered, ()) = tokio::join!(ask(&mut connection, method, SOON), server);
+            assert_eq!(answered.unwrap().status(), 200);
+            assert!(!connection.is_reusable(), "its body comes first");
+            assert_eq!(body(&mut connection).await, b"ok");
+            assert!(connection.is_reusable() && connection.is_open());
+        }
+        there.write_all(b"HTTP/1.1 408 Too slow\r\n\r\n").await.unwrap();
+        tokio::time::timeout(SOON, async {
+            while connection.is_open() {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await
+        .expect("what nobody asked for ends it");
+    }
+
+    #[tokio::test]
+    async fn timeouts_and_malformed_heads_are_errors() {
+        let limit = Duration::from_millis(30);
+        let (mut connection, _there) = connected().await;
+        let begun = Instant::now();
+        assert!(matches!(ask(&mut connection, Method::GET, limit).await, Err(UpstreamError::Late(_))));
+        assert!(begun.elapsed() >= limit);
+        for (response, is_malformed) in [
+            (&b"HTTP/1.1 200 OK\r\n"[..], false),
+            (b"", false),
+            (b"SSH-2.0-OpenSSH\r\n", true),
+            (&b"HTTP/1.1 100 Continue\r\n\r\n".repeat(usize::from(INTERIM_MAX) + 1), true),
+        ] {
+            let (mut connection, mut there) = connected().await;
+            there.write_all(response).await.unwrap();
+            there.shutdown().await.unwrap();
+            let answered = ask(&mut connection, Method::GET, SOON).await.unwrap_err();
+            assert_eq!(matches!(answered, UpstreamError::Malformed(_)), is_malformed, "{answered}");
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Writes a request to an upstream: the head, then the body as it arrives.
+
+use crate::accept::client_body::BodyError;
+use crate::exchange::upload::{RequestBody, Upload};
+use crate::exchange::upstream_headers::UpstreamHeaders;
+use bytes::Bytes;
+use http::Method;
+use http::header::{HeaderName, HeaderValue};
+use http::uri::PathAndQuery;
+use http_body::Body;
+use std::io::{self, IoSlice, Write};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::AsyncWrite;
+use tokio::time::Instant;
+use twinsite_connector::Stream;
+
+/// Body parts up to this size are copied into the head buffer, because one write buffer is cheaper than two.
+const SMALL: usize = 2 * 1024;
+/// A head buffer that has grown beyond this size is freed.
+const KEPT_MAX: usize = 16 * 1024;
+
+/// A request without its body.
+pub(crate) struct RequestHead<'a> {
+    pub(crate) method: &'a Method,
+    pub(crate) target: &'a PathAndQuery,
+    pub(crate) headers: &'a UpstreamHeaders,
+}
+
+/// Reasons for which sending a request fails.
+pub(super) enum SendError {
+    /// No byte was written to the connection.
+    Unsent,
+    /// The client's body failed.
+    Body(BodyError),
+}
+
+/// The write state of a request.
+#[derive(Default)]
+pub(super) struct RequestWriter {
+    /// Bytes to write first: the head, or a chunk size.
+    head: Vec<u8>,
+    /// Number of bytes of `head` already written.
+    written: usize,
+    /// Body data, written after `head`.
+    data: Bytes,
+    /// Chunk terminator, written after `data`.
+    tail: &'static [u8],
+    /// `None` once the whole body has been read.
+    body: Option<RequestBody>,
+    upload: Option<Upload>,
+    is_chunked: bool,
+    /// The body data that was copied into `head`. Kept until the first write, so that it can be returned.
+    taken: Bytes,
+    has_begun: bool,
+    unflushed: bool,
+    /// Sending has stopped, because the connection or the body failed.
+    is_broken: bool,
+}
+
+impl RequestWriter {
+    /// Starts a new request.
+    pub(super) fn begin(&mut self, request: &RequestHead<'_>, body: Option<RequestBody>) {
+        let mut head = std::mem::take(&mut self.head);
+        head.clear();
+        for part in [request.method.as_str(), " ", request.target.as_str(), " HTTP/1.1\r\n"] {
+            head.extend_from_slice(part.as_bytes());
+        }
+        let mut line = |name: &HeaderName, value: &HeaderValue| {
+            for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
+                head.extend_from_slice(part);
+            }
+        };
+        request.headers.each(&mut line);
+        let body = body.filter(|body| !body.is_end_stream());
+        let length = body.as_ref().map(|body| body.size_hint().exact());
+        // Writing to memory cannot fail.
+        let _written = match length {
+            None if expects_body(request.method) => head.write_all(b"content-length: 0\r\n\r\n"),
+            None => head.write_all(b"\r\n"),
+            Some(Some(length)) => write!(head, "content-length: {length}\r\n\r\n"),
+            Some(None) => head.write_all(b"transfer-encoding: chunked\r\n\r\n"),
+        };
+        let upload = body.as_ref().map(RequestBody::upload);
+        *self = Self { head, body, upload, is_chunked: length == Some(None), ..Self::default() };
+    }
+
+    /// Returns the time since which the request has been waiting for the upstream.
+    pub(super) fn upstreams_turn_since(&self, begun: Instant) -> Instant {
+        self.upload.as_ref().map_or(begun, |upload| upload.upstreams_turn_since(begun))
+    }
+
+    /// Whether the whole request has been sent.
+    pub(super) const fn is_done(&self) -> bool {
+        self.is_over() && !self.is_broken
+    }
+
+    /// Whether sending has finished or failed.
+    pub(super) const fn is_over(&self) -> bool {
+        self.is_broken || (self.body.is_none() && !self.has_more() && !self.unflushed)
+    }
+
+    const fn has_more(&self) -> bool {
+        self.written < self.head.len() || !self.data.is_empty() || !self.tail.is_empty()
+    }
+
+    /// Returns the body of a request that was not sent.
+    pub(super) fn take_back(&mut self) -> Option<RequestBody> {
+        let (data, taken) = (std::mem::take(&mut self.data), std::mem::take(&mut self.taken));
+        let mut body = self.body.take()?;
+        body.put_back(if taken.is_empty() { data } else { taken });
+        Some(body)
+    }
+
+    /// Sends as much as both sides allow. Ready once sending has finished or failed.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<Result<(), SendError>> {
+        loop {
+            // The first body part is written together with the head.
+            if !self.has_more() || (!self.has_begun && self.data.is_empty() && self.taken.is_empty()) {
+                self.take_of_body(cx).map_err(|error| {
+                    self.is_broken = true;
+                    SendError::Body(error)
+                })?;
+            }
+            if self.is_broken {
+                return Poll::Ready(Ok(()));
+            }
+            if !self.has_more() {
+                let flushed =
+                    if self.unflushed { ready!(Pin::new(&mut *stream).poll_flush(cx)) } else { Ok(()) };
+                (self.unflushed, self.is_broken) = (false, flushed.is_err());
+                return if self.body.is_some() { Poll::Pending } else { Poll::Ready(Ok(())) };
+            }
+            match ready!(self.write(cx, stream)) {
+                Ok(count) => self.wrote(count),
+                Err(_) if !self.has_begun => return Poll::Ready(Err(SendError::Unsent)),
+                Err(_) => {
+                    self.is_broken = true;
+                    self.body = None;
+                }
+            }
+        }
+    }
+
+    /// Takes the next body part from the client, if one has arrived.
+    fn take_of_body(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
+        let Some(body) = &mut self.body else { return Ok(()) };
+        let (data, is_last) = loop {
+            let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else { return Ok(()) };
+            // Trailers are dropped, because no `Trailer` header announced them.
+            let data = frame.transpose()?.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+            if !data.is_empty() || body.is_end_stream() {
+                break (data, body.is_end_stream());
+            }
+        };
+        if self.written == self.head.len() {
+            self.head.clear();
+            self.written = 0;
+        }
+        if self.is_chunked && !data.is_empty() {
+            // Writing to memory cannot fail.
+            let _written = write!(self.head, "{:x}\r\n", data.len());
+        }
+        self.tail = match (self.is_chunked, data.is_empty(), is_last) {
+            (true, false, true) => b"\r\n0\r\n\r\n",
+            (true, false, false) => b"\r\n",
+            (true, true, true) => b"0\r\n\r\n",
+            _ => b"",
+        };
+        if data.len() <= SMALL {
+            self.head.extend_from_slice(&data);
+            self.head.extend_from_slice(std::mem::take(&mut self.tail));
+            self.taken = if self.has_begun { Bytes::new() } else { data };
+        } else {
+            self.data = data;
+        }
+        if is_last && self.has_begun {
+            self.body = None;
+        }
+        Ok(())
+    }
+
+    fn write(&self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<io::Result<usize>> {
+        let parts = [&self.head[self.written..], &self.data, self.tail];
+        let count = if self.data.is_empty() && self.tail.is_empty() {
+            ready!(Pin::new(stream).poll_write(cx, parts[0]))?
+        } else {
+            ready!(Pin::new(stream).poll_write_vectored(cx, &parts.map(IoSlice::new)))?
+        };
+        Poll::Ready(if count == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(count) })
+    }
+
+    fn wrote(&mut self, count: usize) {
+        (self.has_begun, self.unflushed, self.taken) = (true, true, Bytes::new());
+        if self.body.as_ref().is_some_and(Body::is_end_stream) {
+            self.body = None;
+        }
+        let of_head = count.min(self.head.len() - self.written);
+        self.written += of_head;
+        let of_data = (count - of_head).min(self.data.len());
+        drop(self.data.split_to(of_data));
+        self.tail = &self.tail[count - of_head - of_data..];
+        if !self.has_more() && self.head.capacity() > KEPT_MAX {
+            (self.head, self.written) = (Vec::new(), 0);
+        }
+    }
+}
+
+/// Whether this method usually has a body. A request without one then sends `content-length: 0` (RFC 9110 section 8.6).
+fn expects_body(method: &Method) -> bool {
+    [Method::POST, Method::PUT, Method::PATCH].contains(method)
+}

@@ -1,0 +1,326 @@
+//! One core's pool of upstream connections.
+
+use super::http1::Http1Connection;
+use super::upload::RequestBody;
+use crate::accept::http2::LocalExecutor;
+use hyper::client::conn::http2;
+use hyper_util::rt::TokioIo;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+use twinsite_connector::{
+    ClientEndpoints, ConnectError as NotConnected, ConnectTarget, Connector, HttpVersion, LocalShortage,
+    Purpose,
+};
+use twinsite_model::dial::DialMap;
+
+/// Factor by which a burst of responses may exceed the limit on idle connections, until the next sweep. The
+/// next burst of requests usually follows immediately, and would otherwise open new connections.
+const BURST_FACTOR: usize = 4;
+/// Number of requests on one HTTP/2 connection before another is opened. Servers allow 100 or more (RFC 9113
+/// section 6.5.2).
+const STREAMS_MAX: u32 = 100;
+/// Receive window of each of these requests. The connection's window is their sum, so that a client that stops reading
+/// blocks no response for another.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+/// Bytes of a request body that may wait for an HTTP/2 upstream.
+const SEND_BUFFER_BYTES: usize = 32 * 1024;
+/// How long an HTTP/2 connection without requests is kept.
+const LINE_IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// The pool of one core.
+pub(crate) struct Pool {
+    connector: Connector,
+    idle: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<IdleConnection>>>,
+    lines: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<Http2Connection>>>,
+    /// Held while an HTTP/2 connection is being opened.
+    making: RefCell<BTreeMap<Arc<ConnectTarget>, Rc<Mutex<()>>>>,
+}
+
+struct IdleConnection {
+    connection: Box<Http1Connection>,
+    since: Instant,
+}
+
+/// An HTTP/2 connection, which many requests share.
+struct Http2Connection {
+    sender: http2::SendRequest<RequestBody>,
+    streams: Rc<Streams>,
+}
+
+#[derive(Default)]
+struct Streams {
+    open: Cell<u32>,
+    idle_since: Cell<Option<Instant>>,
+}
+
+/// Counts a request on an HTTP/2 connection until dropped.
+pub(crate) struct StreamGuard(Rc<Streams>);
+
+impl StreamGuard {
+    fn on(streams: &Rc<Streams>) -> Self {
+        streams.open.set(streams.open.get() + 1);
+        Self(Rc::clone(streams))
+    }
+}
+
+impl Drop for StreamGuard {
+    fn drop(&mut self) {
+        self.0.open.set(self.0.open.get() - 1);
+        self.0.idle_since.set(Some(Instant::now()));
+    }
+}
+
+/// The connection on which a request is sent.
+pub(crate) enum Sender {
+    /// Exclusive to this request until its response has been read.
+    Http1(Box<Http1Connection>),
+    /// Shared with other requests.
+    Http2(Http2Sender),
+}
+
+/// One request's share of an HTTP/2 connection.
+pub(crate) struct Http2Sender {
+    pub(crate) sender: http2::SendRequest<RequestBody>,
+    pub(crate) stream: StreamGuard,
+}
+
+impl Http2Sender {
+    fn of(line: &Http2Connection) -> Self {
+        Self { sender: line.sender.clone(), stream: StreamGuard::on(&line.streams) }
+    }
+}
+
+/// A connection to an upstream, for one request.
+pub(crate) struct Connection {
+    pub(crate) sender: Sender,
+    /// Whether the connection came from the pool. A failure may then only mean that the upstream has closed it.
+    pub(crate) reused: bool,
+}
+
+/// Returns a connection to the pool once its response has been read.
+pub(crate) struct PoolReturn {
+    pool: Rc<Pool>,
+    target: Arc<ConnectTarget>,
+    max: usize,
+}
+
+/// Reasons for which no connection is available.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConnectError {
+    #[error(transparent)]
+    NotConnected(#[from] NotConnected),
+    #[error("{0}")]
+    Http2(#[from] hyper::Error),
+}
+
+impl ConnectError {
+    /// Returns the resource of this host whose lack made the attempt fail.
+    pub(crate) fn shortage(&self) -> Option<LocalShortage> {
+        match self {
+            Self::NotConnected(error) => error.shortage(),
+            Self::Http2(_) => None,
+        }
+    }
+}
+
+impl Pool {
+    pub(crate) fn new(dial: DialMap) -> Rc<Self> {
+        let connector = Connector::new(dial);
+        let (idle, lines, making) = (RefCell::default(), RefCell::default(), RefCell::default());
+        Rc::new(Self { connector, idle, lines, making })
+    }
+
+    /// Returns a pooled connection, or opens a new one.
+    pub(crate) async fn connection(
+        &self,
+        target: &Arc<ConnectTarget>,
+        timeout: Duration,
+        head_bytes_max: u32,
+        now: Instant,
+    ) -> Result<Connection, ConnectError> {
+        if let Some(sender) = self.take_pooled(target, now) {
+            return Ok(Connection { sender, reused: true });
+        }
+        // Boxed only when needed. Inline, this state would be moved with every request.
+        Box::pin(self.make(target, timeout, head_bytes_max)).await
+    }
+
+    async fn make(
+        &self,
+        target: &Arc<ConnectTarget>,
+        timeout: Duration,
+        head_bytes_max: u32,
+    ) -> Result<Connection, ConnectError> {
+        if self.connector.may_speak_http2(target) {
+            // One connection is opened for all waiting requests.
+            let making = Rc::clone(self.making.borrow_mut().entry(Arc::clone(target)).or_default());
+            let begun = Instant::now();
+            let late = |_| NotConnected::Late(timeout);
+            // Without this timeout, each request would wait for all earlier attempts to an unresponsive upstream.
+            let _turn = tokio::time::timeout(timeout, making.lock()).await.map_err(late)?;
+            if let Some(sender) = self.take_pooled(target, Instant::now()) {
+                return Ok(Connection { sender, reused: true });
+            }
+            let left = timeout.saturating_sub(begun.elapsed());
+            return self.fresh(None, target, Purpose::Requests, left, head_bytes_max).await;
+        }
+        self.fresh(None, target, Purpose::Requests, timeout, head_bytes_max).await
+    }
+
+    /// Opens a new connection. One whose PROXY header names a client is never shared.
+    pub(crate) async fn fresh(
+        &self,
+        client: Option<ClientEndpoints>,
+        target: &Arc<ConnectTarget>,
+        purpose: Purpose,
+        timeout: Duration,
+        head_bytes_max: u32,
+    ) -> Result<Connection, ConnectError> {
+        let (stream, spoken) = self.connector.connect_for(client, target, purpose, timeout).await?;
+        super::streams::watch_upstream(&stream, spoken);
+        let sender = match spoken {
+            HttpVersion::Http1 => Sender::Http1(Http1Connection::new(stream)),
+            HttpVersion::Http2 => {
+                let mut builder = http2::Builder::new(LocalExecutor);
+                builder
+                    .max_header_list_size(head_bytes_max)
+                    .initial_stream_window_size(STREAM_WINDOW_BYTES)
+                    .initial_connection_window_size(STREAMS_MAX * STREAM_WINDOW_BYTES)
+                    .max_send_buf_size(SEND_BUFFER_BYTES);
+                let shaken = builder.handshake(TokioIo::new(stream)).await;
+                let (sender, connection) = shaken.inspect_err(|_| self.connector.invalidate(target))?;
+                tokio::task::spawn_local(async move { drop(connection.await) });
+                let line = Http2Connection { sender, streams: Rc::default() };
+                let shared = Http2Sender::of(&line);
+                if target.proxy_protocol.is_none() {
+                    self.lines.borrow_mut().entry(Arc::clone(target)).or_default().push(line);
+                }
+                Sender::Http2(shared)
+            }
+        };
+        Ok(Connection { sender, reused: false })
+    }
+
+    /// Invalidates the cached protocol of a target after a failed request.
+    pub(crate) fn failed(&self, target: &ConnectTarget) {
+        if !target.protocol.is_default() {
+            self.connector.invalidate(target);
+        }
+    }
+
+    fn take_pooled(&self, target: &Arc<ConnectTarget>, now: Instant) -> Option<Sender> {
+        if !target.protocol.is_default()
+            && let Some(lines) = self.lines.borrow().get(target)
+        {
+            let usable =
+                |line: &&Http2Connection| !line.sender.is_closed() && line.streams.open.get() < STREAMS_MAX;
+            if let Some(line) = lines.iter().find(usable) {
+                return Some(Sender::Http2(Http2Sender::of(line)));
+            }
+        }
+        let mut idle = self.idle.borrow_mut();
+        let kept = idle.get_mut(target)?;
+        while let Some(mut entry) = kept.pop() {
+            if now.saturating_duration_since(entry.since) < entry.connection.idle_max
+                && entry.connection.is_open()
+            {
+                return Some(Sender::Http1(entry.connection));
+            }
+        }
+        None
+    }
+
+    pub(crate) fn returning(self: &Rc<Self>, target: Arc<ConnectTarget>, max: u32) -> PoolReturn {
+        PoolReturn { pool: Rc::clone(self), target, max: max as usize }
+    }
+
+    /// Closes connections that have been idle for too long, and the oldest ones above the limit.
+    pub(crate) fn sweep(&self, idle_max: u32) {
+        self.idle.borrow_mut().retain(|_, kept| {
+            kept.drain(..kept.len().saturating_sub(idle_max as usize));
+            kept.retain_mut(|entry| {
+                entry.since.elapsed() < entry.connection.idle_max && entry.connection.is_open()
+            });
+            !kept.is_empty()
+        });
+        let is_idle = |streams: &Streams| {
+            let for_long = |since: Instant| since.elapsed() >= LINE_IDLE_MAX;
+            streams.open.get() == 0 && streams.idle_since.get().is_some_and(for_long)
+        };
+        self.making.borrow_mut().retain(|_, making| Rc::strong_count(making) > 1);
+        self.lines.borrow_mut().retain(|_, lines| {
+            lines.retain(|line| !line.sender.is_closed() && !is_idle(&line.streams));
+            !lines.is_empty()
+        });
+    }
+}
+
+impl PoolReturn {
+    /// Returns the connection to the pool if it is reusable.
+    pub(crate) fn give_back(self, mut connection: Box<Http1Connection>) {
+        if connection.is_sending() {
+            tokio::task::spawn_local(async move { connection.finish_sending().await });
+            return;
+        }
+        if !connection.is_reusable() || self.target.proxy_protocol.is_some() {
+            return;
+        }
+        let mut idle = self.pool.idle.borrow_mut();
+        let kept = idle.entry(self.target).or_default();
+        if kept.len() < self.max.saturating_mul(BURST_FACTOR) {
+            kept.push(IdleConnection { connection, since: Instant::now() });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exchange::http1::IDLE_MAX;
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpListener;
+    use tokio::task::LocalSet;
+
+    const SOON: Duration = Duration::from_secs(10);
+
+    fn give_back(pool: &Rc<Pool>, target: &Arc<ConnectTarget>, sender: Sender) {
+        let Sender::Http1(connection) = sender else { unreachable!("in clear, and no HTTP/2") };
+        pool.returning(Arc::clone(target), 1).give_back(connection);
+    }
+
+    #[tokio::test]
+    async fn pooled_connections_are_per_upstream_and_expire() {
+        let pooling = async {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let target = Arc::new(ConnectTarget::cleartext(listener.local_addr().unwrap().to_string()));
+            let other = Arc::new(ConnectTarget::cleartext("127.0.0.1:1"));
+            tokio::task::spawn_local(async move {
+                loop {
+                    let (mut stream, _) = listener.accept().await.unwrap();
+                    tokio::task::spawn_local(async move { drop(stream.read_to_end(&mut Vec::new()).await) });
+                }
+            });
+            let pool = Pool::new(DialMap::default());
+            let made = pool.connection(&target, SOON, 1024, Instant::now()).await.unwrap();
+            assert!(!made.reused);
+            give_back(&pool, &target, made.sender);
+            assert!(pool.take_pooled(&other, Instant::now()).is_none());
+            let kept = pool.connection(&target, SOON, 1024, Instant::now()).await.unwrap();
+            assert!(kept.reused && pool.idle.borrow()[&target].is_empty());
+            give_back(&pool, &target, kept.sender);
+            for entry in pool.idle.borrow_mut().values_mut().flatten() {
+                entry.since = Instant::now().checked_sub(IDLE_MAX).unwrap();
+            }
+            assert!(
+                pool.take_pooled(&target, Instant::now()).is_none(),
+                "its server may be about to close it"
+            );
+        };
+        LocalSet::new().run_until(pooling).await;
+    }
+}

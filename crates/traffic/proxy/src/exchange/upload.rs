@@ -1,0 +1,227 @@
+//! The request body that is sent to an upstream, with a size limit, an idle timeout and a minimum rate.
+
+use super::streams::DEFAULT_TIMEOUT;
+use crate::accept::client_body::{BodyError, ClientBody};
+use crate::respond::direct_response::RequestError;
+use crate::runtime::timers::IdleTimeout;
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use std::cell::{Cell, OnceCell};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// The side that a request in flight is waiting for.
+#[derive(Debug, Clone, Copy)]
+enum UploadState {
+    /// Waiting for more of the body from the client.
+    Clients,
+    /// Waiting for the upstream, which has had all available data since this time.
+    Upstreams(Instant),
+    /// The body was too large, timed out or failed.
+    Fault,
+}
+
+/// Shared progress of a request body, for the response timeout and the statistics.
+#[derive(Debug, Clone)]
+pub(crate) struct Upload(Rc<Progress>);
+
+#[derive(Debug)]
+struct Progress {
+    turn: Cell<UploadState>,
+    bytes: Cell<u64>,
+    fault: OnceCell<RequestError>,
+}
+
+impl Upload {
+    /// Returns the error if the request failed because of its own body.
+    pub(crate) fn fault(&self) -> Option<RequestError> {
+        self.0.fault.get().cloned()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.bytes.get()
+    }
+
+    /// Returns the time since which the request has been waiting for the upstream. While it waits for the
+    /// client, returns the current time.
+    pub(crate) fn upstreams_turn_since(&self, begun: Instant) -> Instant {
+        match self.0.turn.get() {
+            // The upstream's wait cannot start before now. A failed body ends the request anyway.
+            UploadState::Clients | UploadState::Fault => Instant::now(),
+            UploadState::Upstreams(since) => since.max(begun),
+        }
+    }
+
+    /// Completes once the request has waited `limit` for the upstream. An upload may take longer as long as
+    /// it makes progress.
+    pub(crate) async fn response_timeout(&self, begun: Instant, limit: Duration) {
+        loop {
+            let since = self.upstreams_turn_since(begun);
+            if since + limit <= Instant::now() {
+                return;
+            }
+            sleep_until(since + limit).await;
+        }
+    }
+}
+
+/// Requires some progress in each period. Only the time spent waiting for the client counts.
+#[derive(Debug, Default)]
+struct MinimumRate {
+    bytes: u32,
+    waited_ms: u32,
+}
+
+impl MinimumRate {
+    const BYTES_MIN: u32 = 1_024;
+
+    fn is_met(&mut self, bytes: u64, waited: Duration, period: Duration) -> bool {
+        self.bytes = self.bytes.saturating_add(bytes.try_into().unwrap_or(u32::MAX));
+        self.waited_ms = self.waited_ms.saturating_add(waited.as_millis().try_into().unwrap_or(u32::MAX));
+        if self.bytes >= Self::BYTES_MIN {
+            *self = Self::default();
+        }
+        u128::from(self.waited_ms) < period.as_millis()
+    }
+}
+
+/// A client's body as it is forwarded to an upstream.
+#[derive(Debug)]
+pub(crate) struct RequestBody {
+    /// `None` after the end of the body.
+    inner: Option<ClientBody>,
+    /// Data that was read but not sent.
+    returned: Bytes,
+    left: u64,
+    max: u64,
+    silence: IdleTimeout,
+    /// `None` for a stream, which has no minimum rate.
+    rate: Option<MinimumRate>,
+    upload: Upload,
+}
+
+impl RequestBody {
+    /// A `max` of zero means no limit.
+    pub(crate) fn new(inner: ClientBody, max: u64, silence: Duration) -> Self {
+        let left = if max == 0 { u64::MAX } else { max };
+        Self { inner: Some(inner), left, max, silence: IdleTimeout::new(silence), ..Self::none() }
+    }
+
+    /// Creates an empty body.
+    pub(crate) fn none() -> Self {
+        let progress = Progress {
+            turn: Cell::new(UploadState::Upstreams(Instant::now())),
+            bytes: Cell::new(0),
+            fault: OnceCell::new(),
+        };
+        let silence = IdleTimeout::new(Duration::ZERO);
+        Self {
+            inner: None,
+            returned: Bytes::new(),
+            left: 0,
+            max: 0,
+            silence,
+            rate: Some(MinimumRate::default()),
+            upload: Upload(Rc::new(progress)),
+        }
+    }
+
+    /// Lifts the minimum rate, and the default of the idle timeout.
+    pub(crate) const fn make_stream(&mut self) {
+        self.rate = None;
+    }
+
+    /// Puts the last data back, so that a retry can send it.
+    pub(crate) fn put_back(&mut self, data: Bytes) {
+        self.returned = data;
+    }
+
+    pub(crate) fn upload(&self) -> Upload {
+        self.upload.clone()
+    }
+
+    fn turn(&self, turn: UploadState) {
+        self.upload.0.turn.set(turn);
+    }
+
+    /// Records an error of the body, and returns it.
+    fn fail(&self, error: BodyError) -> BodyError {
+        self.turn(UploadState::Fault);
+        self.upload.0.fault.get_or_init(|| (&error).into());
+        error
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let this = &mut *self;
+        if !this.returned.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.returned)))));
+        }
+        let Some(inner) = &mut this.inner else { return Poll::Ready(None) };
+        let Poll::Ready(frame) = Pin::new(inner).poll_frame(cx) else {
+            this.turn(UploadState::Clients);
+            if this.rate.is_none() && this.silence.limit() == DEFAULT_TIMEOUT {
+                return Poll::Pending;
+            }
+            ready!(this.silence.poll_expired(cx));
+            return Poll::Ready(Some(Err(this.fail(BodyError::Silent(this.silence.limit())))));
+        };
+        this.turn(UploadState::Upstreams(Instant::now()));
+        let waited = this.silence.elapsed();
+        this.silence.reset();
+        let frame = frame.transpose().map_err(|error| this.fail(error))?;
+        let Some(frame) = frame else {
+            this.inner = None;
+            return Poll::Ready(None);
+        };
+        let size = frame.data_ref().map_or(0, |data| data.len() as u64);
+        this.upload.0.bytes.set(this.upload.bytes() + size);
+        let period = this.silence.limit().max(DEFAULT_TIMEOUT);
+        if !this.is_end_stream() && this.rate.as_mut().is_some_and(|rate| !rate.is_met(size, waited, period))
+        {
+            return Poll::Ready(Some(Err(this.fail(BodyError::Slow))));
+        }
+        match this.left.checked_sub(size) {
+            Some(left) => this.left = left,
+            None => return Poll::Ready(Some(Err(this.fail(BodyError::TooLarge(this.max))))),
+        }
+        Poll::Ready(Some(Ok(frame)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.returned.is_empty() && self.inner.as_ref().is_none_or(ClientBody::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let hint = self.inner.as_ref().map_or_else(|| SizeHint::with_exact(0), ClientBody::size_hint);
+        let exact = hint.exact().map(|left| SizeHint::with_exact(left + self.returned.len() as u64));
+        exact.unwrap_or(hint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trickle_ends_and_a_slow_link_does_not() {
+        let parts_passed = |bytes, seconds| {
+            let mut rate = MinimumRate::default();
+            (0..1_000)
+                .take_while(|_| rate.is_met(bytes, Duration::from_secs(seconds), DEFAULT_TIMEOUT))
+                .count()
+        };
+        assert_eq!((parts_passed(1, 30), parts_passed(1, 1)), (1, 59));
+        assert_eq!((parts_passed(20, 1), parts_passed(1_400, 59)), (1_000, 1_000));
+    }
+}

@@ -1,0 +1,6 @@
+//! Logs and counts the requests.
+
+pub(crate) mod access_log;
+pub(crate) mod outcomes;
+pub(crate) mod overload;
+pub(crate) mod request_stats;

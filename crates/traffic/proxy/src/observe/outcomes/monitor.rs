@@ -1,0 +1,86 @@
+//! Collects the samples of all cores, and describes a fault for the operator.
+
+use super::judgement::{FailingScope, OutcomeJudge};
+use super::{Outcome, OutcomeSample, OutcomeScope};
+use crate::route::table::{Route, RoutingTable};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Maximum number of entries in the sample of a second. It bounds memory and work with many cores.
+const SAMPLE_MAX: usize = 2_048;
+
+/// The outcomes of all cores.
+#[derive(Debug, Default)]
+pub(crate) struct OutcomeMonitor {
+    /// The samples since the last review. Cores never wait for a review, because it locks this only briefly.
+    inbox: Mutex<OutcomeSample>,
+    nodes: Mutex<BTreeSet<IpAddr>>,
+    judge: Mutex<OutcomeJudge>,
+    port_shortages: AtomicU64,
+}
+
+impl OutcomeMonitor {
+    pub(super) fn add(&self, sample: OutcomeSample) {
+        let mut inbox = self.inbox.lock();
+        let free = SAMPLE_MAX - inbox.len();
+        inbox.extend(sample.into_iter().take(free));
+    }
+
+    /// Replaces the cluster's own addresses, which are no clients.
+    pub(crate) fn set_nodes(&self, nodes: BTreeSet<IpAddr>) {
+        *self.nodes.lock() = nodes;
+    }
+
+    /// Records that a connection to an upstream found no free port.
+    pub(crate) fn count_port_shortage(&self) {
+        self.port_shortages.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn port_shortages(&self) -> u64 {
+        self.port_shortages.load(Ordering::Relaxed)
+    }
+
+    /// Ends a second, and describes the oldest fault that lasts.
+    pub(crate) fn review(&self, table: &RoutingTable) -> Option<String> {
+        let mut sample = std::mem::take(&mut *self.inbox.lock());
+        let nodes = self.nodes.lock();
+        sample.retain(|(key, _)| !nodes.contains(&key.client));
+        drop(nodes);
+        let routes: BTreeMap<_, _> = table.routes.iter().map(|route| (route.id, route)).collect();
+        let mut judge = self.judge.lock();
+        judge.retain(|scope| match scope {
+            OutcomeScope::Requests { route, upstream } => routes
+                .get(&route)
+                .is_some_and(|route| upstream.is_none_or(|id| table.of_route_by_id(route, id).is_some())),
+            OutcomeScope::Handshakes | OutcomeScope::Tunnels => true,
+        });
+        describe(judge.advance(sample)?, table, &routes)
+    }
+}
+
+fn describe(fault: FailingScope, table: &RoutingTable, routes: &BTreeMap<u64, &Route>) -> Option<String> {
+    let OutcomeScope::Requests { route, upstream } = fault.scope else {
+        return Some(
+            "TLS handshakes with clients stall; check the public link for packet loss and its MTU".to_owned(),
+        );
+    };
+    let route = routes.get(&route)?;
+    let name = &route.name;
+    let Some(upstream) = upstream else {
+        let remedy =
+            if route.files.is_some() { "check the disk of its files" } else { "run `twinsite status`" };
+        return Some(format!("requests of route {name} fail on this node, before any upstream; {remedy}"));
+    };
+    let upstream = &table.of_route_by_id(route, upstream)?.name;
+    let symptom = match fault.cause {
+        Outcome::ErrorStatus => "get 5xx responses from",
+        Outcome::Late => "time out at",
+        Outcome::Unavailable => "cannot be forwarded to",
+        Outcome::Served | Outcome::Unanswered => "get no response from",
+    };
+    Some(format!(
+        "requests of route {name} {symptom} upstream {upstream}; read its log, then repair or drain it"
+    ))
+}

@@ -1,0 +1,117 @@
+//! A request that waits for a blocking thread: for files, or for the check of its password.
+
+use super::body::{ResponseBody, ResponseGuards, UpstreamBody};
+use super::direct_response::RequestError;
+use super::error_page;
+use super::files::{self, FileBody, FileRequest};
+use super::finish::{ResponseFinalizer, error_response};
+use crate::accept::client_body::ClientBody;
+use crate::accept::fair_share::ClientKey;
+use crate::route::basic_auth::Login;
+use crate::route::forward::{self, Dispatch};
+use crate::route::match_input::RequestMemo;
+use crate::route::table::RoutingTable;
+use bytes::Bytes;
+use http::{Request, Response};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tracing::Instrument;
+
+/// Timeout for the lookups before a route is known. It is the default of `response_timeout`.
+const LOOKUP_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The work for which a request needs a blocking thread.
+pub(crate) enum BlockingWork {
+    /// Looks up files, then routes the request again. Each round learns at least one file, of the finitely many that
+    /// the table can name for this request.
+    Lookup(Box<(Request<ClientBody>, RequestMemo)>),
+    /// Serves a file for the route at this index.
+    Serve(usize, Box<FileRequest>),
+    /// Checks a password, then routes the request again.
+    Password(Box<(Request<ClientBody>, RequestMemo, ClientKey, Login)>),
+    /// Sends an error, or the page for it of the route at this index.
+    ErrorPage(usize, Box<Response<Bytes>>),
+}
+
+/// The state of a request that waits for such work.
+pub(crate) struct BlockingTask {
+    pub(crate) work: BlockingWork,
+    pub(crate) table: Arc<RoutingTable>,
+    pub(crate) began: Instant,
+    pub(crate) attached: ResponseGuards,
+    pub(crate) finish: ResponseFinalizer,
+}
+
+impl BlockingTask {
+    pub(crate) async fn answer(mut self: Box<Self>) -> Response<ResponseBody> {
+        loop {
+            match self.advance().await {
+                Dispatch::Response(response) => return *response,
+                Dispatch::Upstream(exchange) => {
+                    let span = exchange.span();
+                    return Box::pin(exchange.answer().instrument(span)).await;
+                }
+                Dispatch::Blocking(next) => self = next,
+            }
+        }
+    }
+
+    async fn advance(self: Box<Self>) -> Dispatch {
+        let Self { work, table, began, mut attached, finish } = *self;
+        let response = match work {
+            BlockingWork::Lookup(waiting) => {
+                let (request, mut memo) = *waiting;
+                match within(LOOKUP_TIMEOUT, memo.files.resolve()).await {
+                    Ok(()) => return forward::dispatch(request, memo, table, began, attached, finish),
+                    Err(error) => {
+                        failure(&error, &mut attached).map(|text| ResponseBody::own(text, attached))
+                    }
+                }
+            }
+            BlockingWork::Password(waiting) => {
+                let (request, mut memo, client, login) = *waiting;
+                if let Some(is_right) = finish.core.passwords.check(client, login).await {
+                    memo.has_wrong_password = !is_right;
+                    memo.captures.take();
+                    return forward::dispatch(request, memo, table, began, attached, finish);
+                }
+                error_response(&RequestError::TooManyPasswords, attached)
+            }
+            BlockingWork::ErrorPage(route, error) => {
+                error_page::respond(&finish.core, &table.routes[route], *error, attached).await
+            }
+            BlockingWork::Serve(route, request) => {
+                let route = &table.routes[route];
+                match within(route.response_timeout, request.answer()).await {
+                    Ok(response) => response.map(|file| body(file, route.body_idle_timeout, attached)),
+                    Err(error) => {
+                        error_page::respond(&finish.core, route, failure(&error, &mut attached), attached)
+                            .await
+                    }
+                }
+            }
+        };
+        Dispatch::Response(Box::new(finish.finish(&table, response)))
+    }
+}
+
+async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(timeout, work).await?
+}
+
+fn body(file: Option<FileBody>, idle_timeout: Duration, attached: ResponseGuards) -> ResponseBody {
+    match file {
+        Some(file) => ResponseBody::upstream(UpstreamBody::File(Box::new(file)), idle_timeout, attached),
+        None => ResponseBody::own(Bytes::new(), attached),
+    }
+}
+
+/// Builds the response for an error. Only the access log gets the reason.
+fn failure(error: &io::Error, attached: &mut ResponseGuards) -> Response<Bytes> {
+    attached.log_error(error);
+    let mut response = Response::default();
+    *response.status_mut() = files::error_status(error);
+    response
+}

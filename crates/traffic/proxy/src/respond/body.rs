@@ -1,0 +1,388 @@
+//! The response body that is sent to a client, and the statistics recorded when it ends.
+
+use super::compress::Encoder;
+use super::files::FileBody;
+use crate::accept::client_body::BodyError;
+use crate::accept::group::CountGuard;
+use crate::accept::http2::StreamState;
+use crate::accept::read_ahead::READ_BYTES;
+use crate::balance::sticky::SidRecorder;
+use crate::exchange::http1::Http1Connection;
+use crate::exchange::pool::{PoolReturn, STREAM_WINDOW_BYTES, StreamGuard};
+use crate::exchange::upload::Upload;
+use crate::observe::access_log::{AccessLog, Record};
+use crate::observe::request_stats::{RequestSample, RequestStats};
+use crate::route::table::UpstreamGuard;
+use crate::runtime::memory::Charge;
+use crate::runtime::timers::IdleTimeout;
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use std::error::Error as StdError;
+use std::fmt::Display;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A source that holds fewer bytes does not count towards its client's memory.
+const BACKLOG_BYTES_MIN: usize = 4 * 1024;
+
+/// The data that is recorded when a request ends.
+pub(crate) struct RequestAccounting {
+    pub(crate) tally: Arc<RequestStats>,
+    pub(crate) core: usize,
+    pub(crate) began: Instant,
+    pub(crate) status: u16,
+    /// Progress of the request body, if there is one.
+    pub(crate) upload: Option<Upload>,
+    pub(crate) bytes_out: u64,
+    /// The access log entry and its log, if logging is on.
+    pub(crate) logged: Option<Box<(Record, AccessLog)>>,
+}
+
+impl RequestAccounting {
+    /// Records the finished request.
+    fn count(self, now: Instant) {
+        let bytes_in = self.upload.as_ref().map_or(0, Upload::bytes);
+        let duration = now.saturating_duration_since(self.began);
+        let (status, bytes_out) = (self.status, self.bytes_out);
+        self.tally.count(self.core, RequestSample { status, duration, bytes_in, bytes_out });
+        if let Some(logged) = self.logged {
+            let (mut record, log) = *logged;
+            record.duration_us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+            (record.status, record.bytes_in, record.bytes_out) = (status, bytes_in, bytes_out);
+            log.write(&record);
+        }
+    }
+}
+
+/// Guards and counters that live as long as the response.
+pub(crate) struct ResponseGuards {
+    /// None before a route is found.
+    pub(crate) counting: Option<RequestAccounting>,
+    pub(crate) request: Option<CountGuard>,
+    pub(crate) upstream: Option<UpstreamGuard>,
+    /// Reader of the body, if it opens a Socket.IO session that must be remembered.
+    pub(crate) sid: Option<Box<SidRecorder>>,
+    pub(crate) waiting: Arc<crate::accept::client_io::ClientTimeouts>,
+    /// With HTTP/2, the timeout for a client that stops reading.
+    pub(crate) stream: Option<Rc<StreamState>>,
+}
+
+impl ResponseGuards {
+    /// Sends an interim response to the client.
+    pub(crate) fn send_interim(&self, cx: &Context<'_>, response: Response<()>) {
+        match &self.stream {
+            Some(stream) => stream.send_interim(response),
+            None => self.waiting.outbox.send_interim(cx, &response),
+        }
+    }
+
+    /// Adds the reason for a failure to the access log entry.
+    pub(crate) fn log_error(&mut self, error: &dyn Display) {
+        if let Some(logged) = self.counting.as_mut().and_then(|counting| counting.logged.as_mut()) {
+            logged.0.error = Some(error.to_string());
+        }
+    }
+}
+
+impl Drop for ResponseGuards {
+    fn drop(&mut self) {
+        let now = Instant::now();
+        self.waiting.idle(now);
+        // Both fields are only guards. Drop them explicitly: first the upstream, then the request that waited for it.
+        drop(self.upstream.take());
+        drop(self.request.take());
+        if let Some(counting) = self.counting.take() {
+            counting.count(now);
+        }
+    }
+}
+
+/// The body of a response to a client.
+pub(crate) struct ResponseBody {
+    source: Source,
+    encoding: Option<Box<Encoding>>,
+    attached: ResponseGuards,
+}
+
+/// State of streaming compression.
+struct Encoding {
+    /// `None` once the whole body has been sent.
+    encoder: Option<Encoder>,
+    /// Trailers to send after the body.
+    trailers: Option<Frame<Bytes>>,
+    _charge: Charge,
+}
+
+enum Source {
+    Own(Full<Bytes>),
+    Upstream {
+        from: UpstreamBody,
+        silence: IdleTimeout,
+        /// Whether silence ends the body only if its upstream is lost.
+        may_be_quiet: bool,
+        backlog: Option<Charge>,
+    },
+    /// The upstream's body has failed. The error is held back until the earlier data has been written.
+    Failed(Option<ResponseBodyError>),
+}
+
+/// The source of a streamed response body.
+pub(crate) enum UpstreamBody {
+    /// A connection that this request holds until the body ends; `None` once it is back in the pool.
+    Http1(Option<(Box<Http1Connection>, PoolReturn)>),
+    /// An HTTP/2 body, and the guard that counts its stream on the connection.
+    Http2(Incoming, #[allow(dead_code, reason = "it counts while it lives")] StreamGuard),
+    File(Box<FileBody>),
+}
+
+impl UpstreamBody {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
+        match self {
+            Self::Http1(None) => Poll::Ready(None),
+            Self::File(file) => file.poll_frame(cx).map_err(Into::into),
+            Self::Http1(Some((connection, _))) => connection.poll_frame(cx).map_err(Into::into),
+            Self::Http2(inner, _) => Pin::new(inner).poll_frame(cx).map_err(Into::into),
+        }
+    }
+
+    /// Counts the bytes that can collect here until the next poll.
+    #[inline]
+    fn charge_backlog(&self, backlog: &mut Option<Charge>, attached: &ResponseGuards) {
+        let within = |left: u64, max: usize| usize::try_from(left).map_or(max, |left| left.min(max));
+        let bytes = match self {
+            Self::Http1(held) => held.as_ref().map_or(0, |(connection, _)| connection.buffered()),
+            Self::Http2(inner, _) => {
+                within(inner.size_hint().upper().unwrap_or(u64::MAX), STREAM_WINDOW_BYTES as usize)
+            }
+            Self::File(file) => 2 * within(file.left, READ_BYTES),
+        };
+        match backlog {
+            Some(charge) if matches!(self, Self::File(_)) => charge.raise(bytes),
+            Some(charge) => charge.set(bytes),
+            None if bytes >= BACKLOG_BYTES_MIN => *backlog = Some(attached.waiting.memory.charge(bytes)),
+            None => {}
+        }
+    }
+
+    /// Returns the connection to the pool once the body has ended.
+    fn give_back_at_end(&mut self) {
+        if let Self::Http1(held) = self
+            && held.as_mut().is_some_and(|(connection, _)| connection.has_ended())
+            && let Some((connection, returning)) = held.take()
+        {
+            returning.give_back(connection);
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Http1(held) => held.is_none(),
+            Self::Http2(inner, _) => inner.is_end_stream(),
+            Self::File(file) => file.left == 0,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Http1(held) => {
+                let left = held.as_ref().map_or(Some(0), |(connection, _)| connection.left());
+                left.map_or_else(SizeHint::default, SizeHint::with_exact)
+            }
+            Self::Http2(inner, _) => inner.size_hint(),
+            Self::File(file) => SizeHint::with_exact(file.left),
+        }
+    }
+}
+
+impl ResponseBody {
+    pub(crate) fn own(bytes: Bytes, attached: ResponseGuards) -> Self {
+        Self { source: Source::Own(Full::new(bytes)), encoding: None, attached }
+    }
+
+    /// Wraps an upstream's body. `silence` is its idle timeout.
+    pub(crate) fn upstream(mut from: UpstreamBody, silence: Duration, attached: ResponseGuards) -> Self {
+        from.give_back_at_end();
+        let (silence, mut backlog) = (IdleTimeout::new(silence), None);
+        from.charge_backlog(&mut backlog, &attached);
+        Self {
+            source: Source::Upstream { from, silence, may_be_quiet: false, backlog },
+            encoding: None,
+            attached,
+        }
+    }
+
+    /// Lets the body be quiet for as long as its upstream lives.
+    pub(crate) fn allow_silence(&mut self) {
+        if let Source::Upstream { silence, may_be_quiet, .. } = &mut self.source {
+            (*silence, *may_be_quiet) = (IdleTimeout::new(crate::exchange::streams::CHECK_AFTER), true);
+        }
+    }
+}
+
+/// The error that aborted a response.
+type ResponseBodyError = Box<dyn StdError + Send + Sync>;
+
+impl ResponseBody {
+    /// Records the response status for the statistics.
+    pub(crate) fn set_status(&mut self, status: StatusCode) {
+        if let Some(counting) = &mut self.attached.counting {
+            counting.status = status.as_u16();
+        }
+    }
+
+    pub(crate) fn mark_event_stream(&mut self) {
+        self.attached.request.iter_mut().for_each(CountGuard::mark_event_stream);
+    }
+
+    /// Compresses this body with `encoder`.
+    pub(crate) fn with_encoder(mut self, encoder: Encoder) -> Self {
+        let charge = self.attached.waiting.memory.charge(encoder.memory_bytes(self.size_hint().exact()));
+        self.encoding = Some(Box::new(Encoding { encoder: Some(encoder), trailers: None, _charge: charge }));
+        self
+    }
+
+    fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
+        match &mut self.source {
+            Source::Own(full) => Pin::new(full).poll_frame(cx).map_err(|never| match never {}),
+            Source::Upstream { from, silence, may_be_quiet, backlog } => {
+                let frame = if let Poll::Ready(frame) = from.poll_frame(cx) {
+                    frame
+                } else {
+                    *backlog = None;
+                    ready!(silence.poll_expired(cx));
+                    while *may_be_quiet
+                        && self.attached.upstream.as_ref().is_some_and(|it| !it.load.is_lost())
+                    {
+                        silence.reset();
+                        ready!(silence.poll_expired(cx));
+                    }
+                    Some(Err(BodyError::Silent(silence.limit()).into()))
+                };
+                silence.reset();
+                match frame {
+                    Some(Err(error)) => return self.fail(cx, error),
+                    Some(Ok(ref frame)) => {
+                        self.attached.sid.take_if(|sid| frame.data_ref().is_some_and(|data| sid.read(data)));
+                    }
+                    None => {}
+                }
+                from.give_back_at_end();
+                from.charge_backlog(backlog, &self.attached);
+                Poll::Ready(frame)
+            }
+            Source::Failed(error) => {
+                ready!(self.attached.waiting.outbox.poll_flushed());
+                Poll::Ready(error.take().map(Err))
+            }
+        }
+    }
+
+    /// Holds an error back. The pause makes the encoder flush, and hyper too, which discards its buffer on an error.
+    #[cold]
+    fn fail<T>(&mut self, cx: &Context<'_>, error: ResponseBodyError) -> Poll<T> {
+        self.attached.log_error(&error);
+        self.source = Source::Failed(Some(error));
+        if self.attached.stream.is_none() {
+            self.attached.waiting.outbox.request_flush(cx);
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    /// Polls the source and compresses its data. Flushes when the source is pending, so that the client never
+    /// waits for data that has already arrived.
+    fn poll_encoded(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
+        loop {
+            let is_over = self.encoding.as_ref().is_none_or(|encoding| encoding.encoder.is_none());
+            if is_over {
+                let trailers = self.encoding.as_mut().and_then(|encoding| encoding.trailers.take());
+                return Poll::Ready(trailers.map(Ok));
+            }
+            let polled = self.poll_source(cx);
+            let Some(encoding) = self.encoding.as_mut() else { return polled };
+            let Some(encoder) = encoding.encoder.as_mut() else { return polled };
+            let out = match polled {
+                Poll::Pending => match encoder.flush()? {
+                    Some(out) => out,
+                    None => return Poll::Pending,
+                },
+                Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
+                Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
+                    Ok(data) => match encoder.write(&data)? {
+                        Some(out) => out,
+                        None => continue,
+                    },
+                    Err(trailers) => {
+                        encoding.trailers = Some(trailers);
+                        encoding.finish()?
+                    }
+                },
+                Poll::Ready(None) => encoding.finish()?,
+            };
+            return Poll::Ready(Some(Ok(Frame::data(out))));
+        }
+    }
+}
+
+impl Encoding {
+    fn finish(&mut self) -> std::io::Result<Bytes> {
+        self.encoder.take().map_or(Ok(Bytes::new()), Encoder::finish)
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = ResponseBodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
+        let this = &mut *self;
+        if let Some(stream) = &this.attached.stream {
+            stream.stop();
+        }
+        let frame = if this.encoding.is_some() { this.poll_encoded(cx) } else { this.poll_source(cx) };
+        if let Poll::Ready(Some(Ok(frame))) = &frame {
+            if let (Some(counting), Some(data)) = (&mut this.attached.counting, frame.data_ref()) {
+                counting.bytes_out += data.len() as u64;
+            }
+            if let Some(stream) = &this.attached.stream {
+                stream.start();
+            }
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        if let Some(encoding) = &self.encoding {
+            return encoding.encoder.is_none() && encoding.trailers.is_none();
+        }
+        match &self.source {
+            Source::Own(full) => full.is_end_stream(),
+            Source::Upstream { from, .. } => from.is_end_stream(),
+            Source::Failed(_) => false,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        if self.encoding.is_some() {
+            return SizeHint::default();
+        }
+        match &self.source {
+            Source::Own(full) => full.size_hint(),
+            Source::Upstream { from, .. } => from.size_hint(),
+            Source::Failed(_) => SizeHint::default(),
+        }
+    }
+}

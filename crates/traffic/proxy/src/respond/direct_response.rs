@@ -1,0 +1,180 @@
+//! Responses that the node generates itself.
+
+use crate::exchange::http1::ProtocolViolation;
+use crate::options::ProxyOptions;
+use crate::route::match_input::MatchInput;
+use crate::route::table::DirectResponse;
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode, header};
+use std::time::Duration;
+use twinsite_model::{FloatingIpName, Token};
+
+/// The page at which a node reports its identity and its token.
+pub(crate) const WHO_PATH: &str = "/.well-known/twinsite";
+
+/// Reasons for which a request is not forwarded or gets no upstream response.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RequestError {
+    #[error("the request does not name one host")]
+    NoHost,
+    #[error("no answer can be built from the values in this request")]
+    Unanswerable,
+    #[error("this method is not proxied")]
+    Method,
+    #[error("no route for this host and path")]
+    NoRoute,
+    #[error("the request head is too large")]
+    HeadTooLarge,
+    #[error("the target or a header is too long for the conditions or rewrites of the routes")]
+    TooCostly,
+    #[error("too many passwords wait for their check; try again soon")]
+    TooManyPasswords,
+    #[error("the upstream is at its limit of connections; try again soon")]
+    UpstreamFull,
+    #[error("the request body is too large")]
+    TooLarge,
+    #[error("the rest of the body did not come")]
+    Unfinished,
+    #[error("no upstream is available")]
+    NoUpstream,
+    #[error("this room's server does not respond; try again in a moment")]
+    RoomUnavailable,
+    #[error("no new rooms at the moment; try again soon")]
+    RoomRefused,
+    #[error("too many new rooms at the moment; try again soon")]
+    TooManyNewRooms,
+    #[error("no upstream could be reached")]
+    Unreachable,
+    #[error("the upstream did not answer in time")]
+    Late,
+    #[error("the upstream's response was rejected: {0}")]
+    BadAnswer(ProtocolViolation),
+    #[error("the request target does not begin with a slash")]
+    MalformedTarget,
+    #[error("the path has a `.` or `..` segment; resolve it before you send the request")]
+    DotSegment,
+    #[error("the chunked request body is malformed")]
+    MalformedBody,
+    #[error("the only supported transfer coding is chunked; use Content-Encoding for compression")]
+    UnknownCoding,
+}
+
+impl RequestError {
+    pub(crate) const fn status(&self) -> StatusCode {
+        match self {
+            Self::NoHost
+            | Self::Unanswerable
+            | Self::DotSegment
+            | Self::MalformedTarget
+            | Self::MalformedBody => StatusCode::BAD_REQUEST,
+            Self::UnknownCoding => StatusCode::NOT_IMPLEMENTED,
+            Self::Method => StatusCode::METHOD_NOT_ALLOWED,
+            Self::NoRoute => StatusCode::NOT_FOUND,
+            Self::HeadTooLarge => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            Self::TooCostly => StatusCode::URI_TOO_LONG,
+            Self::TooManyPasswords => StatusCode::TOO_MANY_REQUESTS,
+            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Unfinished => StatusCode::REQUEST_TIMEOUT,
+            // Not 429, because the limit is the node's and other clients may have used it up.
+            Self::NoUpstream
+            | Self::UpstreamFull
+            | Self::RoomUnavailable
+            | Self::RoomRefused
+            | Self::TooManyNewRooms => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Unreachable | Self::BadAnswer(_) => StatusCode::BAD_GATEWAY,
+            Self::Late => StatusCode::GATEWAY_TIMEOUT,
+        }
+    }
+
+    /// Returns the `Retry-After` delay, if a retry can succeed.
+    const fn retry_after(&self) -> Option<Duration> {
+        match self {
+            Self::NoUpstream
+            | Self::RoomUnavailable
+            | Self::RoomRefused
+            | Self::TooManyNewRooms
+            | Self::UpstreamFull
+            | Self::TooManyPasswords
+            | Self::Unreachable => Some(Duration::from_secs(1)),
+            _ => None,
+        }
+    }
+
+    /// Whether the connection must close, because the framing of its next bytes is unreliable.
+    const fn closes(&self) -> bool {
+        matches!(
+            self,
+            Self::NoHost
+                | Self::Method
+                | Self::HeadTooLarge
+                | Self::TooLarge
+                | Self::Unfinished
+                | Self::MalformedTarget
+                | Self::MalformedBody
+                | Self::UnknownCoding
+        )
+    }
+
+    pub(crate) fn answer(&self) -> Response<Bytes> {
+        let mut response = Response::new(Bytes::from(format!("{self}\n")));
+        *response.status_mut() = self.status();
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        if self.closes() {
+            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        if let Some(after) = self.retry_after() {
+            headers.insert(header::RETRY_AFTER, HeaderValue::from(after.as_secs()));
+        }
+        response
+    }
+}
+
+/// Builds a route's direct response. Returns `None` if values from the request make the response invalid.
+pub(crate) fn from_route(answer: &DirectResponse, facts: &MatchInput<'_>) -> Option<Response<Bytes>> {
+    let (status, body) = match answer {
+        DirectResponse::Redirect(redirect) => (redirect.status, String::new()),
+        DirectResponse::Respond(respond) => (respond.status, facts.text(&respond.body)),
+    };
+    let has_text = !body.is_empty();
+    let mut response = Response::new(Bytes::from(body));
+    *response.status_mut() = StatusCode::from_u16(status).ok()?;
+    let headers = response.headers_mut();
+    if let DirectResponse::Redirect(redirect) = answer {
+        headers.insert(header::LOCATION, super::redirect::location(&redirect.to, facts)?);
+    }
+    if has_text {
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        // The body may reflect request data, so browsers must not sniff another content type.
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    }
+    Some(response)
+}
+
+/// The header that the identity page echoes, so that a probe can fill whole packets in both directions.
+const PADDING: &str = "x-twinsite-padding";
+
+/// Builds the identity page.
+pub(crate) fn identity_page(
+    options: &ProxyOptions,
+    held: Option<(&FloatingIpName, Token)>,
+    request: &http::HeaderMap,
+) -> Response<Bytes> {
+    // All values consist of letters, digits, dots and dashes, so they need no escaping.
+    let held = held.map_or_else(
+        || "null,\"floating_ip\":null".to_owned(),
+        |(ip, token)| format!("\"{token}\",\"floating_ip\":\"{ip}\""),
+    );
+    let text = format!(
+        "{{\"cluster\":\"{}\",\"node\":\"{}\",\"node_id\":{},\"incarnation\":\"{}\",\"token\":{held}}}\n",
+        options.cluster, options.name, options.node, options.incarnation
+    );
+    let mut response = Response::new(Bytes::from(text));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if let Some(padding) = request.get(PADDING) {
+        headers.insert(PADDING, padding.clone());
+    }
+    response
+}

@@ -1,0 +1,293 @@
+//! Static files. This module selects the file, and `tower-http` answers ranges and conditional requests.
+//!
+//! All disk access runs on the runtime's blocking threads.
+
+mod body;
+mod lookup;
+
+pub(crate) use body::FileBody;
+pub(crate) use lookup::{FileLookups, real_paths};
+
+use super::compress;
+use crate::accept::admission::LogThrottle;
+use crate::options::ProxyOptions;
+use crate::route::match_input::MatchInput;
+use crate::route::rewrite::encode_path;
+use body::FileSource;
+use http::header::{self, HeaderMap, HeaderValue};
+use http::{Method, Request, Response, StatusCode, Uri};
+use lookup::{Entry, find};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tower_http::services::ServeFile;
+use tower_http::services::fs::ServeFileSystemResponseBody;
+use twinsite_model::spec::{FileEncoding, FilesSpec, matches_wildcards, normalize_path};
+
+/// The `files` of a route.
+#[derive(Debug)]
+pub(crate) struct FileServer {
+    spec: FilesSpec,
+    /// Limits the warnings about an unusable root and about denied files.
+    log: LogThrottle,
+}
+
+pub(crate) struct FileRequest {
+    server: Arc<FileServer>,
+    options: Arc<ProxyOptions>,
+    method: Method,
+    headers: HeaderMap,
+    /// The decoded and cleaned path, after all rewrites.
+    path: String,
+    /// The target as the client sent it.
+    original: Uri,
+}
+
+/// The file that answers a request.
+struct Selection {
+    /// The file on disk, which is a compressed copy if there is an `encoding`.
+    file: Entry,
+    encoding: Option<FileEncoding>,
+    /// The uncompressed file's path below the root.
+    name: String,
+    is_index: bool,
+}
+
+impl FileServer {
+    pub(crate) fn new(spec: &FilesSpec) -> Self {
+        Self { spec: spec.clone(), log: LogThrottle::new() }
+    }
+
+    pub(crate) fn request(
+        self: &Arc<Self>,
+        facts: &MatchInput<'_>,
+        options: &Arc<ProxyOptions>,
+    ) -> FileRequest {
+        FileRequest {
+            server: Arc::clone(self),
+            options: Arc::clone(options),
+            method: facts.method.clone(),
+            headers: facts.headers.clone(),
+            path: facts.normal_path().to_owned(),
+            original: facts.original.clone(),
+        }
+    }
+
+    /// Whether a path is hidden, or is a compressed copy of a hidden file.
+    fn hides(&self, path: &str) -> bool {
+        let original = [".br", ".zst", ".gz"].into_iter().find_map(|ending| path.strip_suffix(ending));
+        self.has_hidden_name(path) || original.is_some_and(|path| self.has_hidden_name(path))
+    }
+
+    /// Whether a pattern matches a name in the path, or its beginning.
+    fn has_hidden_name(&self, path: &str) -> bool {
+        let names = || path.split('/').filter(|name| !name.is_empty());
+        self.spec.hide.iter().any(|pattern| match pattern.strip_prefix('/') {
+            None => names().any(|name| matches_wildcards(pattern, name)),
+            Some(parts) => {
+                let mut names = names();
+                parts.split('/').all(|part| names.next().is_some_and(|name| matches_wildcards(part, name)))
+            }
+        })
+    }
+
+    /// Selects the file for a path. It blocks.
+    fn select(&self, path: &str, headers: &HeaderMap, private: &[PathBuf]) -> io::Result<Selection> {
+        let root = self.spec.root.canonicalize().inspect_err(|error| {
+            if self.log.should_log() {
+                let root = self.spec.root.display();
+                tracing::warn!(%root, %error, "root of static files unusable; check that the node's user and unit can read it");
+            }
+        })?;
+        let public = |path: &str| find(&root, path)?.unless_private(private);
+        let visible = |path: &str| {
+            if self.hides(path) {
+                return Err(io::ErrorKind::NotFound.into());
+            }
+            let entry = public(path).inspect_err(|error| {
+                if error.kind() == io::ErrorKind::PermissionDenied && self.log.should_log() {
+                    let root = root.display();
+                    tracing::warn!(%root, ?path, "static file denied; if it is public, let all users read it and enter its directories (chmod -R a+rX)");
+                }
+            })?;
+            // A link must not lead to a hidden file.
+            let is_hidden =
+                entry.path.strip_prefix(&root).is_ok_and(|real| self.hides(&real.to_string_lossy()));
+            if is_hidden { Err(io::Error::from(io::ErrorKind::NotFound)) } else { Ok(entry) }
+        };
+        let regular = |path: &str| visible(path).ok().filter(|entry| !entry.is_directory);
+        let entry = visible(path)?;
+        let is_index = entry.is_directory;
+        let (name, file) = if is_index {
+            let mut names = self.spec.index.iter().map(|index| format!("{path}/{index}"));
+            names.find_map(|name| regular(&name).map(|file| (name, file))).ok_or(io::ErrorKind::NotFound)?
+        } else {
+            (path.to_owned(), entry)
+        };
+        // A hidden copy still stands for its visible file.
+        let copy =
+            |encoding| public(&format!("{name}.{}", names_of(encoding).1)).ok().filter(|it| !it.is_directory);
+        let accepted = compress::ranked(headers, &self.spec.precompressed, |encoding| names_of(encoding).0);
+        let mut copies = accepted.into_iter().filter_map(|encoding| Some((copy(encoding)?, Some(encoding))));
+        let (file, encoding) = copies.next().unwrap_or((file, None));
+        Ok(Selection { file, encoding, name, is_index })
+    }
+}
+
+/// Returns the content coding and the file extension of an encoding.
+const fn names_of(encoding: FileEncoding) -> (&'static str, &'static str) {
+    match encoding {
+        FileEncoding::Br => ("br", "br"),
+        FileEncoding::Zstd => ("zstd", "zst"),
+        FileEncoding::Gzip => ("gzip", "gz"),
+    }
+}
+
+impl FileRequest {
+    /// Returns the response. [`error_status`] gives the status for an error.
+    pub(crate) async fn answer(self) -> io::Result<Response<Option<FileBody>>> {
+        let select = move || {
+            self.server
+                .select(&self.path, &self.headers, &self.options.private_paths)
+                .map(|selection| (self, selection))
+        };
+        let (this, selection) = tokio::task::spawn_blocking(select).await??;
+        if !matches!(this.method, Method::GET | Method::HEAD) {
+            return Ok(without_body(
+                StatusCode::METHOD_NOT_ALLOWED,
+                header::ALLOW,
+                HeaderValue::from_static("GET, HEAD"),
+            ));
+        }
+        if let Some(location) = this.canonical_location(selection.is_index) {
+            return Ok(without_body(StatusCode::PERMANENT_REDIRECT, header::LOCATION, location));
+        }
+        let (mut head, body) = this.open(&selection.file).await?.into_parts();
+        if head.status.is_success() {
+            head.headers.insert(header::CONTENT_TYPE, content_type(&selection.name));
+            if let Some(encoding) = selection.encoding {
+                head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(names_of(encoding).0));
+            }
+        }
+        if head.status == StatusCode::NOT_MODIFIED && head.headers.contains_key(header::ETAG) {
+            // RFC 9110 section 15.4.5.
+            head.headers.remove(header::LAST_MODIFIED);
+        }
+        if !this.server.spec.precompressed.is_empty() {
+            head.headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
+        }
+        Ok(Response::from_parts(head, body.filter(|_| this.method == Method::GET)))
+    }
+
+    /// Opens the file. `tower-http` panics at a time that no HTTP date can express, so such a file is sent whole.
+    async fn open(&self, file: &Entry) -> io::Result<Response<Option<FileBody>>> {
+        if !file.has_http_date {
+            let body = FileBody::whole(&file.path).await?;
+            return Ok(
+                without_body(StatusCode::OK, header::CONTENT_LENGTH, body.left.into()).map(|_| Some(body))
+            );
+        }
+        let response = self.open_range(file).await?;
+        let length = response
+            .headers()
+            .get(header::CONTENT_LENGTH)
+            .and_then(|length| length.to_str().ok()?.parse().ok());
+        Ok(response.map(|source| length.map(|left| FileBody { source: FileSource::Selected(source), left })))
+    }
+
+    /// Returns the redirect that adds the slash to a directory, or removes it from a file, so that relative links work.
+    /// A rewrite to another name gets none.
+    fn canonical_location(&self, is_index: bool) -> Option<HeaderValue> {
+        let original = normalize_path(self.original.path());
+        let (bare, own) = (original.trim_end_matches('/'), self.path.trim_end_matches('/'));
+        if original.ends_with('/') == is_index
+            || bare.is_empty()
+            || bare.rsplit('/').next() != own.rsplit('/').next()
+        {
+            return None;
+        }
+        // The path is cleaned and encoded again, because browsers take `//a` and `/\a` for another host.
+        let query = self.original.query().map(|query| format!("?{query}")).unwrap_or_default();
+        HeaderValue::try_from(format!("{}{}{query}", encode_path(bare), if is_index { "/" } else { "" })).ok()
+    }
+
+    /// Opens the file. `tower-http` ignores `If-Range`, so an outdated range is requested again as a whole (RFC 9110
+    /// section 13.1.5).
+    async fn open_range(&self, file: &Entry) -> io::Result<Response<ServeFileSystemResponseBody>> {
+        let mut service = ServeFile::new(&file.path).ignore_multi_range_requests(true);
+        let mut request = Request::new(());
+        (*request.method_mut(), *request.headers_mut()) = (self.method.clone(), self.headers.clone());
+        // An unknown unit must be ignored (RFC 9110 section 14.2).
+        match self.headers.get(header::RANGE).and_then(|range| range.to_str().ok()?.strip_prefix("bytes=")) {
+            Some(range) if file.length > 0 => {
+                // A suffix that is longer than the file selects all of it (RFC 9110 section 14.1.2).
+                if range.strip_prefix('-').and_then(|suffix| suffix.parse().ok()) > Some(file.length) {
+                    request.headers_mut().insert(header::RANGE, HeaderValue::from_static("bytes=0-"));
+                }
+            }
+            _ => drop(request.headers_mut().remove(header::RANGE)),
+        }
+        let response = service.try_call(request.clone()).await?;
+        let is_current = |validator| {
+            [header::ETAG, header::LAST_MODIFIED]
+                .iter()
+                .any(|name| response.headers().get(name) == Some(validator))
+        };
+        if !response.headers().contains_key(header::CONTENT_RANGE)
+            || self.headers.get(header::IF_RANGE).is_none_or(is_current)
+        {
+            return Ok(response);
+        }
+        drop(response);
+        request.headers_mut().remove(header::RANGE);
+        service.try_call(request).await
+    }
+}
+
+/// Opens an error page by the rules for static files. Its directory is the root.
+pub(crate) async fn open_page(path: PathBuf, options: Arc<ProxyOptions>) -> io::Result<FileBody> {
+    let look = move || {
+        let (root, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::NotFound)?;
+        find(&root.canonicalize()?, &name.to_string_lossy())?.unless_private(&options.private_paths)
+    };
+    let entry = tokio::task::spawn_blocking(look).await??;
+    if entry.is_directory {
+        Err(io::ErrorKind::IsADirectory.into())
+    } else {
+        FileBody::whole(&entry.path).await
+    }
+}
+
+fn without_body(
+    status: StatusCode,
+    name: header::HeaderName,
+    value: HeaderValue,
+) -> Response<Option<FileBody>> {
+    let mut response = Response::new(None);
+    *response.status_mut() = status;
+    response.headers_mut().insert(name, value);
+    response
+}
+
+/// Returns the media type for a file's extension. Text is taken for UTF-8.
+pub(crate) fn content_type(name: &str) -> HeaderValue {
+    let kind = mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream");
+    let with_charset =
+        kind.starts_with("text/").then(|| HeaderValue::try_from(format!("{kind}; charset=utf-8")).ok());
+    with_charset.flatten().unwrap_or(HeaderValue::from_static(kind))
+}
+
+/// Returns the status for an error of the file system.
+pub(crate) fn error_status(error: &io::Error) -> StatusCode {
+    use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, NotFound, PermissionDenied, TimedOut};
+    match error.kind() {
+        NotFound | NotADirectory | InvalidFilename => StatusCode::NOT_FOUND,
+        InvalidInput => StatusCode::BAD_REQUEST,
+        PermissionDenied => StatusCode::FORBIDDEN,
+        TimedOut => StatusCode::GATEWAY_TIMEOUT,
+        _ if rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::LOOP) => {
+            StatusCode::NOT_FOUND
+        }
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}

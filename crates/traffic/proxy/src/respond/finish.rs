@@ -1,0 +1,122 @@
+//! Completes a response: headers, compression, counters and the access log.
+
+use super::body::{ResponseBody, ResponseGuards};
+use super::compress::EncodingPreference;
+use super::direct_response::RequestError;
+use crate::accept::client_body::ClientBody;
+use crate::exchange::headers;
+use crate::observe::outcomes::{Outcome, OutcomeKey};
+use crate::route::edits::Values;
+use crate::route::table::RoutingTable;
+use crate::runtime::context::{Context, Core};
+use http::{HeaderValue, Request, Response, StatusCode, Version, header};
+use http_body::Body;
+use std::rc::Rc;
+
+/// Builds the plain-text response for an error.
+pub(crate) fn error_response(problem: &RequestError, mut attached: ResponseGuards) -> Response<ResponseBody> {
+    attached.log_error(problem);
+    problem.answer().map(|bytes| ResponseBody::own(bytes, attached))
+}
+
+/// The final processing of every response before it is sent.
+pub(crate) struct ResponseFinalizer {
+    pub(crate) core: Rc<Core>,
+    pub(crate) context: Rc<Context>,
+    pub(crate) version: Version,
+    /// Whether the client requested the trace headers.
+    pub(crate) is_traced: bool,
+    pub(crate) sets_affinity: bool,
+    /// The index of the route, and the evaluated values for its response header edits.
+    pub(crate) edits: Option<(usize, Values)>,
+    pub(crate) encoding_preference: Option<EncodingPreference>,
+    /// `None` if the outcome of the request does not count.
+    pub(crate) outcome_key: Option<OutcomeKey>,
+}
+
+impl ResponseFinalizer {
+    pub(crate) fn new(
+        core: &Rc<Core>,
+        context: &Rc<Context>,
+        table: &RoutingTable,
+        request: &Request<ClientBody>,
+    ) -> Self {
+        let is_traced = table.limits.trace_headers
+            && request.headers().get(headers::TRACE).is_some_and(|value| value == "1");
+        let version = request.version();
+        let (core, context) = (Rc::clone(core), Rc::clone(context));
+        Self {
+            core,
+            context,
+            version,
+            is_traced,
+            sets_affinity: false,
+            edits: None,
+            encoding_preference: None,
+            outcome_key: None,
+        }
+    }
+
+    /// Counts an outcome of this request.
+    pub(crate) fn record(&self, outcome: Outcome) {
+        if let Some(key) = self.outcome_key {
+            self.core.outcomes.record(key, outcome);
+        }
+    }
+
+    pub(crate) fn finish(
+        self,
+        table: &RoutingTable,
+        mut response: Response<ResponseBody>,
+    ) -> Response<ResponseBody> {
+        let status = response.status();
+        response.body_mut().set_status(status);
+        let kind = response.headers().get(header::CONTENT_TYPE);
+        if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream")) {
+            response.body_mut().mark_event_stream();
+        }
+        self.record(Outcome::of_status(status));
+        let switches = status == StatusCode::SWITCHING_PROTOCOLS;
+        if !switches {
+            if let Some((place, values)) = self.edits
+                && let Some(edits) = &table.routes[place].response_edits
+            {
+                edits.apply(values, response.headers_mut());
+            }
+            if self.sets_affinity {
+                crate::balance::sticky::withhold_if_public(response.headers_mut());
+            }
+            if let Some(preference) = self.encoding_preference {
+                let has_room = self.context.waiting.memory.has_room();
+                response = compressed(response, if has_room { preference } else { preference.declined() });
+            }
+        }
+        self.core.count(status);
+        if self.version == Version::HTTP_2 {
+            // HTTP/2 signals closing at the connection level.
+            response.headers_mut().remove(header::CONNECTION);
+        } else if (self.context.group.is_leaving() || self.core.admission.is_nearly_full()) && !switches {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        if self.is_traced {
+            response.headers_mut().insert(headers::NODE, self.core.name_header.clone());
+            if let Some(token) = &self.context.token_header {
+                response.headers_mut().insert(headers::TOKEN, token.clone());
+            }
+        }
+        response
+    }
+}
+
+fn compressed(response: Response<ResponseBody>, preference: EncodingPreference) -> Response<ResponseBody> {
+    let (mut head, body) = response.into_parts();
+    let body = match preference.apply(&mut head, body.size_hint().exact()) {
+        Ok(Some(encoder)) => body.with_encoder(encoder),
+        Ok(None) => body,
+        Err(error) => {
+            tracing::warn!(%error, "cannot compress an answer; sending it uncompressed");
+            body
+        }
+    };
+    Response::from_parts(head, body)
+}

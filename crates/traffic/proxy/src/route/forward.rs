@@ -1,0 +1,391 @@
+//! Routes one request and produces its response. The exchange with upstreams is in `exchange.rs`.
+
+use super::client_address::Origin;
+use super::edits::{Edits, Values};
+use super::host::Host;
+use super::match_input::{MatchInput, PathSpellings, RequestMemo};
+use super::request_checks;
+use super::rewrite;
+use super::route_options::UpstreamChoice;
+use super::table::{DirectResponse, Route, RoutingTable};
+use crate::accept::client_body::ClientBody;
+use crate::accept::fair_share::ClientKey;
+use crate::accept::group::CounterKind;
+use crate::accept::http2::current_stream;
+use crate::balance::sticky::Affinity;
+use crate::exchange::headers;
+use crate::exchange::upload::RequestBody;
+use crate::exchange::upstream_headers::{ForwardedInfo, UpstreamHeaders};
+use crate::exchange::{Exchange, UpstreamRequest};
+use crate::observe::access_log::Record;
+use crate::observe::outcomes::{OutcomeKey, OutcomeScope};
+use crate::respond::blocking_task::{BlockingTask, BlockingWork};
+use crate::respond::body::{RequestAccounting, ResponseBody, ResponseGuards};
+use crate::respond::compress::EncodingPreference;
+use crate::respond::direct_response::{self, RequestError, WHO_PATH};
+use crate::respond::finish::{ResponseFinalizer, error_response};
+use crate::runtime::context::{Context, Core};
+use crate::tunnel::upgrade::UpgradeKind;
+use bytes::Bytes;
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Method, Request, Response, Version};
+use hyper::body::Body;
+use std::cell::Cell;
+use std::future::Future;
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::time::Instant;
+use tracing::Instrument;
+
+/// The lease has ended, so no response may be sent.
+#[derive(Debug, thiserror::Error)]
+#[error("the lease for this address has ended")]
+pub(crate) struct LeaseExpired;
+
+/// The result of the synchronous part of a request: a response, an exchange to run, or blocking work.
+pub(crate) enum Dispatch {
+    Response(Box<Response<ResponseBody>>),
+    Upstream(Box<Exchange>),
+    Blocking(Box<BlockingTask>),
+}
+
+/// Handles one request. All synchronous work happens before the future is created, so that the future that
+/// hyper moves stays small.
+pub(crate) fn answer(
+    core: &Rc<Core>,
+    context: &Rc<Context>,
+    request: Request<ClientBody>,
+) -> impl Future<Output = Result<Response<ResponseBody>, LeaseExpired>> + use<> {
+    let begun = context.group.holds().then(|| begin(core, context, request));
+    async move {
+        match begun.ok_or(LeaseExpired)? {
+            Dispatch::Response(response) => Ok(*response),
+            Dispatch::Upstream(exchange) => {
+                let span = exchange.span();
+                Ok(exchange.answer().instrument(span).await)
+            }
+            Dispatch::Blocking(task) => Ok(Box::pin(task.answer()).await),
+        }
+    }
+}
+
+fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -> Dispatch {
+    let began = Instant::now();
+    context.waiting.busy(began);
+    let table = core.table();
+    let attached = ResponseGuards {
+        counting: None,
+        request: Some(context.group.count(CounterKind::Request)),
+        upstream: None,
+        sid: None,
+        waiting: Arc::clone(&context.waiting),
+        stream: current_stream().inspect(|stream| stream.set_limit(table.limits.keep_alive_timeout.0)),
+    };
+    let finish = ResponseFinalizer::new(core, context, &table, &request);
+    dispatch(request, RequestMemo::default(), table, began, attached, finish)
+}
+
+/// Routes a request, with the files that are known so far.
+#[inline]
+pub(crate) fn dispatch(
+    request: Request<ClientBody>,
+    memo: RequestMemo,
+    table: Arc<RoutingTable>,
+    began: Instant,
+    mut attached: ResponseGuards,
+    mut finish: ResponseFinalizer,
+) -> Dispatch {
+    let ResponseFinalizer { core, context, edits, encoding_preference, outcome_key, .. } = &mut finish;
+    let routed = if request.uri().path() == WHO_PATH {
+        let held = context.group.authority.as_ref().map(|authority| (authority.ip(), authority.token()));
+        Ok(RoutingResult::Response(direct_response::identity_page(&core.options, held, request.headers())))
+    } else if let Some(response) = table.challenges.http_response(request.uri().path()) {
+        Ok(RoutingResult::Response(response))
+    } else {
+        Router {
+            core,
+            context,
+            table: &table,
+            began,
+            attached: &mut attached,
+            edits,
+            encoding_preference,
+            outcome_key,
+        }
+        .route(request, memo)
+    };
+    let response = match routed {
+        Ok(RoutingResult::Upstream(route, request)) => {
+            let has_failed = Cell::new(false);
+            return Dispatch::Upstream(Box::new(Exchange {
+                table,
+                route,
+                request,
+                began,
+                attached,
+                finish,
+                has_failed,
+            }));
+        }
+        Ok(RoutingResult::Blocking(work)) => {
+            return Dispatch::Blocking(Box::new(BlockingTask { work, table, began, attached, finish }));
+        }
+        Ok(RoutingResult::Response(response)) => response.map(|bytes| ResponseBody::own(bytes, attached)),
+        Err(problem) => error_response(&problem, attached),
+    };
+    Dispatch::Response(Box::new(finish.finish(&table, response)))
+}
+
+/// The result of routing a request.
+#[allow(
+    clippy::large_enum_variant,
+    reason = "it is taken apart at once, and a box would be one more for each request"
+)]
+enum RoutingResult {
+    Response(Response<Bytes>),
+    /// Forward the request to an upstream of the route at this index.
+    Upstream(usize, UpstreamRequest),
+    Blocking(BlockingWork),
+}
+
+impl RoutingResult {
+    /// An error that a page of the route at this index may replace.
+    fn error(place: usize, response: Response<Bytes>) -> Self {
+        Self::Blocking(BlockingWork::ErrorPage(place, Box::new(response)))
+    }
+}
+
+/// The context for routing a request.
+struct Router<'a> {
+    core: &'a Core,
+    context: &'a Context,
+    table: &'a RoutingTable,
+    began: Instant,
+    attached: &'a mut ResponseGuards,
+    /// The fields of the [`ResponseFinalizer`] that depend on the route.
+    edits: &'a mut Option<(usize, Values)>,
+    encoding_preference: &'a mut Option<EncodingPreference>,
+    outcome_key: &'a mut Option<OutcomeKey>,
+}
+
+/// The results of routing that a request to an upstream needs.
+struct Prepared<'a> {
+    host: Host,
+    origin: Origin,
+    rewritten: Option<http::Uri>,
+    edits: Option<(&'a Edits, Values)>,
+    choice: Option<Box<UpstreamChoice>>,
+    /// The limit of the body.
+    max: u64,
+}
+
+impl Router<'_> {
+    fn route(
+        mut self,
+        mut request: Request<ClientBody>,
+        memo: RequestMemo,
+    ) -> Result<RoutingResult, RequestError> {
+        let checked = request_checks::check(&mut request, self.table.limits.head_bytes_max);
+        let connection = self.context.client.ip();
+        let trusted = &self.table.limits.trusted_proxies;
+        let Context { port, scheme, .. } = *self.context;
+        let origin = Origin::of(connection, port, scheme, request.headers(), trusted);
+        if origin.is_trusted && request.version() != Version::HTTP_2 {
+            let client = ClientKey::of(origin.client);
+            self.context.place.permit.share.assign(client);
+            self.context.waiting.memory.assign(&self.core.admission, client, &self.table.limits);
+        }
+        memo.searched_bytes.set(0);
+        let host = checked.map_err(|problem| self.log_unrouted(&request, origin, problem))?;
+        let (method, uri, headers) = (request.method(), request.uri(), request.headers());
+        let spellings = PathSpellings::default();
+        let mut facts = MatchInput {
+            host: &host,
+            method,
+            uri,
+            original: uri,
+            headers,
+            origin,
+            connection,
+            memo: &memo,
+            spellings,
+        };
+        let place = self.table.route(&facts);
+        let rewrites = place.map(|place| &self.table.routes[place].rewrites).filter(|all| !all.is_empty());
+        let rewritten = rewrites.and_then(|rewrites| rewrite::apply(rewrites, &facts));
+        if memo.is_too_costly() {
+            return Err(self.log_unrouted(&request, origin, RequestError::TooCostly));
+        }
+        if memo.files.has_guessed() {
+            memo.is_unanswerable.set(false);
+            return Ok(RoutingResult::Blocking(BlockingWork::Lookup(Box::new((request, memo)))));
+        }
+        if memo.is_unanswerable.get() {
+            return Err(self.log_unrouted(&request, origin, RequestError::Unanswerable));
+        }
+        let place = place.ok_or_else(|| self.log_unrouted(&request, origin, RequestError::NoRoute))?;
+        if let Some(uri) = &rewritten {
+            (facts.uri, facts.spellings) = (uri, PathSpellings::default());
+        }
+        let route = &self.table.routes[place];
+        self.prepare_response(place, &facts, request.version());
+        if let Some(auth) = &route.basic_auth {
+            let Some(login) = auth.login(headers).filter(|_| !memo.has_wrong_password) else {
+                return Ok(RoutingResult::error(place, auth.challenge()));
+            };
+            if !login.is_accepted() {
+                let client = ClientKey::of(origin.client);
+                return Ok(RoutingResult::Blocking(BlockingWork::Password(Box::new((
+                    request, memo, client, login,
+                )))));
+            }
+        }
+        if let Some(answer) = &route.own_answer {
+            let response = direct_response::from_route(answer, &facts).ok_or(RequestError::Unanswerable)?;
+            let needs_page = !route.error_pages.is_empty()
+                && response.status().as_u16() >= 400
+                && response.body().is_empty();
+            return Ok(if needs_page {
+                RoutingResult::error(place, response)
+            } else {
+                RoutingResult::Response(response)
+            });
+        }
+        self.set_timeouts(route);
+        if let Some(files) = &route.files {
+            return Ok(RoutingResult::Blocking(BlockingWork::Serve(
+                place,
+                Box::new(files.request(&facts, &self.core.options)),
+            )));
+        }
+        let max = route.body_bytes_max.unwrap_or(self.table.limits.body_bytes_max);
+        if max > 0 && request.body().size_hint().lower() > max {
+            self.attached.log_error(&RequestError::TooLarge);
+            return Ok(RoutingResult::error(place, RequestError::TooLarge.answer()));
+        }
+        let edits = route.request_edits.as_ref().filter(|edits| !edits.names_upstream);
+        let edits = edits.map(|edits| (edits, edits.values(&facts)));
+        let choice = UpstreamChoice::of(route, &facts);
+        let prepared = Prepared { host, origin, rewritten, edits, choice, max };
+        Ok(RoutingResult::Upstream(place, self.upstream_request(request, route, prepared)))
+    }
+
+    #[inline]
+    fn upstream_request(
+        &mut self,
+        mut request: Request<ClientBody>,
+        route: &Route,
+        prepared: Prepared<'_>,
+    ) -> UpstreamRequest {
+        let Prepared { host, origin, rewritten, edits, choice, max } = prepared;
+        let (uri, headers) = (request.uri(), request.headers());
+        let address = self.client_address(origin);
+        let cluster = &self.core.options.cluster;
+        let room = route.rooms.room(cluster, uri);
+        let affinity =
+            route.sticky.map(|mode| Box::new(Affinity::of(mode, cluster, origin.scheme, uri, headers)));
+        let upgrade = UpgradeKind::of(&request, &route.upgrades);
+        let client = upgrade.map(|_| hyper::upgrade::on(&mut request));
+        let (head, body) = request.into_parts();
+        let forwarded = ForwardedInfo {
+            origin,
+            address: address.clone(),
+            host: host.header_override(),
+            version: head.version,
+            upgrade,
+        };
+        let body = (!body.is_end_stream()).then(|| RequestBody::new(body, max, route.body_idle_timeout));
+        if let Some(counting) = &mut self.attached.counting {
+            counting.upload = body.as_ref().map(RequestBody::upload);
+        }
+        let target = rewritten.as_ref().unwrap_or(&head.uri).path_and_query().cloned();
+        let target = target.unwrap_or_else(|| PathAndQuery::from_static("/"));
+        let headers = UpstreamHeaders::new(head.headers, forwarded, edits);
+        let has_body = body.is_some();
+        UpstreamRequest {
+            method: head.method,
+            target,
+            headers,
+            body,
+            has_body,
+            client,
+            upgrade,
+            room,
+            affinity,
+            choice,
+            address,
+            client_ip: origin.client,
+        }
+    }
+
+    /// Writes the access log entry of a request that reaches no route, and returns its error.
+    #[cold]
+    fn log_unrouted(
+        &self,
+        request: &Request<ClientBody>,
+        origin: Origin,
+        problem: RequestError,
+    ) -> RequestError {
+        if let Some(log) = &self.core.access_log {
+            let (host, cluster) = (Host::of(request), &self.core.options.cluster);
+            let (name, path) = (host.as_ref().map_or("", Host::name), request.uri().path());
+            let mut record =
+                Record::new(origin, request.version(), request.method(), name, path, cluster, None);
+            (record.status, record.error) = (problem.status().as_u16(), Some(problem.to_string()));
+            if request.method() != Method::HEAD {
+                record.bytes_out = problem.answer().body().len() as u64;
+            }
+            log.write(&record);
+        }
+        problem
+    }
+
+    /// Prepares the counters, the access log entry, the header edits and the compression of the route at this index.
+    fn prepare_response(&mut self, place: usize, facts: &MatchInput<'_>, version: Version) {
+        let route = &self.table.routes[place];
+        let MatchInput { host, method, original, headers, origin, .. } = *facts;
+        self.attached.counting = Some(RequestAccounting {
+            tally: Arc::clone(&route.tally),
+            core: self.core.number,
+            began: self.began,
+            status: 0,
+            upload: None,
+            bytes_out: 0,
+            logged: self.core.access_log.as_ref().map(|log| {
+                let cluster = &self.core.options.cluster;
+                let record = Record::new(
+                    origin,
+                    version,
+                    method,
+                    host.name(),
+                    original.path(),
+                    cluster,
+                    Some(&route.name),
+                );
+                Box::new((record, log.clone()))
+            }),
+        });
+        let is_meant_to_fail =
+            matches!(&route.own_answer, Some(DirectResponse::Respond(respond)) if respond.status >= 500);
+        let scope = OutcomeScope::Requests { route: route.id, upstream: None };
+        *self.outcome_key = (!is_meant_to_fail).then_some(OutcomeKey { scope, client: origin.client });
+        *self.edits = route.response_edits.as_ref().map(|edits| (place, edits.values(facts)));
+        *self.encoding_preference =
+            (!route.compress.is_empty()).then(|| EncodingPreference::of(method, headers, &route.compress));
+    }
+
+    /// Sets the timeouts for a client that stops reading.
+    fn set_timeouts(&self, route: &Route) {
+        self.context.waiting.set_stall(route.body_idle_timeout);
+        if let Some(stream) = &self.attached.stream {
+            stream.set_limit(route.body_idle_timeout);
+        }
+    }
+
+    /// Returns the client's address as a header value.
+    fn client_address(&self, origin: Origin) -> HeaderValue {
+        // The client is usually the connection's peer, whose address is already formatted.
+        let is_connection = origin.client == self.context.client.ip().to_canonical();
+        if is_connection { self.context.address.clone() } else { headers::address(origin.client) }
+    }
+}

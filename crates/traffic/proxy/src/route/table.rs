@@ -1,0 +1,434 @@
+//! The routing table: all data that requests need, derived from the replicated state.
+
+mod tiers;
+mod update;
+
+pub(crate) use update::{TableStats, TableUpdate};
+
+use super::basic_auth::BasicAuth;
+use super::edits::Edits;
+use super::match_input::MatchInput;
+use super::path_readings;
+use super::route_patterns::{HostPattern, PathPattern};
+use crate::accept::admission::LogThrottle;
+use crate::accept::tls::{CertificateSources, Challenges};
+use crate::balance::loss::LossDetector;
+use crate::balance::outlier_detection::{OutlierDetector, SlowStart};
+use crate::balance::room_name::RoomSelector;
+use crate::exchange::streams::DEFAULT_TIMEOUT;
+use crate::observe::request_stats::RequestStats;
+use crate::respond::files::FileServer;
+use http::StatusCode;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
+use tiers::UpstreamSet;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use twinsite_connector::ConnectTarget;
+use twinsite_model::spec::{
+    Balance, Compression, ErrorPageSpec, HeaderEdits, HealthSpec, MatchSpec, ProxySpec, RedirectSpec,
+    RespondSpec, RewriteSpec, RouteSpec, Scheme, StatusPattern, Sticky, Template,
+};
+use twinsite_model::{
+    FloatingIpName, RouteName, SharedMap, SiteName, State, TicketSecret, UpstreamName, Verdict, rendezvous,
+};
+
+/// Immutable once published. A copy shares all large parts.
+#[derive(Debug, Clone)]
+pub(crate) struct RoutingTable {
+    /// The state that the table is derived from.
+    state: Arc<State>,
+    pub(crate) routes: Arc<[Route]>,
+    pub(crate) upstreams: Arc<[Upstream]>,
+    index: Arc<BTreeMap<UpstreamName, usize>>,
+    by_id: Arc<BTreeMap<u64, usize>>,
+    /// The distinct sets of upstreams that routes use.
+    sets: Vec<Arc<UpstreamSet>>,
+    /// Indices of the unhealthy upstreams.
+    pub(crate) unhealthy: SharedMap<usize, ()>,
+    pub(crate) limits: ProxySpec,
+    pub(crate) health: HealthSpec,
+    /// The shortest body idle timeout of any route.
+    pub(crate) silence_min: Duration,
+    /// The site preference of each floating IP. Requests at a node's own addresses use that of the first floating IP.
+    site_orders: Arc<BTreeMap<FloatingIpName, Vec<SiteName>>>,
+    default_order: Vec<SiteName>,
+    /// The TLS ports of each floating IP.
+    tls_ports: Arc<BTreeMap<FloatingIpName, Vec<u16>>>,
+    pub(crate) certificates: Arc<CertificateSources>,
+    pub(crate) challenges: Arc<Challenges>,
+    /// The secrets from which TLS ticket keys are derived, newest first.
+    pub(crate) ticket_secrets: Vec<TicketSecret>,
+}
+
+/// One upstream, as the proxy sees it.
+#[derive(Debug, Clone)]
+pub(crate) struct Upstream {
+    /// Position in [`RoutingTable::upstreams`].
+    pub(crate) index: usize,
+    pub(crate) name: UpstreamName,
+    site: SiteName,
+    /// Hash of the name, for cookies. It is the same on all nodes.
+    pub(crate) id: u64,
+    pub(crate) target: Arc<ConnectTarget>,
+    pub(crate) weight: u32,
+    /// How long an idle connection is reused.
+    pub(crate) idle_max: Duration,
+    /// Its `connections_max`, and the places within it. They outlive tables while that limit stays the same.
+    pub(crate) slots: Option<(u32, Arc<Semaphore>)>,
+    /// The sets that contain it.
+    sets: Vec<usize>,
+    pub(crate) load: Arc<UpstreamLoad>,
+    pub(crate) tally: Arc<RequestStats>,
+}
+
+/// This node's counters and state for an upstream. They outlive tables.
+#[derive(Debug)]
+pub(crate) struct UpstreamLoad {
+    /// Requests in flight plus tunnels. `least_conn` uses this count.
+    pub(crate) open: AtomicU32,
+    /// Number of tunnels.
+    pub(crate) tunnels: AtomicU32,
+    /// Whether the upstream is given up, and tunnels to it must end.
+    pub(crate) given_up: watch::Sender<bool>,
+    pub(crate) loss: LossDetector,
+    /// Ejection state on this node.
+    pub(crate) outlier_detector: OutlierDetector,
+    pub(crate) slow_start_state: SlowStart,
+    /// Whether the upstream was unhealthy in the previous table.
+    pub(crate) was_unhealthy: AtomicBool,
+    /// Limits the warnings about rejected responses.
+    pub(crate) rejection_log: LogThrottle,
+}
+
+impl Default for UpstreamLoad {
+    fn default() -> Self {
+        Self {
+            open: AtomicU32::new(0),
+            tunnels: AtomicU32::new(0),
+            given_up: watch::Sender::new(false),
+            loss: LossDetector::default(),
+            outlier_detector: OutlierDetector::default(),
+            slow_start_state: SlowStart::default(),
+            was_unhealthy: AtomicBool::new(false),
+            rejection_log: LogThrottle::new(),
+        }
+    }
+}
+
+/// Counts one request or tunnel until dropped.
+#[derive(Debug)]
+pub(crate) struct UpstreamGuard {
+    pub(crate) load: Arc<UpstreamLoad>,
+    pub(crate) slot: Option<OwnedSemaphorePermit>,
+    tunnel: bool,
+}
+
+impl UpstreamLoad {
+    /// Applies the verdict from a new table. A recovered upstream begins its slow start.
+    pub(crate) fn apply_verdict(&self, verdict: Verdict, slow_start: Duration) {
+        let was_unhealthy = self.was_unhealthy.swap(verdict == Verdict::Unhealthy, Ordering::Relaxed);
+        if was_unhealthy && verdict != Verdict::Unhealthy {
+            self.slow_start_state.begin(slow_start);
+            self.loss.review(None);
+        }
+    }
+
+    /// Whether the upstream is unhealthy, and this node finds it gone or hung.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.loss.is_lost()
+    }
+
+    pub(crate) fn set_given_up(&self, given_up: bool) {
+        self.given_up.send_if_modified(|known| std::mem::replace(known, given_up) != given_up);
+    }
+
+    pub(crate) fn open(self: &Arc<Self>, tunnel: bool) -> UpstreamGuard {
+        self.open.fetch_add(1, Ordering::Relaxed);
+        if tunnel {
+            self.tunnels.fetch_add(1, Ordering::Relaxed);
+        }
+        UpstreamGuard { load: Arc::clone(self), slot: None, tunnel }
+    }
+}
+
+impl Drop for UpstreamGuard {
+    fn drop(&mut self) {
+        self.load.open.fetch_sub(1, Ordering::Relaxed);
+        if self.tunnel {
+            self.load.tunnels.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Route {
+    pub(crate) name: RouteName,
+    /// Hash of the name.
+    pub(crate) id: u64,
+    pub(crate) tally: Arc<RequestStats>,
+    hosts: Vec<HostPattern>,
+    path: PathPattern,
+    /// Whether the route responds with an error or asks for a password. It then matches every spelling of its paths.
+    is_closed: bool,
+    /// The `path` of a closed route, for decoded paths.
+    decoded_path: Option<PathPattern>,
+    /// Conditions other than host and path, if there are any.
+    matches: Option<MatchSpec>,
+    /// All rewrites in order, including `strip_prefix` and `files.try_files`.
+    pub(crate) rewrites: Vec<RewriteSpec>,
+    pub(crate) files: Option<Arc<FileServer>>,
+    pub(crate) basic_auth: Option<BasicAuth>,
+    pub(crate) error_pages: Vec<ErrorPageSpec>,
+    /// Limits the warnings about unusable pages.
+    pub(crate) page_log: LogThrottle,
+    /// The direct response, if the route has one.
+    pub(crate) own_answer: Option<DirectResponse>,
+    /// Header edits for requests and for responses.
+    pub(crate) request_edits: Option<Edits>,
+    pub(crate) response_edits: Option<Edits>,
+    pub(crate) compress: Vec<Compression>,
+    pub(crate) balance: Balance,
+    pub(crate) hash_key: Option<Template>,
+    pub(crate) failure_rule: Option<FailureRule>,
+    /// The body limit, if it differs from that of the proxy.
+    pub(crate) body_bytes_max: Option<u64>,
+    /// Whether its upstreams have different weights.
+    pub(crate) is_uneven: bool,
+    pub(crate) rooms: RoomSelector,
+    pub(crate) sticky: Option<Sticky>,
+    /// The protocols besides WebSocket to which a request may upgrade.
+    pub(crate) upgrades: Vec<String>,
+    pub(crate) connect_timeout: Duration,
+    pub(crate) response_timeout: Duration,
+    /// The wait after which a request without a response head counts as a failure, although it continues.
+    pub(crate) overdue_after: Duration,
+    pub(crate) body_idle_timeout: Duration,
+    pub(crate) tunnel_idle_timeout: Duration,
+    /// Its upstreams, as an index into the table's sets.
+    set: usize,
+}
+
+/// A response that a route produces without an upstream.
+#[derive(Debug)]
+pub(crate) enum DirectResponse {
+    Redirect(RedirectSpec),
+    Respond(RespondSpec),
+}
+
+impl RoutingTable {
+    /// Returns a table without routes, for use before there is a specification.
+    pub(crate) fn empty() -> Self {
+        Self {
+            state: Arc::default(),
+            routes: Arc::default(),
+            upstreams: Arc::default(),
+            index: Arc::default(),
+            by_id: Arc::default(),
+            sets: Vec::new(),
+            unhealthy: SharedMap::new(),
+            limits: ProxySpec::default(),
+            health: HealthSpec::default(),
+            silence_min: ProxySpec::default().keep_alive_timeout.0,
+            site_orders: Arc::default(),
+            default_order: Vec::new(),
+            tls_ports: Arc::default(),
+            certificates: Arc::default(),
+            challenges: Arc::default(),
+            ticket_secrets: Vec::new(),
+        }
+    }
+
+    /// Whether ejection is enabled.
+    pub(crate) const fn ejects(&self) -> bool {
+        self.health.eject_after > 0
+    }
+
+    /// Returns the scheme of a port of a floating IP.
+    pub(crate) fn scheme_at(&self, ip: &FloatingIpName, port: u16) -> Scheme {
+        let is_tls = self.tls_ports.get(ip).is_some_and(|ports| ports.contains(&port));
+        if is_tls { Scheme::Https } else { Scheme::Http }
+    }
+
+    /// Returns the index of the first route that matches a request.
+    pub(crate) fn route(&self, facts: &MatchInput<'_>) -> Option<usize> {
+        let (host, path) = (facts.host.name(), facts.uri.path());
+        let place = self.routes.iter().position(|route| route.is_for(host, path, facts))?;
+        // A password for one route opens no earlier route.
+        std::iter::successors(Some(place), |place| self.closed_before(*place, facts)).last()
+    }
+
+    /// Returns an earlier closed route that matches another reading of the request's path.
+    fn closed_before(&self, place: usize, facts: &MatchInput<'_>) -> Option<usize> {
+        let earlier = &self.routes[..place];
+        if !earlier.iter().any(|route| route.is_closed) {
+            return None;
+        }
+        let Some(targets) = path_readings::other_targets(facts, &self.routes[place].rewrites) else {
+            facts.memo.is_unanswerable.set(true);
+            return None;
+        };
+        let captures = facts.memo.captures.take();
+        let closed = targets.iter().find_map(|target| {
+            let facts = facts.with_uri(target);
+            earlier
+                .iter()
+                .position(|route| route.is_closed && route.is_for(facts.host.name(), target.path(), &facts))
+        });
+        if closed.is_none() {
+            facts.memo.captures.replace(captures);
+        }
+        closed
+    }
+
+    /// The sites in the order in which their upstreams are preferred.
+    pub(crate) fn site_order(&self, ip: Option<&FloatingIpName>) -> &[SiteName] {
+        ip.and_then(|ip| self.site_orders.get(ip)).unwrap_or(&self.default_order)
+    }
+
+    /// The upstream of that name.
+    pub(crate) fn upstream(&self, name: &UpstreamName) -> Option<&Upstream> {
+        Some(&self.upstreams[*self.index.get(name)?])
+    }
+
+    /// The upstream of that name, if the route may use it.
+    pub(crate) fn of_route(&self, route: &Route, name: &UpstreamName) -> Option<&Upstream> {
+        self.upstream(name).filter(|upstream| self.sets[route.set].contains(upstream.index))
+    }
+
+    /// The upstream with this id, if the route may use it.
+    pub(crate) fn of_route_by_id(&self, route: &Route, id: u64) -> Option<&Upstream> {
+        let index = *self.by_id.get(&id)?;
+        self.sets[route.set].contains(index).then(|| &self.upstreams[index])
+    }
+
+    /// Whether a room stays at the upstream even without tunnels.
+    pub(crate) fn keeps_rooms(&self, route: &Route, upstream: &Upstream) -> bool {
+        self.set_keeps_rooms(route.set, upstream)
+    }
+
+    fn set_keeps_rooms(&self, set: usize, upstream: &Upstream) -> bool {
+        !self.unhealthy.contains_key(&upstream.index) || self.sets[set].is_all_bad()
+    }
+
+    /// Whether the tunnels to an upstream must close: it is lost, and each of its routes has an alternative.
+    pub(crate) fn gives_up(&self, upstream: &Upstream) -> bool {
+        upstream.load.is_lost() && !upstream.sets.iter().any(|set| self.set_keeps_rooms(*set, upstream))
+    }
+
+    /// Returns the groups of upstreams to try, best first: healthy ones site by site, then unknown ones, then
+    /// draining ones.
+    ///
+    /// Unhealthy upstreams are used only if the route has no others. In that case this node or the probe is
+    /// more likely at fault, and rejecting every request would not help.
+    pub(crate) fn tiers<'a>(
+        &'a self,
+        route: &'a Route,
+        ip: Option<&FloatingIpName>,
+    ) -> impl Iterator<Item = &'a [usize]> {
+        const ORDER: [Verdict; 4] =
+            [Verdict::Healthy, Verdict::Unknown, Verdict::Draining, Verdict::Unhealthy];
+        let set = &*self.sets[route.set];
+        let verdicts = ORDER.into_iter().filter(|verdict| *verdict != Verdict::Unhealthy || set.is_all_bad());
+        let sites = self.site_order(ip);
+        verdicts.flat_map(move |verdict| {
+            let by_site = set.with_verdict(verdict);
+            sites.iter().filter_map(move |site| by_site?.get(site).map(|tier| tier.as_slice()))
+        })
+    }
+}
+
+impl Route {
+    fn new(spec: &RouteSpec, set: usize, is_uneven: bool, tally: Arc<RequestStats>) -> Self {
+        let path = PathPattern::new(&spec.path, spec.normalize_path);
+        let is_closed =
+            spec.basic_auth.is_some() || spec.respond.as_ref().is_some_and(|respond| respond.status >= 400);
+        Self {
+            name: spec.name.clone(),
+            id: rendezvous::score(spec.name.as_str(), &[]),
+            tally,
+            hosts: spec.hosts.iter().map(|host| HostPattern::new(host)).collect(),
+            decoded_path: path.decoded().filter(|_| is_closed),
+            path,
+            is_closed,
+            matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
+            rewrites: super::rewrite::of_route(spec),
+            files: spec.files.as_ref().map(|files| Arc::new(FileServer::new(files))),
+            basic_auth: spec.basic_auth.as_ref().map(BasicAuth::new),
+            error_pages: spec.error_pages.clone(),
+            page_log: LogThrottle::new(),
+            hash_key: spec.hash_key.clone(),
+            failure_rule: FailureRule::of(spec),
+            body_bytes_max: spec.body_bytes_max,
+            own_answer: DirectResponse::new(spec),
+            request_edits: edits(&spec.request_headers),
+            response_edits: edits(&spec.response_headers),
+            compress: spec.compress.clone(),
+            balance: spec.balance,
+            is_uneven,
+            rooms: RoomSelector::of(spec),
+            sticky: spec.sticky,
+            upgrades: spec.upgrades.clone(),
+            connect_timeout: spec.connect_timeout.0,
+            response_timeout: spec.response_timeout.0,
+            overdue_after: overdue_after(spec.eject_latency.map(|limit| limit.0), spec.response_timeout.0),
+            body_idle_timeout: spec.body_idle_timeout.0,
+            tunnel_idle_timeout: spec.tunnel_idle_timeout.0,
+            set,
+        }
+    }
+
+    fn is_for(&self, host: &str, path: &str, facts: &MatchInput<'_>) -> bool {
+        let host_matches = self.hosts.is_empty() || self.hosts.iter().any(|pattern| pattern.matches(host));
+        let folded = || facts.folded_path();
+        let matches_decoded =
+            |pattern: &PathPattern| path.starts_with('/') && pattern.matches(facts.normal_path(), folded);
+        host_matches
+            && (self.path.matches(path, folded) || self.decoded_path.as_ref().is_some_and(matches_decoded))
+            && self.matches.as_ref().is_none_or(|wanted| facts.matches(wanted))
+    }
+}
+
+fn edits(spec: &HeaderEdits) -> Option<Edits> {
+    (!spec.is_empty()).then(|| Edits::new(spec))
+}
+
+impl DirectResponse {
+    fn new(spec: &RouteSpec) -> Option<Self> {
+        let redirect = spec.redirect.clone().map(Self::Redirect);
+        redirect.or_else(|| spec.respond.clone().map(Self::Respond))
+    }
+}
+
+/// Wait after which a request without a response head counts as unanswered, although its client stays.
+const UNANSWERED_AFTER: Duration = Duration::from_secs(10);
+
+/// Stretches a wait for a route with a long `response_timeout`, because its operator expects slow responses.
+pub(crate) fn stretched(wait: Duration, response_timeout: Duration) -> Duration {
+    wait.mul_f64(response_timeout.div_duration_f64(DEFAULT_TIMEOUT).max(1.0))
+}
+
+/// Returns the wait after which a route's request is overdue.
+pub(crate) fn overdue_after(eject_latency: Option<Duration>, response_timeout: Duration) -> Duration {
+    eject_latency.unwrap_or_else(|| stretched(UNANSWERED_AFTER, response_timeout))
+}
+
+/// The responses that count as failures of their upstream.
+#[derive(Debug)]
+pub(crate) struct FailureRule {
+    statuses: Vec<StatusPattern>,
+    pub(crate) latency: Option<Duration>,
+}
+
+impl FailureRule {
+    pub(crate) fn of(spec: &RouteSpec) -> Option<Self> {
+        let (statuses, latency) = (spec.eject_status.clone(), spec.eject_latency.map(|latency| latency.0));
+        (!statuses.is_empty() || latency.is_some()).then_some(Self { statuses, latency })
+    }
+
+    pub(crate) fn matches(&self, status: StatusCode, waited: Duration) -> bool {
+        self.statuses.iter().any(|pattern| pattern.matches(status.as_u16()))
+            || self.latency.is_some_and(|max| waited > max)
+    }
+}

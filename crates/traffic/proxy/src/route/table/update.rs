@@ -1,0 +1,238 @@
+//! Derives a routing table from the replicated state: completely for a new specification, and otherwise from the differences.
+
+use super::tiers::UpstreamSet;
+use super::{Route, RoutingTable, Upstream};
+use crate::accept::tls::{CertificateSources, Challenges};
+use crate::exchange::http1::IDLE_MAX;
+use crate::observe::request_stats::StatsRegistry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use twinsite_connector::ConnectTarget;
+use twinsite_model::spec::{RouteSpec, UpstreamSpec};
+use twinsite_model::state::shared_map::changed_keys;
+use twinsite_model::{ClusterSpec, State, Verdict, rendezvous};
+
+/// The statistics of routes and upstreams. They outlive tables.
+#[derive(Debug, Default)]
+pub(crate) struct TableStats {
+    pub(crate) routes: StatsRegistry,
+    pub(crate) upstreams: StatsRegistry,
+    pub(crate) cores: usize,
+}
+
+/// A new table, and its differences from the former one.
+pub(crate) struct TableUpdate {
+    pub(crate) table: RoutingTable,
+    /// Indices of the upstreams whose verdict, or whose alternatives, may have changed.
+    pub(crate) affected: BTreeSet<usize>,
+    /// Whether the specification changed. Indices then differ between the tables.
+    pub(crate) is_rebuilt: bool,
+    /// Whether certificates, challenges or ticket keys may have changed.
+    pub(crate) affects_tls: bool,
+}
+
+impl RoutingTable {
+    /// Returns the table for a later state. Upstreams keep their counters by name.
+    pub(crate) fn updated(&self, state: &State, stats: &TableStats) -> TableUpdate {
+        let before = &*self.state;
+        let is_new =
+            |spec: &&Arc<ClusterSpec>| before.spec.as_ref().is_none_or(|known| !Arc::ptr_eq(known, spec));
+        let new_spec = state.spec.as_ref().filter(is_new);
+        let (mut table, affected) = match new_spec {
+            Some(spec) => (self.rebuilt(state, spec, stats), (0..spec.upstreams.len()).collect()),
+            None => self.with_verdicts(state),
+        };
+        let is_rebuilt = new_spec.is_some();
+        if is_rebuilt || !before.floating_ips.ptr_eq(&state.floating_ips) {
+            let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
+            table.default_order = state.site_preference(ips.clone().next());
+            table.site_orders =
+                Arc::new(ips.map(|ip| (ip.name.clone(), state.site_preference(Some(ip)))).collect());
+        }
+        let affects_tls = is_rebuilt || before.acme != state.acme || before.ticket_keys != state.ticket_keys;
+        if affects_tls {
+            table.certificates = Arc::new(CertificateSources::of(state));
+            table.challenges = Arc::new(Challenges::of(state));
+            table.ticket_secrets = state.ticket_keys.iter().rev().map(|key| key.secret.clone()).collect();
+        }
+        table.state = Arc::new(state.clone());
+        TableUpdate { table, affected, is_rebuilt, affects_tls }
+    }
+
+    fn with_verdicts(&self, state: &State) -> (Self, BTreeSet<usize>) {
+        let (mut table, mut affected) = (self.clone(), BTreeSet::new());
+        let before = &*self.state;
+        let names = changed_keys(&before.verdicts, &state.verdicts)
+            .chain(changed_keys(&before.drains, &state.drains));
+        for upstream in names.filter_map(|name| self.upstream(name)) {
+            let (from, to) = (before.verdict(&upstream.name), state.verdict(&upstream.name));
+            if from == to || !affected.insert(upstream.index) {
+                continue;
+            }
+            if to == Verdict::Unhealthy {
+                table.unhealthy.insert(upstream.index, ());
+            } else {
+                table.unhealthy.remove(&upstream.index);
+            }
+            for set in &upstream.sets {
+                Arc::make_mut(&mut table.sets[*set]).change_verdict(upstream, from, to);
+            }
+        }
+        for (_, new) in self
+            .sets
+            .iter()
+            .zip(&table.sets)
+            .filter(|(old, new)| !Arc::ptr_eq(old, new) && old.is_all_bad() != new.is_all_bad())
+        {
+            affected.extend(new.members());
+        }
+        (table, affected)
+    }
+
+    fn rebuilt(&self, state: &State, spec: &ClusterSpec, stats: &TableStats) -> Self {
+        let upstream = |(index, of): (usize, &UpstreamSpec)| Upstream {
+            index,
+            name: of.name.clone(),
+            site: of.site.clone(),
+            id: rendezvous::score(of.name.as_str(), spec.cluster.as_str().as_bytes()),
+            target: Arc::new(ConnectTarget::of(of)),
+            weight: of.weight,
+            idle_max: of.keep_alive_timeout.map_or(IDLE_MAX, |timeout| timeout.0),
+            slots: of.connections_max.map(|max| {
+                let known = self.upstream(&of.name).and_then(|known| known.slots.clone());
+                known
+                    .filter(|known| known.0 == max)
+                    .unwrap_or_else(|| (max, Arc::new(Semaphore::new(max as usize))))
+            }),
+            sets: Vec::new(),
+            load: self.upstream(&of.name).map(|known| Arc::clone(&known.load)).unwrap_or_default(),
+            tally: stats.upstreams.of(of.name.as_str(), stats.cores),
+        };
+        let mut upstreams: Vec<_> = spec.upstreams.iter().enumerate().map(upstream).collect();
+        let index: BTreeMap<_, _> = upstreams.iter().map(|it| (it.name.clone(), it.index)).collect();
+        let verdicts: Vec<_> = upstreams.iter().map(|upstream| state.verdict(&upstream.name)).collect();
+        let (mut sets, mut set_numbers) = (Vec::new(), BTreeMap::new());
+        let route = |of: &RouteSpec| {
+            let set = *set_numbers.entry(of.upstreams.clone()).or_insert_with(|| {
+                let members: Vec<usize> = if of.upstreams.is_empty() {
+                    (0..upstreams.len()).collect()
+                } else {
+                    of.upstreams.iter().filter_map(|name| index.get(name).copied()).collect()
+                };
+                for member in &members {
+                    upstreams[*member].sets.push(sets.len());
+                }
+                sets.push(Arc::new(UpstreamSet::new(&members, &upstreams, &verdicts)));
+                sets.len() - 1
+            });
+            Route::new(of, set, sets[set].is_uneven, stats.routes.of(of.name.as_str(), stats.cores))
+        };
+        let routes: Arc<[Route]> = spec.routes.iter().map(route).collect();
+        let route_names: BTreeSet<_> = routes.iter().map(|route| route.name.as_str()).collect();
+        stats.routes.keep(|name| route_names.contains(name));
+        let upstream_names: BTreeSet<_> = upstreams.iter().map(|upstream| upstream.name.as_str()).collect();
+        stats.upstreams.keep(|name| upstream_names.contains(name));
+        let silence_min = routes.iter().map(|route| route.body_idle_timeout).min();
+        let unhealthy = (0..upstreams.len()).filter(|index| verdicts[*index] == Verdict::Unhealthy);
+        Self {
+            unhealthy: unhealthy.map(|index| (index, ())).collect(),
+            by_id: Arc::new(upstreams.iter().map(|upstream| (upstream.id, upstream.index)).collect()),
+            index: Arc::new(index),
+            upstreams: upstreams.into(),
+            routes,
+            sets,
+            limits: spec.proxy.clone(),
+            health: spec.health.clone(),
+            silence_min: silence_min.unwrap_or(spec.proxy.keep_alive_timeout.0),
+            tls_ports: Arc::new(
+                spec.floating_ips.iter().map(|ip| (ip.name.clone(), ip.tls_ports.clone())).collect(),
+            ),
+            ..Self::empty()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use twinsite_model::state::{Drain, VerdictRecord};
+    use twinsite_model::{UpstreamName, WallTime};
+
+    fn name(number: usize) -> UpstreamName {
+        UpstreamName::new(format!("m{number}")).unwrap()
+    }
+
+    /// Returns a state with one route for each list of upstreams. An empty list means all.
+    fn state(upstreams: usize, routes: &[&[usize]]) -> State {
+        let mut spec =
+            twinsite_model::spec::from_toml(include_str!("../../../../../../deploy/example/cluster.toml"))
+                .unwrap();
+        let upstream = |n| UpstreamSpec::new(name(n), spec.sites[n % 2].name.clone(), format!("m{n}:80"));
+        spec.upstreams = (0..upstreams).map(upstream).collect();
+        let route = |(number, members): (usize, &&[usize])| RouteSpec {
+            upstreams: members.iter().copied().map(name).collect(),
+            ..RouteSpec::new(format!("r{number}").parse().unwrap())
+        };
+        spec.routes = routes.iter().enumerate().map(route).collect();
+        State { spec: Some(Arc::new(spec)), ..State::default() }
+    }
+
+    fn set_verdict(state: &mut State, number: usize, health: Verdict) {
+        state
+            .verdicts
+            .insert(name(number), VerdictRecord { health, since: WallTime(0), evidence: Vec::new() });
+    }
+
+    fn build(state: &State) -> RoutingTable {
+        RoutingTable::empty().updated(state, &TableStats::default()).table
+    }
+
+    #[test]
+    fn one_verdict_changes_one_upstream_and_shares_the_rest() {
+        let mut state = state(2_000, &[&[], &[], &[1, 3]]);
+        let before = build(&state);
+        assert_eq!(before.sets.len(), 2, "routes with the same upstreams share a set");
+        set_verdict(&mut state, 8, Verdict::Unhealthy);
+        let update = before.updated(&state, &TableStats::default());
+        assert_eq!((update.affected, update.is_rebuilt, update.affects_tls), ([8].into(), false, false));
+        assert!(Arc::ptr_eq(&before.upstreams, &update.table.upstreams));
+        assert!(Arc::ptr_eq(&before.routes, &update.table.routes));
+        assert!(Arc::ptr_eq(&before.sets[1], &update.table.sets[1]));
+    }
+
+    proptest! {
+        // Each case builds many tables.
+        #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases.div_ceil(4)))]
+
+        #[test]
+        fn an_updated_table_equals_a_new_one(
+            batches in prop::collection::vec(prop::collection::vec((0..6_usize, 0..5_u8), 1..6), 1..20),
+        ) {
+            let mut state = state(6, &[&[], &[4, 0, 2, 1], &[5]]);
+            let mut table = build(&state);
+            for batch in batches {
+                for (number, change) in batch {
+                    let drain = Drain { since: WallTime(0), by: String::new(), deadline: None };
+                    match change {
+                        0 => set_verdict(&mut state, number, Verdict::Healthy),
+                        1 | 2 => set_verdict(&mut state, number, Verdict::Unhealthy),
+                        3 => drop(state.drains.insert(name(number), drain)),
+                        _ => drop(state.drains.remove(&name(number))),
+                    }
+                }
+                let (update, new) = (table.updated(&state, &TableStats::default()), build(&state));
+                prop_assert_eq!(&update.table.unhealthy, &new.unhealthy);
+                for route in new.routes.iter() {
+                    prop_assert!(update.table.tiers(route, None).eq(new.tiers(route, None)));
+                    for upstream in new.upstreams.iter().filter(|it| new.of_route(route, &it.name).is_some()) {
+                        let is_same = table.keeps_rooms(route, upstream) == new.keeps_rooms(route, upstream);
+                        prop_assert!(is_same || update.affected.contains(&upstream.index));
+                    }
+                }
+                table = update.table;
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The threads of the proxy, and the state and timers of each.
+
+pub(crate) mod clock;
+pub(crate) mod context;
+pub(crate) mod cores;
+pub(crate) mod descriptors;
+pub(crate) mod memory;
+pub(crate) mod poll_on_wake;
+pub(crate) mod timers;
+pub(crate) mod worker;

@@ -1,0 +1,93 @@
+//! Assigns new connections to cores.
+
+use crate::accept::admission::ConnectionPermit;
+use crate::accept::connection_tracker::TrackedConnection;
+use crate::accept::group::{CountGuard, Group};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use tokio::sync::mpsc;
+use twinsite_model::spec::Scheme;
+
+/// A core may exceed the least busy core by an eighth plus this many connections before new ones are moved.
+/// Moving one has a small kernel cost.
+const UNEVEN: u32 = 2;
+
+/// A handle for passing connections to a core.
+pub(crate) struct CoreHandle {
+    pub(crate) number: usize,
+    given: mpsc::UnboundedSender<AcceptedConnection>,
+    /// Number of connections on the core.
+    pub(crate) taken: Arc<AtomicU32>,
+}
+
+impl CoreHandle {
+    fn load(&self) -> u32 {
+        self.taken.load(Ordering::Relaxed)
+    }
+
+    /// Passes a connection to the core.
+    pub(crate) fn give(&self, given: AcceptedConnection) {
+        // A core ends only with the process.
+        let _ended = self.given.send(given);
+    }
+}
+
+/// All cores of a node.
+#[derive(Clone)]
+pub(crate) struct Cores(Arc<[CoreHandle]>);
+
+impl Cores {
+    /// Creates `count` handles and the receiver for each core.
+    pub(crate) fn new(count: usize) -> (Self, Vec<mpsc::UnboundedReceiver<AcceptedConnection>>) {
+        let core = |number| {
+            let (given, receiver) = mpsc::unbounded_channel();
+            (CoreHandle { number, given, taken: Arc::default() }, receiver)
+        };
+        let (handles, receivers): (Vec<_>, _) = (0..count).map(core).unzip();
+        (Self(handles.into()), receivers)
+    }
+
+    /// Returns the core with the fewest connections.
+    pub(crate) fn least_busy(&self) -> Option<&CoreHandle> {
+        self.0.iter().min_by_key(|core| core.load())
+    }
+
+    /// Chooses the core for a connection that the kernel gave to `core`: the same one, unless it is much
+    /// busier than another.
+    ///
+    /// The kernel hashes addresses and ports, so a few clients that stay for hours may all land on one core.
+    pub(crate) fn for_new_connection(&self, core: usize) -> Option<&CoreHandle> {
+        let (here, least) = (self.0.get(core)?, self.least_busy()?);
+        let enough = least.load() + least.load() / 8 + UNEVEN;
+        Some(if here.load() > enough { least } else { here })
+    }
+}
+
+/// An accepted connection that is passed to a core.
+pub(crate) struct AcceptedConnection {
+    pub(crate) stream: TcpStream,
+    pub(crate) scheme: Scheme,
+    pub(crate) group: Arc<Group>,
+    pub(crate) counted: CountGuard,
+    pub(crate) permit: ConnectionPermit,
+    pub(crate) open: Option<TrackedConnection>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_is_moved_only_from_a_much_busier_core() {
+        let (cores, _receivers) = Cores::new(3);
+        for (loads, place) in
+            [([0, 0, 0], 0), ([2, 0, 1], 0), ([3, 1, 0], 2), ([100, 90, 90], 0), ([110, 90, 95], 1)]
+        {
+            for (core, load) in cores.0.iter().zip(loads) {
+                core.taken.store(load, Ordering::Relaxed);
+            }
+            assert_eq!(cores.for_new_connection(0).unwrap().number, place, "{loads:?}");
+        }
+    }
+}

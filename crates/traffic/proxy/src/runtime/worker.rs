@@ -1,0 +1,245 @@
+//! The worker of one core: a thread with its own runtime, listeners and upstream connections.
+
+use super::context::{ConnectionGuard, Core};
+use super::cores::{AcceptedConnection, Cores};
+use crate::accept::admission::Admission;
+use crate::accept::connection::serve;
+use crate::accept::group::{CounterKind, Group};
+use crate::accept::listeners::BACKLOG;
+use crate::accept::tls::Tls;
+use crate::balance::RoundRobin;
+use crate::balance::live_rooms::LiveRooms;
+use crate::balance::rooms::RoomDirectory;
+use crate::balance::sticky::SidTable;
+use crate::exchange::pool::Pool;
+use crate::exchange::retries::RetryBudget;
+use crate::observe::access_log::AccessLog;
+use crate::observe::outcomes::{OutcomeCounters, OutcomeMonitor};
+use crate::options::ProxyOptions;
+use crate::route::basic_auth::PasswordChecker;
+use crate::route::table::RoutingTable;
+use arc_swap::ArcSwap;
+use arc_swap::cache::Cache;
+use http::HeaderValue;
+use rustix::process::{getpriority_process, setpriority_process};
+use rustix::thread::gettid;
+use socket2::SockRef;
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, LocalOptions};
+use tokio::sync::{broadcast, mpsc};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use twinsite_model::UpstreamName;
+use twinsite_model::spec::Scheme;
+
+/// Interval between sweeps of idle upstream connections. It is also the length of a sample of outcomes.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+/// How long a listener pauses when the process is out of descriptors.
+const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
+
+/// The configuration and shared state of a worker.
+pub(crate) struct WorkerConfig {
+    pub(crate) options: Arc<ProxyOptions>,
+    pub(crate) rooms: Arc<dyn RoomDirectory>,
+    pub(crate) table: Arc<ArcSwap<RoutingTable>>,
+    pub(crate) failures: broadcast::Sender<UpstreamName>,
+    pub(crate) monitor: Arc<OutcomeMonitor>,
+    pub(crate) live: Arc<LiveRooms>,
+    pub(crate) sids: Arc<SidTable>,
+    pub(crate) tls: Arc<Tls>,
+    pub(crate) passwords: Arc<PasswordChecker>,
+    pub(crate) listeners: Vec<(Scheme, std::net::TcpListener)>,
+    pub(crate) own: Arc<Group>,
+    pub(crate) given: mpsc::UnboundedReceiver<AcceptedConnection>,
+    pub(crate) cores: Cores,
+    pub(crate) admission: Arc<Admission>,
+    /// Index of the core.
+    pub(crate) number: usize,
+    pub(crate) access_log: Option<AccessLog>,
+    /// Cancelled to stop accepting at the node's own addresses.
+    pub(crate) no_more: CancellationToken,
+    /// Held until this core's listeners are closed.
+    pub(crate) open: TaskTrackerToken,
+    /// Cancelled to stop the worker.
+    pub(crate) stop: CancellationToken,
+}
+
+/// Nice value of a worker relative to the rest of the node. Each step gives the other threads about a quarter
+/// more CPU time (`sched(7)`).
+const NICER: i32 = 5;
+
+/// Lowers this thread's priority, so that lease renewal does not wait for client traffic when CPU is short.
+/// Without the lease, no client is served.
+///
+/// On Linux, the process priority calls apply to single threads (`setpriority(2)`).
+fn lower_priority() {
+    let core = Some(gettid());
+    // If this is not permitted, the worker keeps its normal priority.
+    getpriority_process(core).and_then(|nice| setpriority_process(core, nice + NICER)).ok();
+}
+
+/// Runs a core until it is stopped.
+pub(crate) fn run(start: WorkerConfig) -> io::Result<()> {
+    lower_priority();
+    // With a `LocalSet`, waking one task would wake the whole set, which costs a system call.
+    let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
+    runtime.block_on(work(start))
+}
+
+async fn work(start: WorkerConfig) -> io::Result<()> {
+    let WorkerConfig {
+        options,
+        rooms,
+        table,
+        failures,
+        monitor,
+        live,
+        sids,
+        tls,
+        passwords,
+        listeners,
+        own,
+        mut given,
+        cores,
+        admission,
+        number,
+        access_log,
+        no_more,
+        open,
+        stop,
+    } = start;
+    let name_header =
+        HeaderValue::from_str(options.name.as_str()).unwrap_or_else(|_| HeaderValue::from_static("unnamed")); // names are letters, digits and dashes
+    let class = |class: &'static str| metrics::counter!("twinsite_proxy_answers_total", "class" => class);
+    crate::accept::rejections::register();
+    let core = Rc::new(Core {
+        number,
+        access_log,
+        name_header,
+        rooms,
+        pool: Pool::new(options.dial.clone()),
+        turns: RoundRobin::default(),
+        retries: RetryBudget::default(),
+        live,
+        sids,
+        tls,
+        passwords,
+        admission,
+        table: RefCell::new(Cache::new(table)),
+        failures,
+        outcomes: OutcomeCounters::new(),
+        monitor,
+        answers: [class("1xx"), class("2xx"), class("3xx"), class("4xx"), class("5xx")],
+        options,
+    });
+    for (scheme, listener) in listeners {
+        let fixture = CoreListener {
+            listener: TcpListener::from_std(listener)?,
+            scheme,
+            core: Rc::clone(&core),
+            own: Arc::clone(&own),
+            cores: cores.clone(),
+            _open: open.clone(),
+        };
+        let no_more = no_more.clone();
+        tokio::task::spawn_local(async move {
+            no_more.run_until_cancelled(fixture.listen()).await;
+            fixture.close();
+        });
+    }
+    drop(open);
+    let mut sweeps = tokio::time::interval(SWEEP_EVERY);
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            Some(AcceptedConnection { stream, scheme, group, counted, permit, open }) = given.recv() => {
+                let core = Rc::clone(&core);
+                let place = ConnectionGuard { _counted: counted, permit, _open: open };
+                tokio::task::spawn_local(async move {
+                    match stream.set_nonblocking(true).and_then(|()| tokio::net::TcpStream::from_std(stream)) {
+                        Ok(stream) => serve(core, stream, scheme, group, place).await,
+                        Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
+                    }
+                });
+            }
+            _ = sweeps.tick() => {
+                core.pool.sweep(core.table().limits.idle_per_upstream_max);
+                core.outcomes.flush(&core.monitor);
+            }
+        }
+    }
+}
+
+/// A listener of one core, at one of the node's own addresses.
+struct CoreListener {
+    listener: TcpListener,
+    scheme: Scheme,
+    core: Rc<Core>,
+    own: Arc<Group>,
+    cores: Cores,
+    _open: TaskTrackerToken,
+}
+
+impl CoreListener {
+    async fn listen(&self) {
+        loop {
+            match self.listener.accept().await {
+                Ok((stream, _)) => self.admit(stream),
+                Err(error) if is_client_error(&error) => {}
+                Err(error) => {
+                    self.core.admission.cannot_accept(&error);
+                    tokio::time::sleep(EXHAUSTED_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn admit(&self, stream: tokio::net::TcpStream) {
+        let table = self.core.table();
+        let is_clear = self.scheme == Scheme::Http;
+        let Some(core) = self.cores.for_new_connection(self.core.number) else { return };
+        let Some(permit) = self.core.admission.acquire(&core.taken, &stream, &table.limits, is_clear) else {
+            return;
+        };
+        let (scheme, group) = (self.scheme, Arc::clone(&self.own));
+        let counted = group.count(CounterKind::Connection);
+        if core.number == self.core.number {
+            let place = ConnectionGuard { _counted: counted, permit, _open: None };
+            tokio::task::spawn_local(serve(Rc::clone(&self.core), stream, scheme, group, place));
+            return;
+        }
+        match stream.into_std() {
+            Ok(stream) => {
+                core.give(AcceptedConnection { stream, scheme, group, counted, permit, open: None })
+            }
+            Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
+        }
+    }
+
+    /// Accepts all queued connections, then closes the listener, because closing resets the queue. Calls
+    /// `accept` directly, because tokio may not know of them yet.
+    fn close(self) {
+        let listener = SockRef::from(&self.listener);
+        for _ in 0..BACKLOG {
+            let accepted = listener.accept().and_then(|(socket, _)| {
+                socket.set_nonblocking(true)?;
+                tokio::net::TcpStream::from_std(socket.into())
+            });
+            match accepted {
+                Ok(stream) => self.admit(stream),
+                Err(error) if is_client_error(&error) => {}
+                Err(_) => return,
+            }
+        }
+    }
+}
+
+/// Whether the client closed the connection while it was queued. Such an error is harmless.
+fn is_client_error(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
+}

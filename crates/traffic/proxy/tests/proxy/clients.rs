@@ -1,0 +1,10 @@
+//! The limits and the protocols at the client's side.
+
+mod conformance;
+mod fair_share;
+mod front_proxies;
+mod hostile;
+pub(crate) mod http2;
+mod limits;
+mod memory;
+pub(crate) mod tls;

@@ -1,0 +1,9 @@
+//! Routes, and the responses that the proxy generates.
+
+mod closed_paths;
+mod error_pages;
+mod files;
+mod hosts;
+mod passwords;
+mod rewrites;
+pub(crate) mod routes;

@@ -1,0 +1,110 @@
+//! A closed path or host is closed in every spelling.
+
+use super::files::serving;
+use crate::fixture::{TestProxy, ask, get};
+
+const ROUTES: &str = "\
+    { name = 'a', hosts = ['intern.example.org'], respond.status = 403 }, \
+    { name = 'b', match.headers.Host = 'staff.example.org', respond.status = 403 }, \
+    { name = 'c', path = '/mgmt/admin/*', normalize_path = true, respond.status = 403 }, \
+    { name = 'd', path = '/app/private/*', respond.status = 403 }, \
+    { name = 'e', match.paths = ['/admin/*'], respond.status = 403 }, \
+    { name = 'f', match.path_regex = '^/a/metrics$', respond.status = 403 }, \
+    { name = 'g', path = '/caf%c3%a9', respond.status = 403 }, \
+    { name = 'management', path = '/mgmt/*', strip_prefix = '/mgmt', rewrite = [{ to = '/v2{path}' }] }, \
+    { name = 'application', path = '/app*', strip_prefix = '/app', files.root = ROOT }, \
+    { name = 'static', path = '/docs/*', files.root = ROOT }, \
+    { name = 'rest' }";
+
+async fn status(proxy: &TestProxy, path: &str) -> String {
+    ask(proxy.own, &get(path)).await[9..12].to_owned()
+}
+
+#[tokio::test]
+async fn a_dot_segment_is_rejected_in_every_spelling() {
+    let (proxy, _folder) = serving(ROUTES).await;
+    for path in [
+        "/mgmt/../admin/users",
+        "/mgmt/%2e%2e/admin/users",
+        "/mgmt/..%2fadmin/users",
+        "/mgmt/..;a/admin/users",
+        "/mgmt/..\\admin/users",
+        "/mgmt/a%5C.%2E%5cadmin/users",
+        "/app/../private/a.txt",
+        "/docs/../digits.txt",
+        "/docs/%2e%2e/.env",
+        "/docs/..%2f.git/config",
+        "/admin/.",
+        "/admin/../x",
+        "/admin/logs/..%2f..%2fx",
+        "http://a/admin/../x",
+    ] {
+        assert_eq!(status(&proxy, path).await, "400", "{path}");
+    }
+}
+
+#[tokio::test]
+async fn an_open_path_is_forwarded_as_it_came() {
+    let (proxy, _folder) = serving(ROUTES).await;
+    for path in
+        ["/.well-known/a..b/...", "/a?b=/../c", "//a%2F%2Fb", "/a;b=./c\\d", "/%252e%252e/", "/admins;a/"]
+    {
+        assert!(ask(proxy.own, &get(path)).await.contains(&format!("GET {path} HTTP/1.1")), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_prefix_stripped_within_a_segment_opens_no_closed_path() {
+    let (proxy, _folder) = serving(ROUTES).await;
+    for (path, expected) in
+        [("/appprivate/a.txt", "403"), ("/app./private/a.txt", "403"), ("/appdigits.txt", "200")]
+    {
+        assert_eq!(status(&proxy, path).await, expected, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_closed_host_is_closed_in_every_spelling() {
+    let (proxy, _folder) = serving(ROUTES).await;
+    for (target, host, expected) in [
+        ("/", "intern.example.org.", "HTTP/1.1 403 "),
+        ("/", "INTERN.example.org..:80", "HTTP/1.1 403 "),
+        ("/", "staff.example.org.", "HTTP/1.1 403 "),
+        ("http://intern.example.org./", "a", "HTTP/1.1 403 "),
+        ("http://staff.example.org/", "a", "HTTP/1.1 403 "),
+        ("/", "example.org.:81", "\r\nhost: example.org:81\r\n"),
+    ] {
+        let request = format!("GET {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+        let response = ask(proxy.own, &request).await;
+        assert!(response.contains(expected), "{target} {host}: {response}");
+    }
+}
+
+/// Returns a path that some server reads as `clean`.
+fn spelling(clean: &str, random: &mut fastrand::Rng) -> String {
+    const SLASHES: [&str; 12] =
+        ["//", "%2f", "/%2F", "\\", "%5c", ";a/", "/;/", "%3Ba/", "/./", "/x/../", "/x%2f.%2E/", "/x/..;/"];
+    let mut path = random.choice(["/", "/", "/", "//", "/docs/../", "/mgmt/%2e%2e/"]).unwrap().to_owned();
+    for byte in clean.bytes().skip(1) {
+        match (byte, random.u8(..8)) {
+            (b'/', ..4) => path += random.choice(SLASHES).unwrap(),
+            (_, 4) => path += &format!("%{byte:02x}"),
+            (_, 5) | (128.., _) => path += &format!("%{byte:02X}"),
+            _ => path.push(byte.into()),
+        }
+    }
+    path
+}
+
+#[tokio::test]
+async fn no_spelling_reaches_what_its_clean_form_cannot() {
+    let (proxy, _folder) = serving(ROUTES).await;
+    let mut random = fastrand::Rng::new();
+    for clean in ["/mgmt/admin/users", "/app/private/a.txt", "/admin/users", "/a/metrics", "/café"] {
+        for _ in 0..200 {
+            let path = spelling(clean, &mut random);
+            let status = status(&proxy, &path).await;
+            assert!(status == "400" || status == "403", "{path}: {status}");
+        }
+    }
+}

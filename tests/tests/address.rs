@@ -1,0 +1,8 @@
+//! Floating IPs on a shared network and at providers.
+
+mod connections;
+pub(crate) mod exec_provider;
+mod hosts;
+mod provider_mistakes;
+mod provider_simulator;
+mod routed;

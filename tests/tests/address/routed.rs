@@ -1,0 +1,163 @@
+//! A routed address end to end. The routing table of the lab's clients locates the address, and an operator's
+//! program changes it slowly, like a provider.
+
+use super::exec_provider::ExecProvider;
+use serde_json::Value;
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{JoinHandle, sleep};
+use std::time::Duration;
+use twinsite_model::ClusterSpec;
+use twinsite_model::spec::{self, ProviderKind, ServerName};
+use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, profile};
+
+const ADDRESS: &str = "198.51.100.7";
+
+/// Waits until the status of the routed address meets a condition.
+#[track_caller]
+fn wait_for_address(lab: &PersistentLab, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+    let find = |status: &Value| {
+        status["floating_ips"].as_array()?.iter().find(|ip| ip["name"] == "routed" && wanted(ip)).cloned()
+    };
+    find(&lab.wait(what, |status| find(status).is_some())).unwrap()
+}
+
+/// Returns the node that responds to a new connection at the address.
+fn responding_node() -> Option<String> {
+    let address = SocketAddr::new(ADDRESS.parse().unwrap(), 8080);
+    let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
+    stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    stream.write_all(b"GET /.well-known/twinsite HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    let body: Value = serde_json::from_str(answer.split("\r\n\r\n").nth(1)?).ok()?;
+    Some(body["node"].as_str()?.to_owned())
+}
+
+/// Probes the address continuously. Reports the nodes that responded, and the number of failed probes.
+struct Client {
+    over: Arc<AtomicBool>,
+    thread: JoinHandle<(Vec<String>, u32)>,
+}
+
+impl Client {
+    fn start(lab: &PersistentLab) -> Self {
+        let (over, namespace) = (Arc::new(AtomicBool::new(false)), lab.namespace("clients"));
+        let ends = Arc::clone(&over);
+        let thread = std::thread::spawn(move || {
+            in_namespace(&namespace, move || {
+                let (mut answered, mut silent) = (Vec::new(), 0);
+                while !ends.load(Ordering::Relaxed) {
+                    match responding_node() {
+                        Some(node) if answered.last() != Some(&node) => answered.push(node),
+                        Some(_) => {}
+                        None => silent += 1,
+                    }
+                    sleep(Duration::from_millis(10));
+                }
+                (answered, silent)
+            })
+        });
+        Self { over, thread }
+    }
+
+    fn end(self) -> (Vec<String>, u32) {
+        self.over.store(true, Ordering::Relaxed);
+        self.thread.join().unwrap()
+    }
+}
+
+/// Adds the address to the specification, with each host's main address as its server name.
+fn add_address(lab: &PersistentLab) -> ClusterSpec {
+    let shown = lab.ask(&["spec", "show"]);
+    let mut spec = spec::from_toml(&shown.out).unwrap();
+    for node in spec.nodes.iter_mut().filter(|node| node.kind.may_own()) {
+        node.provider_server = Some(ServerName::new(node.http[0].ip().to_string()).unwrap());
+    }
+    let mut ip = spec.floating_ips[0].clone();
+    ip.name = "routed".parse().unwrap();
+    ip.address = ADDRESS.parse::<IpAddr>().unwrap();
+    ip.ports = vec![8080];
+    ip.provider = ProviderKind::Exec;
+    ip.interface = Some("lo".to_owned().try_into().unwrap());
+    spec.floating_ips.push(ip);
+    lab.apply(&spec);
+    spec
+}
+
+fn owner(ip: &Value) -> &str {
+    ip["owner"]["node"].as_str().unwrap_or_default()
+}
+
+fn is_routed_to_its_owner(ip: &Value) -> bool {
+    let sights = ip["provider"].as_array().unwrap();
+    let there = |sight: &Value| sight["node"] == owner(ip) && sight["busy"] == false;
+    !owner(ip).is_empty()
+        && !sights.is_empty()
+        && sights.iter().all(there)
+        && ip["moving"].is_null()
+        && ip["pending"].is_null()
+}
+
+#[test]
+fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
+    if !lab_is_possible() {
+        return;
+    }
+    let lab = PersistentLab::up(
+        "routed",
+        &["--nodes-per-site", "1", "--instances-per-site", "1", "--profile", &profile().to_string()],
+        &[],
+    );
+    let clients = lab.namespace("clients");
+    let provider = ExecProvider::start(&lab.directory(), Duration::from_secs(1), move |to| {
+        let route = ["-n", &clients, "route", "replace", ADDRESS, "via", to];
+        assert!(Command::new("ip").args(route).status().unwrap().success());
+    });
+    // The witness makes all provider calls, because no owner has credentials.
+    provider.add_to(&lab.directory().join("wit-1/node.toml"));
+    lab.done("kill", &["wit-1"]);
+    lab.done("start", &["wit-1"]);
+    let spec = add_address(&lab);
+
+    let placed = wait_for_address(&lab, "the address is placed and routed", is_routed_to_its_owner);
+    let (first, ask) = (owner(&placed).to_owned(), lab.namespace("clients"));
+    assert_eq!(in_namespace(&ask, responding_node), Some(first.clone()));
+    assert_eq!(placed["provider"][0]["asked_by"], "wit-1", "{placed:#}");
+    let other = spec.nodes.iter().find(|node| node.kind.may_own() && *node.name.as_str() != first).unwrap();
+    let other = other.name.to_string();
+
+    // A planned move: the old owner serves until the provider has changed its routes.
+    let client = Client::start(&lab);
+    lab.ask(&["switchover", "--ip", "routed", "--to", &other]).assert_success();
+    wait_for_address(&lab, "it is routed to the other site, and everybody sees so", |ip| {
+        owner(ip) == other && is_routed_to_its_owner(ip) && ip["agree"] == true
+    });
+    let (answered, silent) = client.end();
+    assert_eq!(answered, [first.clone(), other.clone()]);
+    assert!(silent <= 1, "only what was under way at that moment is lost: {silent}");
+
+    // Without a quorum, the owner serves old and new clients long after its lease has expired.
+    let client = Client::start(&lab);
+    for node in [first.as_str(), "wit-1"] {
+        lab.done("freeze", &[node]);
+    }
+    sleep(twinsite_model::Timing::of(profile()).lease + Duration::from_secs(5));
+    assert_eq!(client.end(), (vec![other.clone()], 0));
+    for node in [first.as_str(), "wit-1"] {
+        // The holder of the lab's own floating IP has been killed by its guardian.
+        for verb in ["thaw", "start"] {
+            lab.control(verb, &[node]);
+        }
+    }
+    wait_for_address(&lab, "it is well again", is_routed_to_its_owner);
+
+    // The owner's host dies: the other node becomes the owner, and the provider follows.
+    lab.done("kill", &[&format!("{other}/guardian")]);
+    lab.done("kill", &[&other]);
+    wait_for_address(&lab, "the other one has it", |ip| owner(ip) == first && is_routed_to_its_owner(ip));
+    assert_eq!(in_namespace(&ask, responding_node), Some(first));
+}

@@ -1,0 +1,152 @@
+//! Sets up a cluster of five hosts in network namespaces, with the verbatim commands of `HA_SETUP.md`.
+
+mod acme;
+mod addresses;
+mod calls;
+mod closing;
+mod dynamic;
+mod hosts;
+mod operate;
+mod situations;
+mod traffic;
+mod two_sites;
+
+use hosts::{DESK, HOSTS, Hosts};
+use serde_json::Value;
+use std::fs;
+use std::time::Duration;
+use twinsite_tests::{retry, wait_until};
+
+const GUIDE: &str = include_str!("../../HA_SETUP.md");
+const SOON: Duration = Duration::from_secs(60);
+
+impl Hosts {
+    /// Starts the meeting instances and every host, and returns the status once the address has an owner.
+    fn start_all(&self, start: &str, ask: &str) -> Value {
+        for (host, name) in [("10.1.0.1", "gra-meet-1"), ("10.2.0.1", "sbg-meet-1")] {
+            let start = format!(
+                "twinsite meeting-instance --listen {host}:3443 --name {name} --announced-file /run/twinsite/announced/{name}"
+            );
+            self.run(host, &format!("setsid {start} >/dev/null 2>&1 &"));
+        }
+        for host in HOSTS {
+            self.run(host, start);
+        }
+        retry("an owner", SOON, || {
+            let output = self.shell(DESK, &format!("{} --json", ask.lines().next().unwrap()));
+            let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let is_owned = output.status.success() && status["floating_ips"][0]["owner"]["node"].is_string();
+            is_owned.then_some(status).ok_or(format!("{output:?}"))
+        })
+    }
+
+    /// Runs `check --network` on a healthy network, then on one that silently drops large packets.
+    fn try_the_network(&self, host: &str) {
+        let check = "twinsite check --config /etc/twinsite/node.toml --network";
+        self.run(host, check);
+        let narrow = "add table inet narrow; add chain inet narrow out { type filter hook output priority 0; }; \
+                      add rule inet narrow out meta length > 1400 drop";
+        let line =
+            format!("nft '{narrow}'; {check} || refused=$?; nft delete table inet narrow; exit $refused");
+        let refused = self.shell(host, &line);
+        let stdout = String::from_utf8_lossy(&refused.stdout).into_owned();
+        assert!(refused.status.code() == Some(1) && stdout.contains("large ones do not"), "{refused:?}");
+    }
+
+    /// Runs a command that waits for a new host. Calls `join` with the command that it prints, and returns its output.
+    fn invite(&self, command: &str, join: impl FnOnce(&str)) -> String {
+        let output = self.folder.path().join("invited");
+        fs::write(&output, "").unwrap();
+        std::thread::scope(|scope| {
+            let inviting = scope.spawn(|| self.run(DESK, &format!("{{ {command}\n}} > invited")));
+            let line = retry("the command for the new host", SOON, || {
+                let text = fs::read_to_string(&output).unwrap();
+                assert!(!inviting.is_finished(), "{text}");
+                let line = text
+                    .split_inclusive('\n')
+                    .find(|line| line.contains("twinsite join ") && line.ends_with('\n'));
+                line.map(|line| line.trim().to_owned()).ok_or(text.clone())
+            });
+            join(&line);
+        });
+        fs::read_to_string(output).unwrap()
+    }
+
+    /// Replaces a dead host with one command, and waits until the new one votes.
+    fn replace_sbg_2(&self, start: &str) {
+        self.lose("10.2.0.2");
+        let output = self.run(DESK, "twinsite members replace sbg-2 --folder meet --yes");
+        self.run(DESK, output.lines().find(|line| line.contains("scp -r")).unwrap());
+        self.run("10.2.0.2", start);
+        wait_until("the new node votes", SOON, || {
+            let listed =
+                self.shell(DESK, "twinsite members list --json --client meet/people/admin/client.toml");
+            let members: Vec<Value> = serde_json::from_slice(&listed.stdout).unwrap_or_default();
+            members
+                .iter()
+                .any(|member| member["id"] == 6 && member["votes"] == true && member["heard"] == true)
+        });
+    }
+}
+
+/// Returns the shell blocks in one section of the guide.
+fn commands(heading: &str) -> Vec<String> {
+    let (_, section) =
+        GUIDE.split_once(&format!("\n{heading}\n")).unwrap_or_else(|| panic!("no section {heading}"));
+    let section = section.split("\n## ").next().unwrap_or(section);
+    let blocks = section.split("```sh\n").skip(1);
+    blocks.map(|block| block.split("```").next().unwrap_or(block).to_owned()).collect()
+}
+
+#[test]
+fn the_guide_leads_from_nothing_to_a_cluster() {
+    if !hosts::are_possible() {
+        return;
+    }
+    let hosts = Hosts::new();
+    let [_install, found, _found_at_ovh, bring, start, ask] =
+        commands("## From servers to a cluster").try_into().unwrap();
+    hosts.run(DESK, &found);
+    hosts.run(DESK, &bring);
+    let modes = hosts.run(HOSTS[0], "cd /etc/twinsite && stat --format=%a . node.toml credentials/node.key");
+    assert_eq!(modes, "750\n644\n600\n", "the service reads its configuration, and only root reads the key");
+    let status = hosts.start_all(&start, &ask);
+    assert_eq!(status["nodes"].as_array().map(Vec::len), Some(5), "{status:#}");
+    assert!(hosts.run(DESK, &ask).contains("public"));
+
+    hosts.try_the_network("10.2.0.1");
+
+    // An invited host creates its own key, here on a machine that already has one.
+    let invite = format!("twinsite invite sbg-2 --folder meet --listen {DESK} --for 30s");
+    let invited = hosts.invite(&invite, |join| {
+        let refused = hosts.shell("10.2.0.2", join);
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("--replace"), "{refused:?}");
+        hosts
+            .run("10.2.0.2", &format!("{join} --replace && twinsite check --config /etc/twinsite/node.toml"));
+    });
+    assert!(invited.contains("sbg-2 has its files"), "{invited}");
+
+    // A viewer can read, but cannot make changes.
+    hosts.run(DESK, "twinsite certificates issue eva --role viewer --folder meet");
+    let client = "--client meet/people/eva/client.toml";
+    hosts.run(DESK, &format!("twinsite status {client} && twinsite switchover --to sbg --plan {client}"));
+    let refused = hosts.shell(DESK, &format!("twinsite pause --for 1m {client}"));
+    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(refused.status.code() == Some(1) && stderr.contains("viewer eva may not do this"), "{stderr}");
+
+    hosts.replace_sbg_2(&start);
+
+    // All hosts are lost, and only the cluster's folder remains.
+    let owner = |status: &Value| status["floating_ips"][0]["owner"]["token"].to_string();
+    hosts.run(DESK, "twinsite backup --folder meet --client meet/people/admin/client.toml");
+    for host in HOSTS {
+        hosts.lose(host);
+    }
+    hosts.run(DESK, "twinsite restore --folder meet");
+    hosts.run(DESK, &bring);
+    let after = hosts.start_all(&start, &ask);
+    assert!(
+        owner(&after) > owner(&status),
+        "the restored cluster must have a newer token than the former one: {after:#}"
+    );
+}

@@ -1,0 +1,10 @@
+//! Commands, alarms and the files for deployment.
+
+mod alarm_delivery;
+mod bad_input;
+mod commands;
+mod monitoring;
+mod notifications;
+mod package;
+mod playbooks;
+mod rendered;
