@@ -6,10 +6,10 @@ use crate::revocation::CallerAccess;
 use crate::v1;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_model::spec::NodeSpec;
+use twinsite_controller::OperatorAction;
 use twinsite_model::{
-    CertificateSerial, ClusterSpec, DrillId, FloatingIpName, MoveRequest, NodeId, NodeName, OperationId,
-    Precondition, RequestId, Revision, RoomKey, State, Token, UpstreamName,
+    DrillId, FloatingIpName, MoveRequest, NodeId, NodeName, OperationId, Precondition, RequestId, Revision,
+    RoomKey, State, Token, UpstreamName,
 };
 
 /// Metadata that accompanies every mutating call.
@@ -116,52 +116,13 @@ pub trait ApiBackend: Send + Sync + 'static {
         request: MoveRequest,
         plan_only: bool,
     ) -> Result<MoveResponse, ApiError>;
-    /// Aborts a move.
-    async fn abort(
+    /// Carries out an action that only changes the replicated state, and returns the revision of the change.
+    async fn change(
         &self,
         caller: &str,
         mutation: Mutation,
-        ip: FloatingIpName,
-        reason: String,
+        action: OperatorAction,
     ) -> Result<Revision, ApiError>;
-    /// Pauses automatic moves for a limited time.
-    async fn pause(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        duration: Option<Duration>,
-        reason: String,
-    ) -> Result<Revision, ApiError>;
-    /// Ends the pause.
-    async fn resume(&self, caller: &str, mutation: Mutation) -> Result<Revision, ApiError>;
-    /// Starts or stops draining an upstream.
-    async fn set_drain(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        upstream: UpstreamName,
-        draining: bool,
-        timeout: Option<Duration>,
-    ) -> Result<Revision, ApiError>;
-    /// Closes the breaker.
-    async fn reset_breaker(&self, caller: &str, mutation: Mutation) -> Result<Revision, ApiError>;
-    /// Promotes the Redis server of another node to primary.
-    async fn switch_redis(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        to: NodeId,
-        reason: String,
-    ) -> Result<Revision, ApiError>;
-    /// Replaces the specification with a validated one.
-    async fn apply_spec(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        spec: ClusterSpec,
-    ) -> Result<Revision, ApiError>;
-    /// Adds or changes a node.
-    async fn put_node(&self, caller: &str, mutation: Mutation, node: NodeSpec) -> Result<Revision, ApiError>;
     /// Removes a node permanently. Also returns whether the node has already left the Raft membership.
     async fn retire_node(
         &self,
@@ -173,14 +134,6 @@ pub trait ApiBackend: Send + Sync + 'static {
     fn next_node_id(&self) -> NodeId;
     /// Lists the certificates that nodes use now, and the withdrawn ones.
     async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError>;
-    /// Withdraws a certificate before it expires.
-    async fn withdraw_certificate(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        serial: CertificateSerial,
-        reason: String,
-    ) -> Result<Revision, ApiError>;
     /// Installs a new certificate on this node.
     async fn install_certificate(
         &self,
@@ -217,13 +170,6 @@ pub trait ApiBackend: Send + Sync + 'static {
     fn follow_drill(&self, drill: DrillId) -> DrillUpdates;
     /// Lists the built-in scenarios that may run on a live cluster.
     fn scenarios(&self) -> Vec<v1::Scenario>;
-    /// Requests that the running drill stop, on whichever node it runs.
-    async fn abort_drill(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        reason: String,
-    ) -> Result<Revision, ApiError>;
     /// Returns the rooms in this node's memory, sorted by key.
     fn pins(&self) -> Vec<RoomLocation>;
     /// Moves a room to another upstream. Returns the room's upstream after the call.

@@ -11,6 +11,7 @@ use std::pin::Pin;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
+use twinsite_controller::OperatorAction;
 use twinsite_model::{DrillId, Role, State};
 
 /// Maximum size of a scenario, in bytes.
@@ -68,7 +69,8 @@ impl DrillService for Service {
         request: Request<v1::AbortDrillRequest>,
     ) -> Result<Response<v1::AbortDrillResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
-        let revision = self.0.backend.abort_drill(&caller, given, request.reason).await?;
+        let action = OperatorAction::StopDrill { reason: request.reason };
+        let revision = self.0.backend.change(&caller, given, action).await?;
         Ok(Response::new(v1::AbortDrillResponse { revision: revision.0 }))
     }
 

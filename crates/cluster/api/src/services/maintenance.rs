@@ -8,6 +8,7 @@ use crate::v1::maintenance_service_server::MaintenanceService;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
+use twinsite_controller::OperatorAction;
 use twinsite_model::spec::{self, diff, validate};
 use twinsite_model::{ClusterSpec, Command, NodeId, Proposal, Role, State};
 
@@ -24,7 +25,8 @@ impl MaintenanceService for Service {
                 "a pause of 0 ms has no effect; omit it for the default, or call Resume",
             ));
         }
-        let revision = self.0.backend.pause(&caller, given, duration, shortened(request.reason)).await?;
+        let action = OperatorAction::Pause { duration, reason: shortened(request.reason) };
+        let revision = self.0.backend.change(&caller, given, action).await?;
         Ok(Response::new(v1::PauseResponse { revision: revision.0 }))
     }
 
@@ -33,7 +35,7 @@ impl MaintenanceService for Service {
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeResponse>, Status> {
         let (caller, given, _) = self.0.change(request, Role::Operator)?;
-        let revision = self.0.backend.resume(&caller, given).await?;
+        let revision = self.0.backend.change(&caller, given, OperatorAction::Resume).await?;
         Ok(Response::new(v1::ResumeResponse { revision: revision.0 }))
     }
 
@@ -44,7 +46,8 @@ impl MaintenanceService for Service {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
         let upstream = parsed("upstream", &request.upstream)?;
         let timeout = request.within_ms.map(Duration::from_millis);
-        let revision = self.0.backend.set_drain(&caller, given, upstream, request.draining, timeout).await?;
+        let action = OperatorAction::SetDrain { upstream, draining: request.draining, timeout };
+        let revision = self.0.backend.change(&caller, given, action).await?;
         Ok(Response::new(v1::SetDrainResponse { revision: revision.0 }))
     }
 
@@ -53,7 +56,7 @@ impl MaintenanceService for Service {
         request: Request<v1::ResetBreakerRequest>,
     ) -> Result<Response<v1::ResetBreakerResponse>, Status> {
         let (caller, given, _) = self.0.change(request, Role::Operator)?;
-        let revision = self.0.backend.reset_breaker(&caller, given).await?;
+        let revision = self.0.backend.change(&caller, given, OperatorAction::ResetBreaker).await?;
         Ok(Response::new(v1::ResetBreakerResponse { revision: revision.0 }))
     }
 
@@ -62,11 +65,8 @@ impl MaintenanceService for Service {
         request: Request<v1::SwitchRedisRequest>,
     ) -> Result<Response<v1::SwitchRedisResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
-        let revision = self
-            .0
-            .backend
-            .switch_redis(&caller, given, NodeId(request.to), shortened(request.reason))
-            .await?;
+        let action = OperatorAction::SwitchRedis { to: NodeId(request.to), why: shortened(request.reason) };
+        let revision = self.0.backend.change(&caller, given, action).await?;
         Ok(Response::new(v1::SwitchRedisResponse { revision: revision.0 }))
     }
 
@@ -82,7 +82,8 @@ impl MaintenanceService for Service {
         } else {
             Vec::new()
         };
-        let revision = self.0.backend.apply_spec(&caller, given, wanted).await?;
+        let revision =
+            self.0.backend.change(&caller, given, OperatorAction::ApplySpec(Arc::new(wanted))).await?;
         Ok(Response::new(v1::ApplySpecResponse { revision: revision.0, changes }))
     }
 

@@ -5,6 +5,7 @@ use crate::request_size::check_json_field;
 use crate::v1;
 use crate::v1::membership_service_server::MembershipService;
 use tonic::{Request, Response, Status};
+use twinsite_controller::OperatorAction;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{NodeId, Role};
 
@@ -40,7 +41,7 @@ impl MembershipService for Service {
         check_json_field("node_json", &request.node_json)?;
         let node: NodeSpec =
             serde_json::from_str(&request.node_json).map_err(|error| invalid("node_json", error))?;
-        let revision = self.0.backend.put_node(&caller, given, node).await?;
+        let revision = self.0.backend.change(&caller, given, OperatorAction::PutNode(node)).await?;
         Ok(Response::new(v1::PutNodeResponse { revision: revision.0 }))
     }
 
@@ -78,7 +79,8 @@ impl MembershipService for Service {
     ) -> Result<Response<v1::WithdrawCertificateResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
         let serial = parsed("serial", &request.serial)?;
-        let revision = self.0.backend.withdraw_certificate(&caller, given, serial, request.reason).await?;
+        let action = OperatorAction::WithdrawCertificate { serial, reason: request.reason };
+        let revision = self.0.backend.change(&caller, given, action).await?;
         Ok(Response::new(v1::WithdrawCertificateResponse { revision: revision.0 }))
     }
 

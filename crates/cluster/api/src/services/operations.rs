@@ -10,6 +10,7 @@ use crate::v1::operation_service_server::OperationService;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
+use twinsite_controller::OperatorAction;
 use twinsite_model::{
     FailoverStats, MoveKind, MoveRequest, MoveTarget, NodeId, NodeName, Operation, OperationId, Role,
     SafetyRule, State,
@@ -107,7 +108,8 @@ impl OperationService for Service {
     async fn abort(&self, request: Request<v1::AbortRequest>) -> Result<Response<v1::AbortResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Operator)?;
         let ip = floating_ip(&self.0.backend.local_state(), &request.floating_ip)?;
-        let revision = self.0.backend.abort(&caller, given, ip, shortened(request.reason)).await?;
+        let action = OperatorAction::Abort { ip, detail: shortened(request.reason) };
+        let revision = self.0.backend.change(&caller, given, action).await?;
         Ok(Response::new(v1::AbortResponse { revision: revision.0 }))
     }
 

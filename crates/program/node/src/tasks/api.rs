@@ -24,10 +24,9 @@ use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _, timing};
 use twinsite_consensus::{LogIndex, ReadError, TokioRuntime, TransferError};
 use twinsite_controller::report::report_interval;
 use twinsite_controller::{NodeReport, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
-use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    CertificateSerial, ClusterSpec, DrillId, FloatingIpName, Format, MoveRequest, NodeId, NodeName,
-    OperationId, Refusal, Revision, RoomKey, State, UpstreamName, Verdict,
+    DrillId, FloatingIpName, Format, MoveRequest, NodeId, NodeName, OperationId, Refusal, Revision, RoomKey,
+    State, UpstreamName, Verdict,
 };
 use voters::Voters;
 
@@ -136,20 +135,6 @@ impl NodeBackend {
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err(refusal))) => Err(self.refused(&refusal)),
         }
-    }
-
-    pub(super) async fn change(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        action: OperatorAction,
-    ) -> Result<Revision, ApiError> {
-        Ok(match self.operate(caller, mutation, action).await? {
-            OperatorAnswer::Done { revision }
-            | OperatorAnswer::Unchanged { revision }
-            | OperatorAnswer::Repeated { revision }
-            | OperatorAnswer::Began { revision, .. } => revision,
-        })
     }
 
     fn refused(&self, refusal: &OperatorRefusal) -> ApiError {
@@ -305,66 +290,18 @@ impl ApiBackend for NodeBackend {
         })
     }
 
-    async fn abort(
+    async fn change(
         &self,
         caller: &str,
         mutation: Mutation,
-        ip: FloatingIpName,
-        reason: String,
+        action: OperatorAction,
     ) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::Abort { ip, detail: reason }).await
-    }
-
-    async fn pause(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        duration: Option<Duration>,
-        reason: String,
-    ) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::Pause { duration, reason }).await
-    }
-
-    async fn resume(&self, caller: &str, mutation: Mutation) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::Resume).await
-    }
-
-    async fn set_drain(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        upstream: UpstreamName,
-        draining: bool,
-        timeout: Option<Duration>,
-    ) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::SetDrain { upstream, draining, timeout }).await
-    }
-
-    async fn reset_breaker(&self, caller: &str, mutation: Mutation) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::ResetBreaker).await
-    }
-
-    async fn switch_redis(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        to: NodeId,
-        reason: String,
-    ) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::SwitchRedis { to, why: reason }).await
-    }
-
-    async fn apply_spec(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        spec: ClusterSpec,
-    ) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::ApplySpec(Arc::new(spec))).await
-    }
-
-    async fn put_node(&self, caller: &str, mutation: Mutation, node: NodeSpec) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::PutNode(node)).await
+        Ok(match self.operate(caller, mutation, action).await? {
+            OperatorAnswer::Done { revision }
+            | OperatorAnswer::Unchanged { revision }
+            | OperatorAnswer::Repeated { revision }
+            | OperatorAnswer::Began { revision, .. } => revision,
+        })
     }
 
     async fn retire_node(
@@ -383,16 +320,6 @@ impl ApiBackend for NodeBackend {
     async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
         self.require_leader()?;
         Ok(self.list_certificates().await)
-    }
-
-    async fn withdraw_certificate(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        serial: CertificateSerial,
-        reason: String,
-    ) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::WithdrawCertificate { serial, reason }).await
     }
 
     async fn install_certificate(
@@ -466,15 +393,6 @@ impl ApiBackend for NodeBackend {
 
     fn scenarios(&self) -> Vec<v1::Scenario> {
         live_scenarios()
-    }
-
-    async fn abort_drill(
-        &self,
-        caller: &str,
-        mutation: Mutation,
-        reason: String,
-    ) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::StopDrill { reason }).await
     }
 
     async fn move_room(
