@@ -25,10 +25,12 @@ use crate::bootstrap::ClusterFolder;
 use crate::error::{CODE_DISTURBED, CliError, Exit};
 use crate::runtime::runtime;
 use administer::certificates_arguments::CertificatesCommand;
+use arguments::ClientArguments;
 use clap::CommandFactory;
-use connect::client_file;
+use connect::{client_file, enter_cluster_namespace};
 use operate::maintenance_arguments::MembersCommand;
 use std::io;
+use std::path::Path;
 use std::process::ExitCode;
 use tree::{CliArguments, CliCommand};
 use twinsite_lab::meeting::{self, MeetingConfig};
@@ -81,9 +83,68 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Schema(arguments) => configure::schema::run(&arguments),
         CliCommand::Render(command) => render::run(&command),
         CliCommand::Janitor(arguments) => Ok(drill::cleanup::run(&arguments)),
-        command => {
-            enter_cluster_network(&command)?;
-            block_on(run_async(command))
+        CliCommand::Top(arguments) => at_cluster(&arguments.client, inspect::top::run(&arguments)),
+        CliCommand::Status(arguments) => at_cluster(&arguments.client, inspect::status::run(&arguments)),
+        CliCommand::Watch(arguments) => at_cluster(&arguments.client, inspect::events::watch(&arguments)),
+        CliCommand::Events(arguments) => at_cluster(&arguments.client, inspect::events::list(&arguments)),
+        CliCommand::Rto(arguments) => at_cluster(&arguments.client, inspect::rto::run(&arguments)),
+        CliCommand::Explain(arguments) => at_cluster(&arguments.client, inspect::explain::run(&arguments)),
+        CliCommand::Switchover(arguments) => {
+            at_cluster(&arguments.client, operate::moves::run(MoveKind::Switchover, &arguments))
+        }
+        CliCommand::Failover(arguments) => {
+            at_cluster(&arguments.client, operate::moves::run(MoveKind::Failover, &arguments))
+        }
+        CliCommand::Abort(arguments) => at_cluster(&arguments.client, operate::moves::abort(&arguments)),
+        CliCommand::Breaker(command) => at_cluster(command.client(), operate::automation::breaker(&command)),
+        CliCommand::Redis(command) => at_cluster(command.client(), operate::redis::run(&command)),
+        CliCommand::Backup(arguments) => {
+            at_cluster(&arguments.client, administer::bootstrap::backup(&arguments))
+        }
+        CliCommand::Invite(arguments) => block_on(administer::bootstrap::invite(&arguments)),
+        CliCommand::Join(arguments) => block_on(administer::bootstrap::join(&arguments)),
+        CliCommand::Bundle(arguments) => block_on(inspect::bundle::run(&arguments)),
+        CliCommand::Shadow(arguments) => block_on(shadow::run(&arguments)),
+        CliCommand::Notify(command) => block_on(operate::notify::run(&command)),
+        CliCommand::Apply(arguments) => at_cluster(&arguments.client, configure::apply::run(&arguments)),
+        CliCommand::Spec(command) => at_cluster(command.client(), configure::specs::run(&command)),
+        CliCommand::Pause(arguments) => at_cluster(&arguments.client, operate::automation::pause(&arguments)),
+        CliCommand::Resume(arguments) => {
+            at_cluster(&arguments.client, operate::automation::resume(&arguments))
+        }
+        CliCommand::Upstream(command) => at_cluster(command.client(), operate::upstreams::upstream(&command)),
+        CliCommand::Sessions(arguments) => at_cluster(arguments.client(), operate::sessions::run(&arguments)),
+        CliCommand::Members(command) => {
+            match &command {
+                MembersCommand::Replace(it) => enter_network_of_folder(&it.folder, &it.client)?,
+                other => enter_cluster_namespace(other.client())?,
+            }
+            block_on(administer::members::members(&command))
+        }
+        CliCommand::Certificates(command) => {
+            match &command {
+                CertificatesCommand::Renew(it) => enter_network_of_folder(&it.folder, &it.client)?,
+                CertificatesCommand::List(it) => enter_cluster_namespace(&it.client)?,
+                CertificatesCommand::Withdraw(it) => enter_cluster_namespace(&it.client)?,
+                CertificatesCommand::Install(_) | CertificatesCommand::Issue(_) => {}
+            }
+            block_on(administer::certificates::run(&command))
+        }
+        CliCommand::Certificate(command) => {
+            at_cluster(command.client(), administer::server_certificates::run(&command))
+        }
+        CliCommand::Recover(arguments) => block_on(administer::recover::run(&arguments)),
+        CliCommand::SimulateProvider(arguments) => block_on(lab::simulate_provider::run(&arguments)),
+        CliCommand::MeetingInstance(arguments) => {
+            twinsite_node::exit::exit_with_stdin(arguments.exit_with_stdin);
+            let config = MeetingConfig {
+                listen: arguments.listen,
+                name: arguments.name,
+                announced_file: arguments.announced_file,
+                answers_file: arguments.answers_file,
+                redis: arguments.redis,
+            };
+            block_on(async { Ok(meeting::run(config).await.map(|()| Exit::Done)?) })
         }
     }
 }
@@ -96,81 +157,17 @@ fn block_on(command: impl Future<Output = Result<Exit, CliError>>) -> Result<Exi
     outcome
 }
 
-/// Enters the network namespace of the command's cluster. A command with a cluster's folder must not end up in an unrelated lab.
-fn enter_cluster_network(command: &CliCommand) -> Result<(), CliError> {
-    let (folder, client) = match command {
-        CliCommand::Certificates(CertificatesCommand::Renew(arguments)) => {
-            (&arguments.folder, &arguments.client)
-        }
-        CliCommand::Members(MembersCommand::Replace(arguments)) => (&arguments.folder, &arguments.client),
-        other => return tree::client_of(other).map_or(Ok(()), connect::enter_cluster_namespace),
-    };
-    // The command itself reports an unusable file.
-    client_file(&ClusterFolder::at(folder), client.client.as_deref()).map_or(Ok(()), |file| file.enter())
+/// Runs a command that calls a cluster, in that cluster's network namespace.
+fn at_cluster(
+    client: &ClientArguments,
+    command: impl Future<Output = Result<Exit, CliError>>,
+) -> Result<Exit, CliError> {
+    enter_cluster_namespace(client)?;
+    block_on(command)
 }
 
-async fn run_async(command: CliCommand) -> Result<Exit, CliError> {
-    match command {
-        CliCommand::Top(arguments) => inspect::top::run(&arguments).await,
-        CliCommand::Status(arguments) => inspect::status::run(&arguments).await,
-        CliCommand::Watch(arguments) => inspect::events::watch(&arguments).await,
-        CliCommand::Events(arguments) => inspect::events::list(&arguments).await,
-        CliCommand::Rto(arguments) => inspect::rto::run(&arguments).await,
-        CliCommand::Explain(arguments) => inspect::explain::run(&arguments).await,
-        CliCommand::Switchover(arguments) => operate::moves::run(MoveKind::Switchover, &arguments).await,
-        CliCommand::Failover(arguments) => operate::moves::run(MoveKind::Failover, &arguments).await,
-        CliCommand::Abort(arguments) => operate::moves::abort(&arguments).await,
-        CliCommand::Breaker(command) => operate::automation::breaker(&command).await,
-        CliCommand::Redis(command) => operate::redis::run(&command).await,
-        CliCommand::Backup(arguments) => administer::bootstrap::backup(&arguments).await,
-        CliCommand::Invite(arguments) => administer::bootstrap::invite(&arguments).await,
-        CliCommand::Join(arguments) => administer::bootstrap::join(&arguments).await,
-        CliCommand::Bundle(arguments) => inspect::bundle::run(&arguments).await,
-        CliCommand::Shadow(arguments) => shadow::run(&arguments).await,
-        CliCommand::Notify(command) => operate::notify::run(&command).await,
-        CliCommand::Apply(arguments) => configure::apply::run(&arguments).await,
-        CliCommand::Spec(command) => configure::specs::run(&command).await,
-        CliCommand::Pause(arguments) => operate::automation::pause(&arguments).await,
-        CliCommand::Resume(arguments) => operate::automation::resume(&arguments).await,
-        CliCommand::Upstream(command) => operate::upstreams::upstream(&command).await,
-        CliCommand::Sessions(arguments) => operate::sessions::run(&arguments).await,
-        CliCommand::Members(command) => administer::members::members(&command).await,
-        CliCommand::Certificates(command) => administer::certificates::run(&command).await,
-        CliCommand::Certificate(command) => administer::server_certificates::run(&command).await,
-        CliCommand::Recover(arguments) => administer::recover::run(&arguments).await,
-        CliCommand::SimulateProvider(arguments) => lab::simulate_provider::run(&arguments).await,
-        CliCommand::MeetingInstance(arguments) => {
-            twinsite_node::exit::exit_with_stdin(arguments.exit_with_stdin);
-            let config = MeetingConfig {
-                listen: arguments.listen,
-                name: arguments.name,
-                announced_file: arguments.announced_file,
-                answers_file: arguments.answers_file,
-                redis: arguments.redis,
-            };
-            meeting::run(config).await?;
-            Ok(Exit::Done)
-        }
-        CliCommand::Adapt(_)
-        | CliCommand::Console(_)
-        | CliCommand::Demo(_)
-        | CliCommand::Check(_)
-        | CliCommand::Init(_)
-        | CliCommand::Certify(_)
-        | CliCommand::Restore(_)
-        | CliCommand::Completion { .. }
-        | CliCommand::Manual { .. }
-        | CliCommand::Node(_)
-        | CliCommand::Guardian(_)
-        | CliCommand::RedisEndpoint(_)
-        | CliCommand::Lab(_)
-        | CliCommand::Drill(_)
-        | CliCommand::Render(_)
-        | CliCommand::Schema(_)
-        | CliCommand::Janitor(_)
-        | CliCommand::CompareFailover(_)
-        | CliCommand::Sim(_) => {
-            unreachable!("handled without a shared runtime")
-        }
-    }
+/// Enters the network namespace of a folder's cluster, so that the command does not end up in an unrelated lab.
+fn enter_network_of_folder(folder: &Path, client: &ClientArguments) -> Result<(), CliError> {
+    // The command itself reports an unusable file.
+    client_file(&ClusterFolder::at(folder), client.client.as_deref()).map_or(Ok(()), |file| file.enter())
 }

@@ -124,6 +124,14 @@ pub enum BreakerCommand {
     Reset(QueryArguments),
 }
 
+impl BreakerCommand {
+    pub(crate) fn client(&self) -> &ClientArguments {
+        match self {
+            Self::Reset(arguments) => &arguments.client,
+        }
+    }
+}
+
 /// `pause`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:

@@ -6,9 +6,9 @@ use super::administer::bootstrap::{
 use super::administer::certificates_arguments::{CertificatesCommand, CertifyArguments};
 use super::administer::server_certificates::ServerCertificateCommand;
 use super::arguments::{
-    AbortArguments, BreakerCommand, CheckArguments, ClientArguments, CompareArguments, DemoArguments,
-    ExplainArguments, MeetingArguments, MoveArguments, NodeArguments, PauseArguments, QueryArguments,
-    RecoverArguments, SimArguments, StatusArguments, WatchArguments,
+    AbortArguments, BreakerCommand, CheckArguments, CompareArguments, DemoArguments, ExplainArguments,
+    MeetingArguments, MoveArguments, NodeArguments, PauseArguments, QueryArguments, RecoverArguments,
+    SimArguments, StatusArguments, WatchArguments,
 };
 use super::configure::adapt::AdaptArguments;
 use super::configure::schema::SchemaArguments;
@@ -213,70 +213,4 @@ pub enum CliCommand {
     /// Compare failover times with keepalived in a lab (used by `cargo xtask bench failover`)
     #[command(hide = true)]
     CompareFailover(CompareArguments),
-}
-
-/// Returns the connection options of a command that contacts a cluster.
-pub(super) fn client_of(command: &CliCommand) -> Option<&ClientArguments> {
-    Some(match command {
-        CliCommand::Status(arguments) => &arguments.client,
-        CliCommand::Watch(arguments) => &arguments.client,
-        CliCommand::Console(arguments) => &arguments.client,
-        CliCommand::Explain(arguments) => &arguments.client,
-        CliCommand::Switchover(arguments) | CliCommand::Failover(arguments) => &arguments.client,
-        CliCommand::Abort(arguments) => &arguments.client,
-        CliCommand::Apply(arguments) => &arguments.client,
-        CliCommand::Pause(arguments) => &arguments.client,
-        CliCommand::Backup(arguments) => &arguments.client,
-        CliCommand::Events(arguments)
-        | CliCommand::Rto(arguments)
-        | CliCommand::Top(arguments)
-        | CliCommand::Resume(arguments)
-        | CliCommand::Redis(RedisSubcommand::Show(arguments))
-        | CliCommand::Breaker(BreakerCommand::Reset(arguments))
-        | CliCommand::Spec(SpecCommand::History(arguments))
-        | CliCommand::Upstream(UpstreamCommand::List(arguments))
-        | CliCommand::Members(MembersCommand::List(arguments)) => &arguments.client,
-        CliCommand::Redis(RedisSubcommand::Switch(arguments)) => &arguments.client,
-        CliCommand::Sessions(arguments) => arguments.client(),
-        CliCommand::Certificate(command) => command.client(),
-        CliCommand::Upstream(UpstreamCommand::Drain(arguments) | UpstreamCommand::Undrain(arguments)) => {
-            &arguments.client
-        }
-        CliCommand::Spec(SpecCommand::Show(arguments)) => &arguments.client,
-        CliCommand::Spec(SpecCommand::Rollback(arguments)) => &arguments.client,
-        CliCommand::Members(MembersCommand::Add(arguments)) => &arguments.client,
-        CliCommand::Members(MembersCommand::Remove(arguments)) => &arguments.client,
-        CliCommand::Members(MembersCommand::Replace(arguments)) => &arguments.client,
-        CliCommand::Members(MembersCommand::Lead(arguments)) => &arguments.client,
-        CliCommand::Certificates(CertificatesCommand::List(arguments)) => &arguments.client,
-        CliCommand::Certificates(CertificatesCommand::Renew(arguments)) => &arguments.client,
-        CliCommand::Certificates(CertificatesCommand::Withdraw(arguments)) => &arguments.client,
-        CliCommand::Demo(_)
-        | CliCommand::Adapt(_)
-        | CliCommand::Init(_)
-        | CliCommand::Invite(_)
-        | CliCommand::Join(_)
-        | CliCommand::Certify(_)
-        | CliCommand::Restore(_)
-        | CliCommand::Lab(_)
-        | CliCommand::Drill(_)
-        | CliCommand::Render(_)
-        | CliCommand::Schema(_)
-        | CliCommand::Janitor(_)
-        | CliCommand::Certificates(CertificatesCommand::Install(_) | CertificatesCommand::Issue(_))
-        | CliCommand::Sim(_)
-        | CliCommand::SimulateProvider(_)
-        | CliCommand::Node(_)
-        | CliCommand::Notify(_)
-        | CliCommand::Bundle(_)
-        | CliCommand::Guardian(_)
-        | CliCommand::RedisEndpoint(_)
-        | CliCommand::Check(_)
-        | CliCommand::Recover(_)
-        | CliCommand::CompareFailover(_)
-        | CliCommand::Completion { .. }
-        | CliCommand::Manual { .. }
-        | CliCommand::MeetingInstance(_)
-        | CliCommand::Shadow(_) => return None,
-    })
 }

@@ -44,6 +44,16 @@ pub enum SpecCommand {
     Rollback(RollbackArguments),
 }
 
+impl SpecCommand {
+    pub(crate) fn client(&self) -> &ClientArguments {
+        match self {
+            Self::Show(arguments) => &arguments.client,
+            Self::History(arguments) => &arguments.client,
+            Self::Rollback(arguments) => &arguments.client,
+        }
+    }
+}
+
 /// `spec show`.
 #[derive(Debug, Args)]
 pub struct SpecArguments {

@@ -27,6 +27,15 @@ pub enum UpstreamCommand {
     Undrain(DrainArguments),
 }
 
+impl UpstreamCommand {
+    pub(crate) fn client(&self) -> &ClientArguments {
+        match self {
+            Self::List(arguments) => &arguments.client,
+            Self::Drain(arguments) | Self::Undrain(arguments) => &arguments.client,
+        }
+    }
+}
+
 /// `upstream drain` and `undrain`.
 #[derive(Debug, Args)]
 pub struct DrainArguments {
@@ -63,6 +72,18 @@ confirmation before it removes the owner of a floating IP.")]
     #[command(after_help = "Examples:
   twinsite members lead wit-1")]
     Lead(MemberArguments),
+}
+
+impl MembersCommand {
+    pub(crate) fn client(&self) -> &ClientArguments {
+        match self {
+            Self::List(arguments) => &arguments.client,
+            Self::Add(arguments) => &arguments.client,
+            Self::Remove(arguments) => &arguments.client,
+            Self::Replace(arguments) => &arguments.client,
+            Self::Lead(arguments) => &arguments.client,
+        }
+    }
 }
 
 /// `members add`.

@@ -18,6 +18,15 @@ pub enum RedisSubcommand {
     Switch(RedisSwitchArguments),
 }
 
+impl RedisSubcommand {
+    pub(crate) fn client(&self) -> &ClientArguments {
+        match self {
+            Self::Show(arguments) => &arguments.client,
+            Self::Switch(arguments) => &arguments.client,
+        }
+    }
+}
+
 /// `redis switch`.
 #[derive(Debug, Args)]
 pub struct RedisSwitchArguments {
