@@ -31,8 +31,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 use twinsite_api::{Client, ClientOptions, ClientTls};
-use twinsite_lab::layout::{ClusterShape, Layout, NodeLayout, StoreChoice};
-use twinsite_lab::process::{Cluster, ClusterOptions, Launcher, ProcessName};
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
+use twinsite_lab::layout::{Layout, NodeLayout};
+use twinsite_lab::process::{Cluster, ClusterOptions, Launcher};
 use twinsite_model::{NodeName, Profile};
 
 /// Path of the program, built in the same profile as this test.

@@ -5,8 +5,8 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
-use twinsite_lab::layout::{ClusterShape, StoreChoice};
-use twinsite_lab::process::ProcessName;
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
 use twinsite_model::spec::{HumanDuration, RedisSpec};
 use twinsite_model::{NodeName, Profile};
 

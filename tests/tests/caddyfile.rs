@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::net::{TcpSocket, TcpStream};
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::response_mode::ResponseMode;
 use twinsite_lab::layout::{HTTPS_PORT, METRICS_PORT};
-use twinsite_lab::meeting::ResponseMode;
-use twinsite_lab::process::ProcessName;
 use twinsite_tests::metric;
 
 /// Minimum size of a compressed text, in bytes.

@@ -14,8 +14,9 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
-use twinsite_lab::layout::{ClusterShape, StoreChoice};
-use twinsite_lab::process::{ClusterOptions, Launcher, MeetingProgram, ProcessName};
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
+use twinsite_lab::process::{ClusterOptions, Launcher, MeetingProgram};
 use twinsite_model::Profile;
 use twinsite_model::spec::ProbeKind;
 use twinsite_tests::{

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use twinsite_lab::layout::{NodeLayout, StoreChoice};
+use twinsite_drill::scenario::topology::StoreChoice;
+use twinsite_lab::layout::NodeLayout;
 use twinsite_model::{Format, Profile};
 use twinsite_tests::{LoneNode, TestCluster, retry};
 

@@ -4,7 +4,8 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
-use twinsite_lab::layout::{ClusterShape, Layout, METRICS_PORT, NetworkMode, StoreChoice};
+use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
+use twinsite_lab::layout::{Layout, METRICS_PORT};
 use twinsite_model::Profile;
 use twinsite_tests::{
     PersistentLab, in_namespace, lab_is_possible, owner, time_limit, tracked_connections, wait_until,

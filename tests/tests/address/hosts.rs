@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_lab::layout::{ClusterShape, Family, Layout, NetworkMode, StoreChoice};
+use twinsite_drill::scenario::topology::{ClusterShape, Family, NetworkMode, StoreChoice};
+use twinsite_lab::layout::Layout;
 use twinsite_model::Profile;
 use twinsite_tests::{CommandOutput, LoneNode, lab_is_possible, program, require, run_command};
 

@@ -6,9 +6,10 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
-use twinsite_api::v1::{self, operation_service_client::OperationServiceClient};
-use twinsite_api::{Client, WatchMessage};
-use twinsite_lab::layout::{NodeLayout, StoreChoice};
+use twinsite_api::v1::operation_service_client::OperationServiceClient;
+use twinsite_api::{Client, WatchMessage, v1};
+use twinsite_drill::scenario::topology::StoreChoice;
+use twinsite_lab::layout::NodeLayout;
 use twinsite_model::{Event, Revision};
 use twinsite_tests::{TestCluster, all_are_reporting, count};
 
@@ -185,7 +186,7 @@ async fn reflection_lists_every_service(lab: &TestCluster) {
 
 async fn evidence_follows_the_probes_while_the_verdict_stays(lab: &mut TestCluster) {
     let instance =
-        twinsite_lab::process::ProcessName::Instance(lab.cluster.layout().instances[0].name.clone());
+        twinsite_drill::process_name::ProcessName::Instance(lab.cluster.layout().instances[0].name.clone());
     lab.cluster.freeze(&instance).unwrap();
     lab.wait("the verdict", SOON, |status| status["upstreams"][0]["verdict"] == "unhealthy");
     lab.cluster.kill(&instance).await.unwrap();

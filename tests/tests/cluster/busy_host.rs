@@ -3,7 +3,7 @@
 use serde_json::Value;
 use std::process::Command;
 use std::time::Duration;
-use twinsite_lab::layout::StoreChoice;
+use twinsite_drill::scenario::topology::StoreChoice;
 use twinsite_model::Profile;
 use twinsite_tests::{TestCluster, count, http_ok, skip};
 

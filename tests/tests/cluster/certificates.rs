@@ -6,7 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use twinsite_lab::layout::{ClusterShape, Layout, METRICS_PORT, StoreChoice};
+use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
+use twinsite_lab::layout::{Layout, METRICS_PORT};
 use twinsite_lab::process::LoopbackBlock;
 use twinsite_model::{Profile, Timing};
 use twinsite_tests::{

@@ -7,8 +7,9 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use twinsite_lab::layout::{NodeLayout, StoreChoice};
-use twinsite_lab::process::ProcessName;
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::topology::StoreChoice;
+use twinsite_lab::layout::NodeLayout;
 use twinsite_pki::CertificateAuthority;
 use twinsite_tests::{TestCluster, all_are_reporting, is_reporting, owner, retry, skip};
 

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use twinsite_api::{Client, v1};
-use twinsite_lab::layout::StoreChoice;
-use twinsite_lab::process::ProcessName;
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::topology::StoreChoice;
 use twinsite_model::UpstreamName;
 use twinsite_tests::{TestCluster, count, owner, require, wait_until};
 

@@ -4,7 +4,7 @@ use serde_json::Value;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use twinsite_lab::layout::{ClusterShape, StoreChoice};
+use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
 use twinsite_model::spec::validate::{FLOATING_IPS_MAX, NODES, SPEC_BYTES_MAX, UPSTREAMS_MAX};
 use twinsite_model::spec::{self, AnnounceMode, FloatingIpSpec, HumanDuration, UpstreamSpec};
 use twinsite_model::{ClusterSpec, Profile};

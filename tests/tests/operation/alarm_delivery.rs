@@ -2,9 +2,12 @@
 
 use std::fs;
 use std::time::Duration;
-use twinsite_lab::lab::{LabNetwork, NetworkFault};
-use twinsite_lab::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
-use twinsite_lab::process::{ClusterOptions, Launcher, ProcessName};
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::network_fault::NetworkFault;
+use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
+use twinsite_lab::lab::LabNetwork;
+use twinsite_lab::layout::Layout;
+use twinsite_lab::process::{ClusterOptions, Launcher};
 use twinsite_model::{NodeName, Profile};
 use twinsite_tests::{TestCluster, lab_is_possible, owner, program, retry, wait_until};
 

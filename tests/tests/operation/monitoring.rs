@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
-use twinsite_lab::layout::{ClusterShape, METRICS_PORT, StoreChoice};
+use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
+use twinsite_lab::layout::METRICS_PORT;
 use twinsite_tests::{TestCluster, http_get, profile, require, retry, run_command};
 
 const ALERTS: &str = include_str!("../../../deploy/prometheus/alerts.yml");

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use twinsite_lab::process::ProcessName;
+use twinsite_drill::process_name::ProcessName;
 use twinsite_lab::wan;
 use twinsite_tests::{REDIS_COMMAND_TIMEOUT, SocketIo, TestCluster, admitted, count, is_strict, time_limit};
 

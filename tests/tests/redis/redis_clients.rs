@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-use twinsite_lab::layout::{ClusterShape, StoreChoice};
-use twinsite_lab::process::ProcessName;
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
 use twinsite_model::Profile;
 use twinsite_tests::{TestCluster, installed_scripts, require, retry, skip};
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
-use twinsite_lab::lab::process_identity::ProcessIdentity;
+use twinsite_drill::process_identity::ProcessIdentity;
 use twinsite_tests::{
     CommandOutput, assert_drill_holds, lab_is_possible, lab_namespaces, profile, program, retry, run,
     run_command, skip,

@@ -4,7 +4,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use twinsite_lab::lab::process_identity::ProcessIdentity;
+use twinsite_drill::process_identity::ProcessIdentity;
 use twinsite_tests::{
     assert_drill_holds, is_strict, lab_is_possible, lab_namespaces, profile, program, require, run,
     run_command, run_drill, wait_until,

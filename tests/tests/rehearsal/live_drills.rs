@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_lab::layout::StoreChoice;
+use twinsite_drill::scenario::topology::StoreChoice;
 use twinsite_model::spec::{BlockedWindow, ClusterSpec, from_json, to_json};
 use twinsite_model::{NodeName, Profile};
 use twinsite_tests::{CommandOutput, TestCluster, owner, program};

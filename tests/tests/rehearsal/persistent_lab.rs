@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use twinsite_lab::lab::process_identity::{ProcessIdentity, ProcessState};
+use twinsite_drill::process_identity::{ProcessIdentity, ProcessState};
 use twinsite_model::spec::{self, ClusterSpec};
 use twinsite_tests::{
     PersistentLab as Lab, is_reporting, lab_is_possible, lab_namespaces, program, run, run_command,

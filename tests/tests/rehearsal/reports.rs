@@ -4,7 +4,7 @@ use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use twinsite_lab::layout::StoreChoice;
+use twinsite_drill::scenario::topology::StoreChoice;
 use twinsite_model::{NodeName, Profile};
 use twinsite_tests::{TestCluster, owner, retry};
 

@@ -9,8 +9,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_lab::layout::{ClusterShape, HTTPS_PORT, METRICS_PORT, StoreChoice};
-use twinsite_lab::process::ProcessName;
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
+use twinsite_lab::layout::{HTTPS_PORT, METRICS_PORT};
 use twinsite_tests::{TestCluster, metric, owner, profile, retry, wait_until};
 
 const SOON: Duration = Duration::from_secs(30);

@@ -3,7 +3,8 @@
 use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
-use twinsite_lab::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
+use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
+use twinsite_lab::layout::Layout;
 use twinsite_model::UpstreamName;
 use twinsite_model::spec::{MediaPlan, from_toml, to_toml};
 use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, wait_until};

@@ -3,8 +3,9 @@
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use twinsite_lab::layout::{ClusterShape, StoreChoice};
-use twinsite_lab::load::{LoadGenerator, LoadPlan, ParticipantEntry};
+use twinsite_drill::scenario::load_plan::{LoadPlan, ParticipantEntry};
+use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
+use twinsite_lab::load::LoadGenerator;
 use twinsite_tests::{TestCluster, profile, time_limit, wait_until};
 
 const ROOMS: usize = 8;

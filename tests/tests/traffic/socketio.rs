@@ -16,7 +16,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
-use twinsite_lab::layout::{ClusterShape, Layout, METRICS_PORT, NetworkMode, StoreChoice};
+use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
+use twinsite_lab::layout::{Layout, METRICS_PORT};
 use twinsite_model::Profile;
 use twinsite_tests::{
     PersistentLab, SocketIo, in_namespace, lab_is_possible, retry, time_limit, tracked_connections,

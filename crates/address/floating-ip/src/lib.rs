@@ -2,25 +2,22 @@
 //!
 //! * [`AddressProvider`] is the interface for holding an address. [`Loopback`] implements it for one machine,
 //!   [`Netlink`] for hosts that share a network.
-//! * [`routed`] is for addresses that a hosting provider routes: the API clients, and the host's side.
+//! * [`RoutedAddress`] holds an address that a hosting provider routes.
 //! * [`Lease`] is the deadline that the data path checks before it sends.
-//! * [`guardian`] is the process that outlives the node, kills it when it hangs, and reports the release.
 //!
 //! See `OVERVIEW.md`.
 
+mod bound_address;
 mod clock;
 mod connection;
-pub mod guardian;
 mod host_networks;
 mod listen;
 mod loopback;
 mod netlink;
-#[cfg(test)]
-mod own_process;
 mod ports;
 mod provider;
-pub mod routed;
 
+pub use bound_address::{Admission, RoutedAddress, ServePermit, preflight_check_routed};
 pub use clock::{Lease, boot_now};
 pub use connection::ConnectionTuple;
 pub use host_networks::{host_networks, public_addresses};

@@ -159,10 +159,10 @@ fn is_client_error(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::own_process::passed_in_own_process;
     use std::net::TcpStream;
     use tokio::sync::mpsc;
     use tokio::time::timeout;
+    use twinsite_test_support::passed_in_own_process;
 
     struct ChannelAcceptor(mpsc::UnboundedSender<TcpStream>);
 

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use twinsite_drill::client::DrillApi;
-use twinsite_drill::engine::{ClusterApi, DrillEvent};
+use twinsite_drill::cluster_api::{ClusterApi, DrillEvent};
+use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
 use twinsite_drill::scenario::{Scenario, StoreRequirement};
 use twinsite_lab::lab::LabNetwork;
-use twinsite_lab::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
+use twinsite_lab::layout::Layout;
 use twinsite_lab::process::{self, Cluster, ClusterOptions, Launcher};
 use twinsite_model::Profile;
 use twinsite_model::dial::DialMap;
@@ -98,7 +99,7 @@ impl LocalCluster {
         let cluster = Cluster::start(options, &mut on_progress).await?;
         let file = write_client_file(cluster.directory(), cluster.layout(), namespace)?;
         client_file::point_demo_at(&cluster.directory().join(CLIENT_FILE))?;
-        let api = DrillApi::local(client_file::client(&file)?, cluster.layout());
+        let api = DrillApi::local(client_file::client(&file)?, &cluster.layout().spec());
         wait_until_healthy(&api).await?;
         Ok(Self { cluster, api, file })
     }

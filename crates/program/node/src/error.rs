@@ -7,7 +7,7 @@ use twinsite_consensus::grpc::TlsError;
 use twinsite_consensus::{DiskError, RaftStartError, RaftStopReason};
 use twinsite_diagnostics::FileError;
 use twinsite_floating_ip::AddressProviderError;
-use twinsite_floating_ip::guardian::GuardianError;
+use twinsite_guardian::GuardianError;
 use twinsite_node_config::identity::CredentialsError;
 use twinsite_proxy::ProxyError;
 

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{PeerRpc as _, broadcast_releases};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Release, ReleaseSource};
-use twinsite_floating_ip::guardian::{self, EndedToken, GuardianConfig, ReleaseObserver};
+use twinsite_guardian::{EndedToken, GuardianConfig, ReleaseObserver};
 use twinsite_model::NodeId;
 use twinsite_model::spec::validate::FLOATING_IPS_MAX;
 use twinsite_node_config::live_credentials::{self, LiveCredentials};
@@ -56,7 +56,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         let (queue, queued) = mpsc::unbounded_channel();
         tokio::spawn(broadcast_queued(peers, queued).boxed());
         let releases = Arc::new(ReleaseBroadcaster { me: loaded.me.id, queue });
-        guardian::run(&GuardianConfig { data }, releases, stop).await?;
+        twinsite_guardian::run(&GuardianConfig { data }, releases, stop).await?;
         Ok(())
     })
 }

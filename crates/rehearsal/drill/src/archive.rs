@@ -18,13 +18,13 @@ pub use claim::{ActiveLocalDrill, DrillClaim};
 pub use junit::junit;
 pub use page::page;
 
-use crate::engine::{DrillReport, REPORT_VERSION};
+use crate::process_identity::ProcessIdentity;
+use crate::report::{DrillReport, REPORT_VERSION};
 use serde::Deserialize;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
-use twinsite_lab::lab::process_identity::ProcessIdentity;
 
 /// How many reports are kept; older ones are removed.
 pub const ENTRIES_MAX: usize = 200;

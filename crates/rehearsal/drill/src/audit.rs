@@ -1,21 +1,20 @@
 //! The audit that ends every drill. It checks the invariants that must hold in any scenario.
 
-pub mod liveness;
 pub mod reporting;
-mod store;
+pub mod violation;
 
-pub use store::StoreFollower;
-
-use crate::engine::{Check, DrillEvent};
+use crate::check::Check;
+use crate::cluster_api::DrillEvent;
+use crate::measure::announced::{self, SettledPeriod};
+use crate::measure::holders::{self, doubly_owned};
+use crate::measure::hosts::HostProbeAnalysis;
+use crate::measure::{Evidence, Recording, dual, rooms};
 use crate::time::since;
-use liveness::LivenessViolation;
 use reporting::{REPORT_LIMIT, UnreportedFailure};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
-use twinsite_lab::measure::announced::{self, SettledPeriod};
-use twinsite_lab::measure::hosts::HostProbeAnalysis;
-use twinsite_lab::measure::{Evidence, Recording, dual, holders, kernel, rooms};
 use twinsite_model::{Event, Token};
+use violation::LivenessViolation;
 
 /// Name of the check that announcements follow the address in time. A machine stall can break it.
 pub const ANNOUNCED: &str = "announced-address";
@@ -188,7 +187,7 @@ pub fn audit(
 
     let dual = dual::find(&recording.answers, slack);
     evidence.extend(dual.evidence.iter().map(|evidence| dated(evidence, zero)));
-    let listened = kernel::doubly_owned(&recording.listeners);
+    let listened = doubly_owned(&recording.listeners);
     if !listened.is_zero() {
         evidence.push(format!("two processes listened on the floating address for {listened:?}"));
     }

@@ -1,6 +1,6 @@
 //! A drill's access to the cluster. It uses the public API like any other caller.
 
-use crate::engine::{ClusterApi, ClusterApiError, ClusterStatus, DrillEvent, RedisStatus};
+use crate::cluster_api::{ClusterApi, ClusterApiError, ClusterStatus, DrillEvent, RedisStatus};
 use crate::live::{LiveCluster, LiveStatus, PlannedMove, RuleEvaluation};
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use twinsite_api::v1::r#move::To;
 use twinsite_api::{Client, WatchMessage, convert, v1};
-use twinsite_lab::layout::Layout;
 use twinsite_model::{
     ClusterSpec, DrillId, FloatingIpName, Generation, MoveKind, NodeId, NodeName, Revision, SiteName,
     UpstreamName, Verdict,
@@ -28,8 +27,8 @@ pub struct DrillApi {
 
 impl DrillApi {
     /// Wraps a client of a cluster on this machine.
-    pub fn local(client: Client, layout: &Layout) -> Self {
-        let nodes = layout.nodes.iter().map(|node| (node.name.clone(), node.id)).collect();
+    pub fn local(client: Client, spec: &ClusterSpec) -> Self {
+        let nodes = spec.nodes.iter().map(|node| (node.name.clone(), node.id)).collect();
         Self { client, nodes, ip: None }
     }
 

@@ -2,11 +2,14 @@
 
 pub mod archive;
 pub mod audit;
-mod check;
+pub mod check;
 pub mod client;
-pub mod engine;
+pub mod cluster_api;
+pub mod http_client;
 pub mod live;
-pub mod persistent_lab;
-pub mod random;
+pub mod measure;
+pub mod process_identity;
+pub mod process_name;
+pub mod report;
 pub mod scenario;
-mod time;
+pub mod time;

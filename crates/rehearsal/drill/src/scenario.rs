@@ -7,9 +7,14 @@
 mod builtin;
 mod check;
 mod limit;
+pub mod load_plan;
+pub mod network_fault;
+pub mod provider_plan;
+pub mod response_mode;
 mod schema;
 mod steps;
 mod target;
+pub mod topology;
 
 pub use builtin::{BuiltinScenario, builtin, builtins};
 pub use check::ScenarioError;
@@ -21,15 +26,15 @@ pub use steps::{
 };
 pub use target::{InstanceTarget, NodeTarget, SiteTarget};
 
+use load_plan::{LoadPlan, ParticipantEntry};
+use provider_plan::ProviderPlan;
+use response_mode::ResponseMode;
 use serde::Deserialize;
 use std::path::Path;
 use std::time::Duration;
 use toml::Spanned;
+use topology::{ClusterShape, Family, NetworkMode};
 use twinsite_diagnostics::{FileError, read_text};
-use twinsite_lab::layout::{self, NetworkMode};
-use twinsite_lab::load::{LoadPlan, ParticipantEntry};
-use twinsite_lab::meeting::ResponseMode;
-use twinsite_lab::provider_plan::ProviderPlan;
 use twinsite_model::spec::{AnnounceMode, HumanDuration, ProbeKind};
 use twinsite_model::{Profile, Timing};
 
@@ -93,7 +98,7 @@ pub struct Topology {
     /// Puts each node's data on its own in-memory file system of this many MiB, for disk-full faults. Lab only.
     pub disk_mib: Option<u32>,
     /// The family of all addresses. IPv6 requires a lab.
-    pub family: layout::Family,
+    pub family: Family,
     /// A simulated provider that routes the floating address. Lab only.
     pub provider: Option<ProviderPlan>,
     /// Whether the cluster manages a Redis at each site for meeting servers.
@@ -113,7 +118,7 @@ pub enum TopologyKind {
 
 impl Default for Topology {
     fn default() -> Self {
-        let shape = layout::ClusterShape::default();
+        let shape = ClusterShape::default();
         Self {
             kind: TopologyKind::Paired,
             profile: None,
@@ -131,8 +136,8 @@ impl Default for Topology {
 
 impl Topology {
     /// The shape of the cluster.
-    pub fn shape(&self) -> layout::ClusterShape {
-        layout::ClusterShape {
+    pub fn shape(&self) -> ClusterShape {
+        ClusterShape {
             edge_nodes: 0,
             nodes_per_site: self.nodes_per_site,
             instances_per_site: self.instances_per_site,
@@ -142,7 +147,7 @@ impl Topology {
             https: self.https,
             provider: self.provider.clone(),
             managed_redis: self.managed_redis,
-            ..layout::ClusterShape::default()
+            ..ClusterShape::default()
         }
     }
 }
@@ -379,12 +384,12 @@ impl Scenario {
     }
 
     /// Returns the shape of the scenario's cluster. Only a probe that reads the body notices wrong and truncated responses.
-    pub fn shape(&self) -> layout::ClusterShape {
+    pub fn shape(&self) -> ClusterShape {
         let breaks_bodies = self.steps.iter().any(|step| {
             matches!(&step.get_ref().action, Action::Upstream(upstream) if matches!(upstream.answer, ResponseMode::Wrong | ResponseMode::Truncated))
         });
         let probe = if breaks_bodies { ProbeKind::Http } else { ProbeKind::SocketIo };
-        layout::ClusterShape { probe, ..self.topology.shape() }
+        ClusterShape { probe, ..self.topology.shape() }
     }
 
     /// Reads and checks a scenario file.

@@ -25,7 +25,6 @@ mod commands;
 mod disk;
 mod echo;
 mod error;
-mod fault;
 mod filter;
 pub mod host_kernel;
 pub mod leftovers;
@@ -33,7 +32,6 @@ mod links;
 mod names;
 mod ports;
 mod prober;
-pub mod process_identity;
 mod resolver;
 #[cfg(test)]
 mod tests;
@@ -41,9 +39,8 @@ mod topology;
 
 pub use commands::{enter, require, require_root};
 pub use error::LabError;
-pub use fault::NetworkFault;
 pub use leftovers::remove_leftovers;
-pub use names::{CLIENTS, INTERFACE, LabHost, PRIVATE_INTERFACE, REDIS, on_host, places};
+pub use names::{CLIENTS, INTERFACE, LabHost, PRIVATE_INTERFACE, on_host, places};
 pub use prober::{PROBE_EVERY, Prober};
 
 use crate::layout::{Layout, host_prefix};

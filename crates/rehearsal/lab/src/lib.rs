@@ -1,11 +1,14 @@
 //! A cluster on one machine: processes, network, clients and measurements. See `OVERVIEW.md`.
 
+pub mod engine;
 pub mod lab;
 pub mod layout;
+mod listeners;
 pub mod load;
-pub mod measure;
 pub mod meeting;
+pub mod persistent_lab;
 pub mod process;
 pub mod provider;
-pub mod provider_plan;
+pub mod random;
+pub mod sampler;
 pub mod wan;

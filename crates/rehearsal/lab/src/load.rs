@@ -10,21 +10,19 @@
 //! An abandoned connection or tunnel is kept and probed further, to detect an old owner that resumes and responds on it.
 
 mod downloads;
-pub mod http;
 mod participants;
 mod plan;
 mod requests;
 mod sampling;
 
-pub use plan::{LoadPlan, ParticipantEntry, REQUEST_TIMEOUT};
-pub use requests::IDENTITY_PATH;
+use twinsite_drill::scenario::load_plan::LoadPlan;
 
 use crate::layout::Layout;
-use crate::measure::Recorder;
 use plan::Client;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use twinsite_drill::measure::Recorder;
 
 /// The running clients. They stop on drop.
 #[derive(Debug)]

@@ -27,7 +27,6 @@ mod rooms;
 mod routes;
 
 pub use instance::MeetingConfig;
-pub use response_mode::ResponseMode;
 pub use rooms::{PEERS_PER_ROOM_MAX, ROOMS_MAX};
 pub(crate) use routes::LARGE_PATH;
 

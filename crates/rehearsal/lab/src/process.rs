@@ -16,12 +16,13 @@ mod webhook;
 
 pub use block::{LoopbackBlock, NoFreeBlockError};
 pub use children::Children;
-pub use children::{PidTable, ProcessName};
-pub use cluster::{Cluster, ClusterOptions, Log, RestartedProcess};
+pub use children::PidTable;
+pub use cluster::{Cluster, ClusterOptions, RestartedProcess};
 pub use files::FilesError;
 pub use launcher::Launcher;
 pub use meeting_program::{MeetingProgram, ProgramCommand, ProgramCommandError};
 pub use readiness::StartupProgress;
+use twinsite_drill::process_name::ProcessName;
 
 use std::io;
 use std::path::PathBuf;

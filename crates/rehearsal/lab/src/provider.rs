@@ -3,12 +3,12 @@
 
 use crate::lab::LabNetwork;
 use crate::layout::{Layout, NodeLayout};
-use crate::measure::hosts::Period;
-use crate::provider_plan::{ProviderFaultSpec, ProviderPlan};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
+use twinsite_drill::measure::hosts::Period;
+use twinsite_drill::scenario::provider_plan::{ProviderFaultSpec, ProviderPlan};
 use twinsite_model::NodeName;
 use twinsite_model::spec::ServerName;
 use twinsite_provider_simulator::{

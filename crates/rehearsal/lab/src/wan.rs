@@ -20,7 +20,8 @@ mod direction;
 mod relay;
 
 pub(crate) use direction::Direction;
-pub use direction::{LinkShape, LossPercent, PercentRangeError};
+pub use direction::LinkShape;
+use twinsite_drill::scenario::network_fault::LossPercent;
 
 use relay::{Relay, Route};
 use std::collections::BTreeMap;

@@ -3,10 +3,9 @@
 //! Tasks and key lifetimes use this clock. Rate limits, login blocks and the time of day are in real time, because the
 //! clients' clocks are real.
 
-use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
+use twinsite_provider_faults::time_scale::TimeScale;
 
 /// Upper bound of every duration: a century.
 const LONGEST: Duration = Duration::from_hours(24 * 36_525);
@@ -27,49 +26,6 @@ impl ScaledInstant {
     }
 }
 
-/// Speed of the provider's clock relative to real time: 0.1 to 1,000.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-#[serde(try_from = "f64", into = "f64")]
-pub struct TimeScale(f64);
-
-/// The time scale is out of range.
-#[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[error("a time scale of {0} cannot be simulated: write a number from 0.1 to 1000, as in 10")]
-pub struct TimeScaleError(f64);
-
-impl TryFrom<f64> for TimeScale {
-    type Error = TimeScaleError;
-    fn try_from(scale: f64) -> Result<Self, TimeScaleError> {
-        if (0.1..=1_000.0).contains(&scale) { Ok(Self(scale)) } else { Err(TimeScaleError(scale)) }
-    }
-}
-
-impl From<TimeScale> for f64 {
-    fn from(scale: TimeScale) -> Self {
-        scale.0
-    }
-}
-
-impl Default for TimeScale {
-    fn default() -> Self {
-        Self(1.0)
-    }
-}
-
-impl fmt::Display for TimeScale {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl std::str::FromStr for TimeScale {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let number: f64 = text.parse().map_err(|_| "write a number, as in 10".to_owned())?;
-        Self::try_from(number).map_err(|error| error.to_string())
-    }
-}
-
 /// The provider's scaled clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
@@ -84,7 +40,7 @@ impl Clock {
     }
 
     pub(crate) fn now(&self) -> ScaledInstant {
-        ScaledInstant(self.started.elapsed().mul_f64(self.scale.0))
+        ScaledInstant(self.started.elapsed().mul_f64(self.scale.into()))
     }
 
     /// Returns the real time since the start, for limits.
@@ -99,7 +55,7 @@ impl Clock {
 
     /// Converts a scaled duration to the real duration that clients observe.
     pub(crate) fn real_duration(&self, duration: Duration) -> Duration {
-        duration.min(LONGEST).div_f64(self.scale.0)
+        duration.min(LONGEST).div_f64(self.scale.into())
     }
 
     /// Converts a scaled instant to the real time of day.

@@ -1,19 +1,18 @@
 //! Configuration of a simulated provider: servers, addresses, task behaviour, credentials and scheduled faults.
 
-use crate::SimulatedProvider;
-use crate::block::AddressBlock;
-use crate::clock::TimeScale;
-use crate::delay::Delay;
-use crate::faults::{ApiFault, ScheduledApiFault};
-use crate::permission;
 use crate::secret::SimulatorSecret;
 use serde::Deserialize;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use twinsite_diagnostics::{Diagnostic, FileError, parse_toml, read_toml};
-use twinsite_model::spec::ServerName;
-use twinsite_model::spec::{Cidr, HumanDuration};
+use twinsite_model::spec::{Cidr, HumanDuration, ServerName};
+use twinsite_provider_faults::block::AddressBlock;
+use twinsite_provider_faults::delay::Delay;
+use twinsite_provider_faults::faults::{ApiFault, ScheduledApiFault};
+use twinsite_provider_faults::permission;
+use twinsite_provider_faults::provider::SimulatedProvider;
+use twinsite_provider_faults::time_scale::TimeScale;
 
 /// The default listening port.
 pub const PORT: u16 = 8_443;

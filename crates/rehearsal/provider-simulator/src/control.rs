@@ -1,7 +1,6 @@
 //! The control interface of a running simulator. A request and its response are one line of JSON each. They
 //! use a Unix socket that only the simulator's user can access.
 
-use crate::faults::ScheduledApiFault;
 use crate::shared::SimulatorContext;
 use crate::view::{View, view};
 use crate::world::{Status, TaskId};
@@ -17,6 +16,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use twinsite_provider_faults::faults::ScheduledApiFault;
 
 /// File name of the socket in the simulator's folder.
 pub const SOCKET: &str = "control.sock";

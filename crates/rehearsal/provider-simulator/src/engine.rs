@@ -1,13 +1,13 @@
 //! The background loop: advances tasks, routes addresses, and starts and ends faults.
 
 use crate::clock::ScaledInstant;
-use crate::faults::ApiFault;
 use crate::routing;
 use crate::shared::{SimulatorContext, State};
 use crate::world::{EngineAction, RouteOrder};
 use std::sync::Arc;
 use tokio::time::timeout_at;
 use twinsite_model::spec::ServerName;
+use twinsite_provider_faults::faults::ApiFault;
 
 /// Runs until dropped. Routes one address at a time, so that the last order determines the final route.
 pub(crate) async fn run(shared: Arc<SimulatorContext>) {

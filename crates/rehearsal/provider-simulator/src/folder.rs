@@ -1,6 +1,5 @@
 //! The simulator's folder: the control socket, and one file for each certificate or credential that clients need.
 
-use crate::SimulatedProvider;
 use crate::certificate::ServerIdentity;
 use crate::config::Config;
 use crate::control;
@@ -9,6 +8,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tokio::net::UnixListener;
+use twinsite_provider_faults::provider::SimulatedProvider;
 
 /// The certificate of the authority that clients have to trust.
 pub(crate) const AUTHORITY: &str = "ca.pem";

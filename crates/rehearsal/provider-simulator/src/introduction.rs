@@ -1,10 +1,11 @@
 //! The start-up text: how to configure a node for the simulator, and commands to try.
 
+use crate::Simulator;
 use crate::folder::AUTHORITY;
 use crate::ovh::TOKEN_PATH;
-use crate::{SimulatedProvider, Simulator};
 use std::fmt::Write;
 use std::path::Path;
+use twinsite_provider_faults::provider::SimulatedProvider;
 
 pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
     let config = simulator.config();

@@ -8,17 +8,19 @@ mod signature;
 pub(crate) use access::{OvhAuthenticator, basic};
 pub(crate) use refusal::Refusal;
 
-use crate::block::AddressBlock;
 use crate::call::{ApiRequest, ApiResponse, CallContext, path_segments};
 use crate::clock::{Clock, ScaledInstant};
 use crate::config::{BusyPolicy, Config};
-use crate::faults::ApiFault;
-use crate::permission::{ASK_SERVER, MOVE, MOVE_TO_SERVER, PARK, READ, READ_DESTINATIONS, READ_TASKS};
 use crate::world::{MoveRejection, Status, Task, TaskId};
 use access::RequiredPermissions;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use twinsite_model::spec::ServerName;
+use twinsite_provider_faults::block::AddressBlock;
+use twinsite_provider_faults::faults::ApiFault;
+use twinsite_provider_faults::permission::{
+    ASK_SERVER, MOVE, MOVE_TO_SERVER, PARK, READ, READ_DESTINATIONS, READ_TASKS,
+};
 
 /// Equivalent base paths.
 const BASES: [&str; 2] = ["/1.0/", "/v1/"];

@@ -1,10 +1,8 @@
 //! The subset of Hetzner's Robot API needed to move a failover IP. Paths, fields, errors and limits follow
 //! its public documentation.
 
-use crate::block::AddressBlock;
 use crate::call::{ApiRequest, ApiResponse, CallContext, Reply, path_segments};
 use crate::config::{Config, RobotResponseMode, SimulatedServer};
-use crate::faults::ApiFault;
 use crate::ovh::basic;
 use crate::secret::SimulatorSecret;
 use crate::world::{ProviderState, Status, Task};
@@ -14,6 +12,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_model::spec::ServerName;
+use twinsite_provider_faults::block::AddressBlock;
+use twinsite_provider_faults::faults::ApiFault;
 
 /// Hourly limits for reads, writes and the list of servers.
 const READS_MAX: u32 = 100;

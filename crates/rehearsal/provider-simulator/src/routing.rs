@@ -1,6 +1,5 @@
 //! Applies routing changes to the real network, with a kernel route or an operator-supplied program.
 
-use crate::block::AddressBlock;
 use crate::config::{Config, SimulatedServer};
 use crate::world::RouteOrder;
 use std::io;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::timeout;
+use twinsite_provider_faults::block::AddressBlock;
 
 /// Timeout of one routing change.
 const CHANGE_MAX: Duration = Duration::from_secs(10);

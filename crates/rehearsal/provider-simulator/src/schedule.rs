@@ -1,10 +1,10 @@
 //! The schedule of active and future faults.
 
 use crate::clock::ScaledInstant;
-use crate::faults::{ApiFault, ScheduledApiFault};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
+use twinsite_provider_faults::faults::{ApiFault, ScheduledApiFault};
 
 /// Maximum number of scheduled faults.
 const FAULTS_MAX: usize = 2_000;

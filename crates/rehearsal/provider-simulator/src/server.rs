@@ -1,7 +1,6 @@
 //! The listener of the simulated API: HTTPS with HTTP/1.1, including transport-level faults.
 
 use crate::call::{ApiRequest, ApiResponse, Reply};
-use crate::faults::{ApiFault, UnreachableMode};
 use crate::shared::{SimulatorContext, State};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, RETRY_AFTER};
@@ -21,6 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
+use twinsite_provider_faults::faults::{ApiFault, UnreachableMode};
 
 /// Maximum number of concurrent connections. Further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 512;

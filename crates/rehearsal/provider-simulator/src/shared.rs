@@ -1,10 +1,8 @@
 //! State that the simulator's tasks share, and change notification.
 
-use crate::SimulatedProvider;
 use crate::call::{ApiRequest, ApiResponse, CallContext, Reply};
 use crate::clock::{Clock, ScaledInstant};
 use crate::config::Config;
-use crate::faults::{ApiFault, UnreachableMode};
 use crate::limit::RateLimiter;
 use crate::schedule::Schedule;
 use crate::world::{ProviderState, Status, TaskId, seeded_rng};
@@ -13,6 +11,8 @@ use parking_lot::{Mutex, MutexGuard};
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
+use twinsite_provider_faults::faults::{ApiFault, UnreachableMode};
+use twinsite_provider_faults::provider::SimulatedProvider;
 
 /// Offset that separates the random streams of calls from those of tasks.
 const OF_CALLS: u64 = 1 << 40;

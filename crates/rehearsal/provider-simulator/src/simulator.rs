@@ -4,7 +4,6 @@ use crate::certificate::{ServerIdentity, SimulatorCertificateError};
 use crate::clock::Clock;
 use crate::config::{Config, ConsumerKey, ServiceAccount, SimulatorConfigError, least_actions, least_rules};
 use crate::control::{self, SimulatorRequest, SimulatorResponse};
-use crate::faults::ScheduledApiFault;
 use crate::folder::{self, FolderError};
 use crate::introduction::introduction;
 use crate::limit::RateLimiter;
@@ -13,7 +12,7 @@ use crate::secret::{SimulatorSecret, random_name};
 use crate::shared::{SimulatedApi, SimulatorContext, State};
 use crate::view::{View, view};
 use crate::world::{ProviderState, RouteOrder};
-use crate::{SimulatedProvider, engine, ovh, robot, routing, server};
+use crate::{engine, ovh, robot, routing, server};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,6 +21,8 @@ use std::time::Instant;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
+use twinsite_provider_faults::faults::ScheduledApiFault;
+use twinsite_provider_faults::provider::SimulatedProvider;
 
 /// Why a simulator cannot start.
 #[derive(Debug, thiserror::Error)]

@@ -1,14 +1,14 @@
 //! Snapshot of a simulator's state, for operators and programs.
 
-use crate::block::AddressBlock;
+use crate::TimeScale;
 use crate::schedule::ApiFaultView;
 use crate::shared::SimulatorContext;
 use crate::world::{Status, TaskId};
-use crate::{SimulatedProvider, TimeScale};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use twinsite_model::spec::HumanDuration;
-use twinsite_model::spec::ServerName;
+use twinsite_model::spec::{HumanDuration, ServerName};
+use twinsite_provider_faults::block::AddressBlock;
+use twinsite_provider_faults::provider::SimulatedProvider;
 
 /// Number of recent tasks in a snapshot.
 const TASKS_MAX: usize = 100;

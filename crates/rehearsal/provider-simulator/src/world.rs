@@ -3,16 +3,16 @@
 //! An address has one running task at a time. The others queue in call order, so the last call wins. A task's
 //! outcome is drawn at creation from the seed and the task number, so polling does not affect it.
 
-use crate::block::AddressBlock;
 use crate::clock::ScaledInstant;
 use crate::config::{Address, TaskBehaviour};
-use crate::delay::Delay;
-use crate::faults::{ApiFault, TaskFailureMode};
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use twinsite_model::spec::ServerName;
+use twinsite_provider_faults::block::AddressBlock;
+use twinsite_provider_faults::delay::Delay;
+use twinsite_provider_faults::faults::{ApiFault, TaskFailureMode};
 
 /// Maximum number of queued tasks per address.
 const WAITING_MAX: usize = 100;

@@ -12,10 +12,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 use twinsite_api::{Client, ClientOptions, ClientTls, v1};
+use twinsite_drill::http_client;
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
 use twinsite_lab::lab::LabNetwork;
-use twinsite_lab::layout::{ClusterShape, Layout, METRICS_PORT, NetworkMode, NodeLayout, StoreChoice};
-use twinsite_lab::load::http;
-use twinsite_lab::process::{Cluster, ClusterOptions, Launcher, ProcessName};
+use twinsite_lab::layout::{Layout, METRICS_PORT, NodeLayout};
+use twinsite_lab::process::{Cluster, ClusterOptions, Launcher};
 use twinsite_model::spec::to_json;
 use twinsite_model::{ClusterSpec, MoveKind, NodeName, Profile};
 use twinsite_node_config::identity::server_name;
@@ -81,7 +83,7 @@ pub(crate) async fn wait_until(
 
 /// Opens a WebSocket in a room. It reads only the start of the response, so that a client needs no buffer.
 pub(crate) async fn join_room(from: IpAddr, at: SocketAddr, room: &str, peer: usize) -> Option<TcpStream> {
-    let mut stream = http::connect(from, at, REQUEST_TIMEOUT).await.ok()?;
+    let mut stream = http_client::connect(from, at, REQUEST_TIMEOUT).await.ok()?;
     let request = format!(
         "GET /socket.io/?EIO=4&transport=websocket&roomId={room}&peerId=p{peer} HTTP/1.1\r\nhost: {at}\r\n\
          connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
@@ -189,7 +191,9 @@ impl Rig {
     pub(crate) async fn wait_ready(&self, node: &NodeLayout) -> Result<Duration, BenchError> {
         let (client, at) = (self.cluster.layout().operator(), SocketAddr::new(node.ip, METRICS_PORT));
         let is_ready = async || {
-            http::get_once(client, at, "/ready", REQUEST_TIMEOUT).await.is_ok_and(|page| page.status == 200)
+            http_client::get_once(client, at, "/ready", REQUEST_TIMEOUT)
+                .await
+                .is_ok_and(|page| page.status == 200)
         };
         wait_until(&format!("{} to be ready", node.name), Duration::from_millis(20), is_ready).await
     }

@@ -13,9 +13,10 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
-use twinsite_lab::layout::{ClusterShape, Layout, NetworkMode};
-use twinsite_lab::load::http;
-use twinsite_lab::process::ProcessName;
+use twinsite_drill::http_client;
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode};
+use twinsite_lab::layout::Layout;
 use twinsite_model::MoveKind;
 
 /// Time for which a fault lasts.
@@ -126,7 +127,7 @@ async fn send_requests(layout: &Layout, counts: &Cell<(u64, u64)>) -> Infallible
             sockets.truncate(SOCKETS_OPEN - 1);
             socket.map(|socket| sockets.push_front(socket)).is_some()
         } else {
-            http::get_once(client, layout.floating, "/health", REQUEST_TIMEOUT)
+            http_client::get_once(client, layout.floating, "/health", REQUEST_TIMEOUT)
                 .await
                 .is_ok_and(|page| page.status == 200)
         };

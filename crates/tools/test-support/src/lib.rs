@@ -2,6 +2,10 @@
 
 #![allow(clippy::panic, reason = "a test's tools end the test")]
 
+mod own_process;
+
+pub use own_process::passed_in_own_process;
+
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;

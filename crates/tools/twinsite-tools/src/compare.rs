@@ -8,7 +8,7 @@ use twinsite_cli::local_cluster::write_client_file;
 use twinsite_cli::output;
 use twinsite_cli::signals::interrupted;
 use twinsite_drill::client::DrillApi;
-use twinsite_drill::engine::{ClusterApi, ClusterApiError};
+use twinsite_drill::cluster_api::{ClusterApi, ClusterApiError};
 use twinsite_lab::lab::LabNetwork;
 use twinsite_lab::process::{Cluster, Launcher};
 
@@ -37,7 +37,7 @@ pub async fn run(arguments: CompareArguments, lab: Arc<LabNetwork>) -> Result<Ex
         let file = write_client_file(cluster.directory(), cluster.layout(), None).map_err(refused)?;
         Ok(Box::new(DrillApi::local(
             twinsite_cli::client_file::client(&file).map_err(refused)?,
-            cluster.layout(),
+            &cluster.layout().spec(),
         )))
     };
     let mut on_progress = |now: &str| anstream::eprintln!("{now}");

@@ -11,7 +11,7 @@
 //! responds; for twinsite, the node's own page.
 //!
 //! A new connection starts every 2 ms and times out after
-//! [`CONNECT_TIMEOUT`](twinsite_lab::load::http::CONNECT_PATIENCE). A SYN is retransmitted only after a
+//! [`CONNECT_TIMEOUT`](twinsite_drill::http_client::CONNECT_PATIENCE). A SYN is retransmitted only after a
 //! second, but that cannot hide a recovery, because the next connection finds it 2 ms later.
 //!
 //! * The **gap** is the longest time without a response on any connection while the cause lasts ([`LASTS`]).
@@ -31,9 +31,11 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_drill::engine::{ClusterApi, ClusterApiError, EngineError};
+use twinsite_drill::cluster_api::{ClusterApi, ClusterApiError};
+use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
+use twinsite_lab::engine::EngineError;
 use twinsite_lab::lab::{LabError, LabNetwork};
-use twinsite_lab::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
+use twinsite_lab::layout::Layout;
 use twinsite_lab::process::{Cluster, Launcher, ProcessError};
 use twinsite_model::{NodeName, Profile};
 use twinsite_scheduling::CpuIdleInhibitor;

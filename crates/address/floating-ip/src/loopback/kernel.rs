@@ -31,8 +31,8 @@ fn bind(address: SocketAddr) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::own_process::passed_in_own_process;
     use std::net::{TcpListener, TcpStream};
+    use twinsite_test_support::passed_in_own_process;
     use twinsite_test_support::skip;
 
     #[test]

@@ -1,8 +1,8 @@
 use super::*;
 use crate::clock::boot_now;
-use crate::own_process::passed_in_own_process;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use twinsite_test_support::passed_in_own_process;
 
 /// Responds with one byte, the token's epoch, while the lease is valid.
 struct EpochResponder(Lease);

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use twinsite_controller::LeaseStopReason;
-use twinsite_floating_ip::guardian::{GuardianError, HeldAddress};
 use twinsite_floating_ip::{AddressProvider, AddressProviderError, Observation, ProviderFuture};
+use twinsite_guardian::{GuardianError, HeldAddress};
 use twinsite_model::{BootTime, DisabledRule, DisabledRules, FloatingIpName, InterfaceName, Timing, Token};
 
 /// Retry delay after an incomplete release.

@@ -24,11 +24,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 use twinsite_consensus::Consensus;
 use twinsite_controller::RoutingView;
-use twinsite_floating_ip::routed::{RoutedApi, RoutedError};
 use twinsite_model::{
     BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, ProviderCall, ProviderCallId,
     ProviderCallOutcome, State,
 };
+use twinsite_providers::{RoutedApi, RoutedError};
 
 /// Shortest idle polling interval, as a divisor of the provider call timeout.
 const LOOK_SHARE: u32 = 2;

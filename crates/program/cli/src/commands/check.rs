@@ -13,7 +13,7 @@ use findings::Findings;
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
-use twinsite_floating_ip::routed::{RoutedError, preflight_check_routed};
+use twinsite_floating_ip::preflight_check_routed;
 use twinsite_floating_ip::{
     ClientPath, HostFinding, client_path, packets_are_not_forwarded, preflight_check,
 };
@@ -24,6 +24,7 @@ use twinsite_node::tasks::{ProviderClients, TlsProbe, destination, may_hold};
 use twinsite_node_config::config::{self, HostConfig};
 use twinsite_node_config::identity::TlsCredentials;
 use twinsite_node_config::{certificate_status, live_credentials};
+use twinsite_providers::RoutedError;
 use twinsite_proxy::{CertificateFinding, Descriptors, check_certificates};
 
 /// Timeout for each provider call.

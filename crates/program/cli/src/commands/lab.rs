@@ -21,12 +21,12 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
-use twinsite_drill::persistent_lab::{
+use twinsite_drill::process_identity::ProcessIdentity;
+use twinsite_lab::lab::{self, leftovers};
+use twinsite_lab::persistent_lab::{
     ANSWER_TIMEOUT, ControlError, LabName, LabRegistry, LabRegistryError, LabRequest, LabResponse,
     LinkChange, ProcessAction, Record, RegisteredLab, ask,
 };
-use twinsite_lab::lab::process_identity::ProcessIdentity;
-use twinsite_lab::lab::{self, leftovers};
 
 /// Time allowed for a lab to acknowledge a shutdown request.
 const HEARING_MAX: Duration = Duration::from_secs(5);

@@ -6,10 +6,10 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use twinsite_floating_ip::routed::{
+use twinsite_model::spec::HumanDuration;
+use twinsite_providers::{
     ExecConfig, HetznerConfig, OvhClientConfig, OvhLogin, ProviderEndpoint, SecretFile,
 };
-use twinsite_model::spec::HumanDuration;
 
 const OVH_ENDPOINT: &str = "https://eu.api.ovh.com/1.0";
 const OVH_TOKENS: &str = "https://www.ovh.com/auth/oauth2/token";

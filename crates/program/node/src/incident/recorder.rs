@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_api::describe::{NodeNames, describe_event};
 use twinsite_controller::Notice;
-use twinsite_drill::engine::DrillReport;
+use twinsite_drill::report::DrillReport;
 use twinsite_health::{ExternalProbeResult, ExternalProbeResults};
 use twinsite_model::state::NodeIncarnation;
 use twinsite_model::{

@@ -4,9 +4,9 @@ use super::recorder::{IncidentSubject, LineKind, TimelineLine};
 use std::collections::BTreeMap;
 use twinsite_api::describe::NodeNames;
 use twinsite_drill::audit::Audit;
-use twinsite_drill::engine::{
-    DrillReport, DrillVerdict, GapMs, GapSpan, NodeSpans, Origin, PhaseSpan, PhasesMs, REPORT_VERSION,
-    RunReport, Spans, TimelineEntry,
+use twinsite_drill::report::spans::{GapSpan, NodeSpans, PhaseSpan, Spans};
+use twinsite_drill::report::{
+    DrillReport, DrillVerdict, GapMs, Origin, PhasesMs, REPORT_VERSION, RunReport, TimelineEntry,
 };
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{FloatingIpName, Operation, Outcome, Profile, State, Step, WallTime};

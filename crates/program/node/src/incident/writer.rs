@@ -9,7 +9,7 @@ use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::{StateChange, TokioRuntime};
 use twinsite_controller::Notice;
 use twinsite_drill::archive::Archive;
-use twinsite_drill::engine::DrillReport;
+use twinsite_drill::report::DrillReport;
 use twinsite_health::ExternalProbeResults;
 use twinsite_model::State;
 

@@ -5,11 +5,11 @@
 //! for that file.
 
 use super::{Archive, ArchiveError};
+use crate::process_identity::ProcessIdentity;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use twinsite_lab::lab::process_identity::ProcessIdentity;
 
 const LOCK: &str = "running.json";
 const ABORT: &str = ".abort-";

@@ -2,7 +2,7 @@
 
 use super::markup::EscapedText;
 use super::utc;
-use crate::engine::{DrillReport, DrillVerdict, RunReport};
+use crate::report::{DrillReport, DrillVerdict, RunReport};
 use std::fmt::Write as _;
 
 /// One check, as a test case.

@@ -4,7 +4,7 @@ use super::markup::EscapedText;
 use super::picture::{draw, windows};
 use super::scale::{duration, moment};
 use super::utc;
-use crate::engine::{CountReport, DrillReport, DrillVerdict, LimitReport, Origin, RunReport};
+use crate::report::{CountReport, DrillReport, DrillVerdict, LimitReport, Origin, RunReport};
 use std::fmt::Write as _;
 
 /// Maximum number of runs with their own chart. The table lists all runs.

@@ -2,7 +2,8 @@
 
 use super::markup::EscapedText;
 use super::scale::{Scale, duration, moment};
-use crate::engine::{GapSpan, Origin, RunReport, TimelineEntry};
+use crate::report::spans::GapSpan;
+use crate::report::{Origin, RunReport, TimelineEntry};
 use std::fmt::Write as _;
 
 /// Width of the whole drawing.

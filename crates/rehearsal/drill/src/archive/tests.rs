@@ -1,8 +1,8 @@
 use super::*;
 use crate::audit::Audit;
-use crate::engine::{DrillVerdict, Origin, RunReport};
+use crate::process_name::Log;
+use crate::report::{DrillVerdict, Origin, RunReport};
 use serde_json::json;
-use twinsite_lab::process::Log;
 
 /// Returns a deserialised sample report of a failover.
 pub(super) fn report(name: &str, began_ms: u64) -> DrillReport {

@@ -1,8 +1,8 @@
 //! The reporting rule: if clients fail for 30 s, the status is not green, and an alarm about that has been sent.
 
+use crate::measure::hosts::Period;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use twinsite_lab::measure::hosts::Period;
 
 /// Time for which clients may fail before an operator must know.
 pub const REPORT_LIMIT: Duration = Duration::from_secs(30);

@@ -1,7 +1,7 @@
 use super::*;
+use crate::measure::hosts::DurationSummary;
+use crate::measure::{Kind, ResponderIdentity, ResponseRecord};
 use std::time::Instant;
-use twinsite_lab::measure::hosts::DurationSummary;
-use twinsite_lab::measure::{Kind, ResponderIdentity, ResponseRecord};
 use twinsite_model::{Incarnation, NodeId, Owner, Revision, WallTime};
 
 fn answer(at: Instant, node: &str, epoch: u64) -> ResponseRecord {

@@ -1,7 +1,7 @@
 //! The conditions that abort a running drill: a limit, an operator, its deadline and an unhealthy cluster.
 
 use super::cluster::LiveStatus;
-use crate::engine::{ClusterApiError, DrillEvent};
+use crate::cluster_api::{ClusterApiError, DrillEvent};
 use std::time::{Duration, Instant};
 use twinsite_model::{
     DrillId, Event, FloatingIpName, NodeName, OperationKind, Timing, UpstreamName, Verdict,

@@ -1,9 +1,9 @@
 //! The additional cluster calls of a live drill, and its probes from outside.
 
-use crate::engine::{ClusterApi, ClusterApiError, ClusterStatus};
+use crate::cluster_api::{ClusterApi, ClusterApiError, ClusterStatus};
+use crate::measure::{Recording, ResponderIdentity};
 use futures_util::future::BoxFuture;
 use std::time::{Duration, Instant};
-use twinsite_lab::measure::{Recording, ResponderIdentity};
 use twinsite_model::{DrillId, NodeName, SiteName};
 
 /// The cluster's status, plus the state that concerns drills.

@@ -4,7 +4,7 @@ use super::admissible::not_measured;
 use super::cluster::{LiveCluster, LiveStatus, PlannedMove};
 use super::limits::lasts_at_most;
 use super::roles::LiveRoles;
-use crate::engine::ClusterApiError;
+use crate::cluster_api::ClusterApiError;
 use crate::scenario::{Action, LeaderRequirement, NodeTarget, Scenario, ScenarioStep};
 use std::time::Duration;
 use twinsite_model::drill::DRILL_LENGTH_MAX;

@@ -5,6 +5,9 @@
 //! a client waits.
 
 use super::cluster::{ClientObservations, Probes};
+use crate::http_client::{Failure, get_once};
+use crate::http_client::{IDENTITY_PATH, REQUEST_TIMEOUT};
+use crate::measure::{Kind, Recorder, Recording, ResponderIdentity, ResponseRecord};
 use parking_lot::{Mutex, MutexGuard};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -12,9 +15,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use twinsite_lab::load::http::{Failure, get_once};
-use twinsite_lab::load::{IDENTITY_PATH, REQUEST_TIMEOUT};
-use twinsite_lab::measure::{Kind, Recorder, Recording, ResponderIdentity, ResponseRecord};
 
 /// The pause between new connections.
 const EVERY: Duration = Duration::from_millis(20);

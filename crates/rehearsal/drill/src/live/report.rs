@@ -1,16 +1,18 @@
 //! Builds the report of a live drill, and the summary that the cluster replicates.
 
 use crate::audit::{Audit, audit};
-use crate::engine::verdict::{MeasurementContext, judge_on};
-use crate::engine::{
-    Attempts, Check, DrillEvent, DrillReport, DrillVerdict, GapMs, Origin, Requests, RunReport,
-    TimelineEntry, TunnelReport, phases, spans,
+use crate::check::Check;
+use crate::cluster_api::DrillEvent;
+use crate::measure::hosts::Period;
+use crate::measure::{Kind, Recording, gap};
+use crate::report::verdict::{MeasurementContext, judge_on};
+use crate::report::{
+    Attempts, DrillReport, DrillVerdict, GapMs, Origin, Requests, RunReport, TimelineEntry, TunnelReport,
 };
+use crate::report::{phases, spans};
 use crate::scenario::{Limits, Scenario};
 use crate::time::{now, since, whole_ms};
 use std::time::Instant;
-use twinsite_lab::measure::hosts::Period;
-use twinsite_lab::measure::{Kind, Recording, gap};
 use twinsite_model::drill::SUMMARY_BYTES_MAX;
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{ClusterSpec, Event, FloatingIpName, WallTime};

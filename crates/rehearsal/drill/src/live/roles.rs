@@ -1,6 +1,6 @@
 //! Resolves a scenario's targets to the sites and nodes of a live cluster.
 
-use crate::engine::ClusterStatus;
+use crate::cluster_api::ClusterStatus;
 use crate::scenario::{NodeTarget, SiteTarget};
 use twinsite_model::spec::{FloatingIpSpec, NodeKind};
 use twinsite_model::{ClusterSpec, NodeName, SiteName};

@@ -5,7 +5,10 @@ use super::cluster::{ClientObservations, LiveCluster, LiveStatus, Probes};
 use super::limits::{self, ANSWER_MAX, BEFORE, exceeded, steps_at_most};
 use super::report::{self, ReportInput};
 use super::roles::LiveRoles;
-use crate::engine::{Check, ClusterApiError, DrillEvent, DrillReport, verdict};
+use crate::check::Check;
+use crate::cluster_api::{ClusterApiError, DrillEvent};
+use crate::report::DrillReport;
+use crate::report::verdict;
 use crate::scenario::{Limits, Scenario};
 use crate::time::{now, wall_now};
 use futures_util::future::BoxFuture;
@@ -356,7 +359,7 @@ impl<'a> Run<'a> {
     }
 
     /// Returns the node that responded recently, if any.
-    pub(super) fn answered_by(&self) -> Option<twinsite_lab::measure::ResponderIdentity> {
+    pub(super) fn answered_by(&self) -> Option<crate::measure::ResponderIdentity> {
         let (at, identity) = self.probes.seen().newest?;
         (now().duration_since(at) < RECENT).then_some(identity)
     }

@@ -3,7 +3,7 @@
 use super::abort_monitor::Abort;
 use super::limits::{ASK_MAX, LEAD_MAX};
 use super::run::Run;
-use crate::engine::ClusterApiError;
+use crate::cluster_api::ClusterApiError;
 use crate::scenario::{Action, Condition, NodeTarget, ScenarioStep, WaitStep};
 use crate::time::now;
 use futures_util::future::BoxFuture;

@@ -3,7 +3,7 @@
 mod fake;
 
 use super::{DrillContext, LiveDrillResult, Phase, Preview, admissible, prepare, run, summary};
-use crate::engine::{DrillReport, Origin};
+use crate::report::{DrillReport, Origin};
 use crate::scenario::{Scenario, builtin, builtins};
 use fake::{DRILL, FakeLiveCluster, ME, name, spec};
 use std::time::Duration;

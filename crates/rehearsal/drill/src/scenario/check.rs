@@ -1,18 +1,18 @@
 //! Parses and validates a scenario. Errors give the file, line, key and remedy.
 
 use super::limit::Limit;
+use super::network_fault::LossPercent;
+use super::network_fault::NetworkFault;
 use super::steps::{
     Action, Condition, Hosts, NetworkFaultStep, Processes, RepeatStep, ScenarioStep, SpecChange,
 };
 use super::target::{InstanceTarget, NodeTarget};
+use super::topology::Family;
 use super::{FORMAT_VERSION, NetworkRequirement, Scenario, StoreRequirement};
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 use twinsite_diagnostics::{Diagnostic, TextPosition, parse_toml};
-use twinsite_lab::lab::NetworkFault;
-use twinsite_lab::layout::Family;
-use twinsite_lab::wan::LossPercent;
 use twinsite_model::{Profile, Timing};
 
 /// The longest single pause or observation in a scenario.

@@ -1,12 +1,12 @@
 //! The steps of a scenario.
 
 use super::limit::Limit;
+use super::network_fault::LossPercent;
+use super::network_fault::NetworkFault;
+use super::provider_plan::ProviderFaultSpec;
+use super::response_mode::ResponseMode;
 use super::target::{InstanceTarget, NodeTarget, SiteTarget};
 use serde::Deserialize;
-use twinsite_lab::lab::NetworkFault;
-use twinsite_lab::meeting::ResponseMode;
-use twinsite_lab::provider_plan::ProviderFaultSpec;
-use twinsite_lab::wan::LossPercent;
 use twinsite_model::InterfaceName;
 use twinsite_model::spec::{AnnounceMode, ClusterSpec, HumanDuration, PolicySpec};
 

@@ -21,7 +21,7 @@ fn with(line: &str) -> String {
 #[test]
 fn a_minimal_scenario_has_the_standard_cluster_and_load() {
     let scenario = Scenario::parse("x.toml", MINIMAL).unwrap();
-    assert_eq!(scenario.topology.shape(), layout::ClusterShape::default());
+    assert_eq!(scenario.topology.shape(), ClusterShape::default());
     assert_eq!(scenario.load.plan().connect_every, Duration::from_millis(2));
     let step = scenario.steps().next().unwrap();
     let processes = Processes { nodes: Some(NodeTarget::Owner), ..Processes::default() };

@@ -1,8 +1,8 @@
 //! Builds the prober's ICMP echo requests (RFC 792, RFC 4443) for one interface, and classifies frames sent
 //! with the floating address.
 
-use crate::measure::hosts::Frame;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use twinsite_drill::measure::hosts::Frame;
 
 /// An Ethernet address.
 pub(super) type Mac = [u8; 6];

@@ -8,7 +8,7 @@ use super::commands::enter;
 use super::error::LabError;
 use super::names::LabHost;
 use crate::layout::Layout;
-use crate::measure::listeners::listeners;
+use crate::listeners::listeners;
 use netlink_packet_core::{
     NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload,
 };
@@ -19,10 +19,10 @@ use netlink_packet_netfilter::{
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr as NetlinkAddress};
 use rustix::io::Errno;
-use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use twinsite_drill::measure::holders::{FirewallState, HostAddressState};
 use twinsite_model::{FloatingIpName, NodeName};
 
 /// The nftables set in which the provider `netlink` keeps the address while it is unblocked.
@@ -33,40 +33,6 @@ const ADDRESSES_BYTES_MAX: u64 = 256 * 1024;
 const READINGS_MAX: usize = 3;
 /// Alignment of netlink messages, in bytes.
 const ALIGNMENT: usize = 4;
-
-/// Whether a host's firewall lets the floating address's packets in and out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum FirewallState {
-    /// Blocked: the rules drop the packets.
-    #[serde(rename = "dark")]
-    Blocked,
-    /// Unblocked: the rules currently let the packets through.
-    #[serde(rename = "light")]
-    Unblocked,
-    /// The host has no rules that could drop the packets.
-    Missing,
-}
-
-/// The state of the floating address in one host's kernel.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct HostAddressState {
-    /// The address is on an interface.
-    pub present: bool,
-    /// Whether the firewall lets the address's packets through.
-    pub gate: FirewallState,
-    /// Whether a socket listens on the address; `None` if this was not queried.
-    pub listening: Option<bool>,
-}
-
-impl HostAddressState {
-    /// Whether the host answers for the address in any way. ARP alone is enough to take other hosts' traffic.
-    /// A present but blocked address is silent, so several hosts may be in that state.
-    pub fn answers(self) -> bool {
-        self.present && self.gate != FirewallState::Blocked
-    }
-}
 
 /// Open handles for querying one host's kernel.
 #[derive(Debug)]

@@ -2,7 +2,6 @@
 
 use super::commands::run;
 use super::names::{NAMES, PREFIX};
-use super::process_identity::{LOOK_EVERY, ProcessIdentity};
 use super::{disk, resolver};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
@@ -10,6 +9,7 @@ use std::fs;
 use std::os::linux::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use twinsite_drill::process_identity::{LOOK_EVERY, ProcessIdentity};
 
 /// Timeout for killed processes to exit.
 const DEATH_MAX: Duration = Duration::from_secs(10);

@@ -3,6 +3,7 @@
 use crate::layout::{DOMAIN, Layout};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
+use twinsite_drill::process_name::REDIS;
 use twinsite_model::SiteName;
 
 /// Where `ip netns` keeps its names.
@@ -70,6 +71,3 @@ pub fn on_host(host: &str, command: &tokio::process::Command) -> tokio::process:
     }
     there
 }
-
-/// The host of the cluster's own Redis.
-pub const REDIS: &str = "redis";

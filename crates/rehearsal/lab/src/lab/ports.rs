@@ -1,13 +1,14 @@
 //! Cuts a host off, or breaks one part of its network. Except for a route, the faults are outside the host, at
 //! its bridge ports. The host therefore sees no error from its own kernel, and a flush of its rules repairs nothing.
 
+use super::LabNetwork;
 use super::commands::{batch, feed, require_nft};
 use super::error::LabError;
 use super::topology::{GATEWAY_HARDWARE, Segment, default_route};
-use super::{LabNetwork, NetworkFault};
 use crate::layout::PEER_PORT;
 use parking_lot::MutexGuard;
 use std::collections::{BTreeMap, BTreeSet};
+use twinsite_drill::scenario::network_fault::NetworkFault;
 
 /// The largest IP packet that passes a black hole, in bytes.
 const BLACK_HOLE_MTU: u16 = 1_400;

@@ -18,7 +18,6 @@ use super::filter::{CaptureClass, FRAME_BYTES, drop_all, sent_by};
 use super::names::{CLIENTS, INTERFACE, namespace};
 use super::topology::Segment;
 use crate::layout::Layout;
-use crate::measure::hosts::{HostProbeLog, Probe, ProbeRecording};
 use pnet_datalink::{Channel, ChannelType, Config, NetworkInterface};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -31,6 +30,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+use twinsite_drill::measure::hosts::{HostProbeLog, Probe, ProbeRecording};
 use twinsite_model::NodeName;
 
 /// Interval between probes of a host. A busy machine may be slower, which [`ProbeRecording::apart`] shows.

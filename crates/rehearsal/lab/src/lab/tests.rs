@@ -4,13 +4,13 @@ mod partial;
 
 use super::names::PREFIX;
 use super::*;
-use crate::layout::{ClusterShape as Size, Family, NetworkMode, StoreChoice};
-use crate::measure::hosts::{DurationSummary, HostProbeAnalysis, Period, find};
-use crate::wan::LossPercent;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Command;
 use std::time::{Duration, Instant};
+use twinsite_drill::measure::hosts::{DurationSummary, HostProbeAnalysis, Period, find};
+use twinsite_drill::scenario::network_fault::{LossPercent, NetworkFault};
+use twinsite_drill::scenario::topology::{ClusterShape as Size, Family, NetworkMode, StoreChoice};
 use twinsite_model::{NodeName, Profile};
 use twinsite_test_support::{require, skip};
 

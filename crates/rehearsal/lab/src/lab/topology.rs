@@ -4,8 +4,9 @@ use super::commands::{batch, feed, run, set};
 use super::error::LabError;
 use super::links::Links;
 use super::names::{CLIENTS, INTERFACE, PRIVATE_INTERFACE, members, namespace};
-use crate::layout::{Family, InterfaceAddress, Layout, host_prefix};
+use crate::layout::{InterfaceAddress, Layout, host_prefix};
 use std::net::IpAddr;
+use twinsite_drill::scenario::topology::Family;
 use twinsite_model::SiteName;
 
 /// The hardware address of the router. It is locally administered.

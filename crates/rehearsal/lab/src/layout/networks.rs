@@ -9,9 +9,10 @@
 //!
 //! A router connects the first three. On loopback addresses, a host's public and private address are the same.
 
-use super::{FLOATING_NETWORK, Family, InstanceLayout, Layout, NetworkMode};
+use super::{FLOATING_NETWORK, InstanceLayout, Layout};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use twinsite_drill::scenario::topology::{Family, NetworkMode};
 use twinsite_model::SiteName;
 
 /// The first two octets of a lab's public and private addresses.

@@ -1,11 +1,12 @@
 //! Builds the cluster specification for a layout.
 
-use super::{HTTPS_PORT, InstanceLayout, Layout, NetworkMode, NodeLayout, PEER_PORT, StoreChoice, name};
+use super::{HTTPS_PORT, InstanceLayout, Layout, NodeLayout, PEER_PORT, name};
 use crate::lab::INTERFACE;
 use crate::provider::server_name;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
+use twinsite_drill::scenario::topology::{NetworkMode, StoreChoice};
 use twinsite_model::spec::{
     CertificateSpec, FloatingIpSpec, HealthSpec, HumanDuration, NodeSpec, PolicySpec, ProviderKind,
     RedisServerSpec, RedisSpec, RouteSpec, SessionStoreKind, SessionsSpec, SiteSpec, Sticky, UpstreamSpec,

@@ -1,14 +1,14 @@
 //! A client that fetches a large response from an upstream. It uses every part of the service's path, so it
 //! also fails on a path that passes only small packets, and at an owner that reaches no upstream.
 
-use super::http;
-use super::plan::{Client, REQUEST_TIMEOUT};
+use super::plan::Client;
 use crate::layout::Layout;
-use crate::measure::downloads::Download;
 use crate::meeting::LARGE_PATH;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval};
+use twinsite_drill::http_client::{self as http, REQUEST_TIMEOUT};
+use twinsite_drill::measure::downloads::Download;
 
 /// Interval between downloads.
 const EVERY: Duration = Duration::from_millis(200);

@@ -1,9 +1,7 @@
 //! Simulated meeting participants. Each keeps a WebSocket in a room, sends periodic messages and reconnects after a loss.
 
-use super::http;
-use super::plan::{Client, LoadPlan, ParticipantEntry};
+use super::plan::Client;
 use crate::layout::Layout;
-use crate::measure::{Kind, ResponderIdentity, ResponseRecord, Tunnel};
 use futures_util::{SinkExt, StreamExt};
 use serde::Deserialize;
 use std::collections::VecDeque;
@@ -15,6 +13,9 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::http::HeaderValue;
 use tokio_tungstenite::tungstenite::{Error as WsError, Message};
+use twinsite_drill::http_client;
+use twinsite_drill::measure::{Kind, ResponderIdentity, ResponseRecord, Tunnel};
+use twinsite_drill::scenario::load_plan::{LoadPlan, ParticipantEntry};
 use twinsite_model::UpstreamName;
 
 /// Index of the participants' first source address in the clients' block.
@@ -44,7 +45,7 @@ pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
             source: layout.client(FIRST_ADDRESS + number),
             // Participants of one room connect through different addresses.
             entry: entries[(number / plan.rooms.max(1)) % entries.len()],
-            cookies: http::Cookies::default(),
+            cookies: http_client::Cookies::default(),
             login: Login::Missing,
             path: format!(
                 "/socket.io/?EIO=4&transport=websocket&roomId=drill-{meeting:x}-{room}&peerId=p{number}"
@@ -62,7 +63,7 @@ struct Participant {
     source: IpAddr,
     entry: SocketAddr,
     path: String,
-    cookies: http::Cookies,
+    cookies: http_client::Cookies,
     login: Login,
 }
 
@@ -124,9 +125,10 @@ impl Participant {
     }
 
     /// Requests a page of the login, with this participant's cookies. Returns the status.
-    async fn visit(&mut self, page: &str) -> Result<u16, http::Failure> {
+    async fn visit(&mut self, page: &str) -> Result<u16, http_client::Failure> {
         let timeout = self.plan.silence_max;
-        let mut connection = http::KeepAliveConnection::open(self.source, self.entry, timeout, true).await?;
+        let mut connection =
+            http_client::KeepAliveConnection::open(self.source, self.entry, timeout, true).await?;
         connection.cookies.clone_from(&self.cookies);
         let answer = connection.get(self.entry, &format!("{page}?peerId=p{}", self.number), timeout).await?;
         self.cookies.clone_from(&connection.cookies);
@@ -150,7 +152,7 @@ impl Participant {
         }
         let silence_max = self.plan.silence_max;
         let late = |_| WsError::Io(std::io::ErrorKind::TimedOut.into());
-        let stream = http::connect(self.source, self.entry, silence_max)
+        let stream = http_client::connect(self.source, self.entry, silence_max)
             .await
             .map_err(|failure| WsError::Io(std::io::Error::other(failure)))?;
         let mut request = format!("ws://{}{}", self.entry, self.path).into_client_request()?;
@@ -159,7 +161,7 @@ impl Participant {
         let upgrade = tokio_tungstenite::client_async(request, stream);
         let (mut socket, answer) = timeout(silence_max, upgrade).await.map_err(late)??;
         self.cookies.store(answer.headers());
-        let identity = http::identity(answer.headers());
+        let identity = http_client::identity(answer.headers());
         let welcome = timeout(silence_max, next(&mut socket)).await.map_err(late)??;
         let now = Instant::now();
         if welcome.kind == "rejected" {

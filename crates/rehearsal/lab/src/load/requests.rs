@@ -1,17 +1,18 @@
 //! The HTTP clients: new connections, and browsers with keep-alive.
 
-use super::http::{self, ClientResponse, Failure, KeepAliveConnection};
-use super::plan::{Client, LoadPlan, REQUEST_TIMEOUT};
+use super::plan::Client;
 use crate::layout::Layout;
-use crate::measure::{self, Kind};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use twinsite_drill::http_client::{
+    self as http, ClientResponse, Failure, IDENTITY_PATH, KeepAliveConnection, REQUEST_TIMEOUT,
+};
+use twinsite_drill::measure::{self, Kind};
+use twinsite_drill::scenario::load_plan::LoadPlan;
 
 /// Timeout for a new connection with its one request.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The page on which a node identifies itself.
-pub const IDENTITY_PATH: &str = "/.well-known/twinsite";
 /// Delay before a browser retries a failed connection attempt.
 const CONNECT_AGAIN: Duration = Duration::from_millis(5);
 /// Interval between requests on an abandoned connection.

@@ -1,13 +1,13 @@
 //! Continuously samples the instances' announced addresses and this process's scheduling delay.
 
-use super::http;
 use super::plan::Client;
 use crate::layout::Layout;
-use crate::measure::AnnouncedSample;
 use bytes::Bytes;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval, sleep};
+use twinsite_drill::http_client;
+use twinsite_drill::measure::AnnouncedSample;
 
 const ANNOUNCED_EVERY: Duration = Duration::from_millis(50);
 const ANNOUNCED_TIMEOUT: Duration = Duration::from_millis(500);
@@ -23,7 +23,8 @@ pub(super) fn start(client: &Client, layout: &Layout) {
             loop {
                 ticks.tick().await;
                 let at = Instant::now();
-                let answer = http::get_once(source, instance.address, "/announced", ANNOUNCED_TIMEOUT).await;
+                let answer =
+                    http_client::get_once(source, instance.address, "/announced", ANNOUNCED_TIMEOUT).await;
                 // An instance that is down correctly announces no address.
                 if let Ok(answer) = answer {
                     let address = announced(&answer.body);

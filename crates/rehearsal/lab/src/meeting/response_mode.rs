@@ -9,12 +9,11 @@ use http::{HeaderValue, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
-use serde::Deserialize;
-use std::fmt;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;
+use twinsite_drill::scenario::response_mode::{ResponseMode, WORDS};
 
 /// The body of a response, complete or truncated.
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -26,87 +25,53 @@ const SLOW: Duration = Duration::from_millis(1_500);
 /// How long a truncated response hangs before the connection breaks.
 const LAST_BYTE: Duration = Duration::from_mins(1);
 
-/// How an instance responds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ResponseMode {
-    /// Normal responses.
-    #[default]
-    Well,
-    /// Normal responses, delayed by 1.5 s.
-    Slow,
-    /// Status 500.
-    Errors,
-    /// Status 200, with a body that reports an error.
-    Wrong,
-    /// Status 200, without the body's last byte. The meeting service does this while its Redis hangs.
-    Truncated,
+/// Reads the mode from the file. Returns `Well` if the file names no known mode.
+pub(super) async fn read_from(file: &Path) -> ResponseMode {
+    match tokio::fs::metadata(file).await {
+        Ok(metadata) if metadata.len() <= FILE_BYTES_MAX => {}
+        _ => return ResponseMode::Well,
+    }
+    let text = tokio::fs::read_to_string(file).await.unwrap_or_default();
+    let known = WORDS.iter().find(|(_, word)| *word == text.trim());
+    known.map_or(ResponseMode::Well, |(answers, _)| *answers)
 }
 
-const WORDS: [(ResponseMode, &str); 5] = [
-    (ResponseMode::Well, "well"),
-    (ResponseMode::Slow, "slow"),
-    (ResponseMode::Errors, "errors"),
-    (ResponseMode::Wrong, "wrong"),
-    (ResponseMode::Truncated, "truncated"),
-];
-
-impl fmt::Display for ResponseMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let known = WORDS.iter().find(|(answers, _)| answers == self);
-        f.write_str(known.map_or("", |(_, word)| word))
+/// Returns the response that replaces the normal one in this mode, if any. Delays in the slow mode.
+pub(super) async fn override_response(mode: ResponseMode) -> Option<FullResponse> {
+    match mode {
+        ResponseMode::Well | ResponseMode::Truncated => None,
+        ResponseMode::Slow => {
+            sleep(SLOW).await;
+            None
+        }
+        ResponseMode::Errors => {
+            Some(with_status(StatusCode::INTERNAL_SERVER_ERROR, "{\"error\":\"out of order\"}"))
+        }
+        ResponseMode::Wrong => Some(with_status(StatusCode::OK, "{\"status\":\"error\"}")),
     }
 }
 
-impl ResponseMode {
-    /// Reads the mode from the file. Returns `Well` if the file names no known mode.
-    pub(super) async fn read_from(file: &Path) -> Self {
-        match tokio::fs::metadata(file).await {
-            Ok(metadata) if metadata.len() <= FILE_BYTES_MAX => {}
-            _ => return Self::Well,
+/// Converts a response for sending. Withholds the last byte in the truncated mode.
+pub(super) async fn put_on_wire(mode: ResponseMode, answer: FullResponse) -> Response<Body> {
+    let (mut head, body) = answer.into_parts();
+    let Ok(whole) = body.collect().await;
+    let whole = whole.to_bytes();
+    let begun = match (mode, whole.len().checked_sub(1)) {
+        (ResponseMode::Truncated, Some(last)) => whole.slice(..last),
+        _ => {
+            return Response::from_parts(
+                head,
+                Full::new(whole).map_err(|never| match never {}).boxed_unsync(),
+            );
         }
-        let text = tokio::fs::read_to_string(file).await.unwrap_or_default();
-        let known = WORDS.iter().find(|(_, word)| *word == text.trim());
-        known.map_or(Self::Well, |(answers, _)| *answers)
-    }
-
-    /// Returns the response that replaces the normal one in this mode, if any. Delays in the slow mode.
-    pub(super) async fn override_response(self) -> Option<FullResponse> {
-        match self {
-            Self::Well | Self::Truncated => None,
-            Self::Slow => {
-                sleep(SLOW).await;
-                None
-            }
-            Self::Errors => {
-                Some(with_status(StatusCode::INTERNAL_SERVER_ERROR, "{\"error\":\"out of order\"}"))
-            }
-            Self::Wrong => Some(with_status(StatusCode::OK, "{\"status\":\"error\"}")),
-        }
-    }
-
-    /// Converts a response for sending. Withholds the last byte in the truncated mode.
-    pub(super) async fn put_on_wire(self, answer: FullResponse) -> Response<Body> {
-        let (mut head, body) = answer.into_parts();
-        let Ok(whole) = body.collect().await;
-        let whole = whole.to_bytes();
-        let begun = match (self, whole.len().checked_sub(1)) {
-            (Self::Truncated, Some(last)) => whole.slice(..last),
-            _ => {
-                return Response::from_parts(
-                    head,
-                    Full::new(whole).map_err(|never| match never {}).boxed_unsync(),
-                );
-            }
-        };
-        head.headers.insert(CONTENT_LENGTH, HeaderValue::from(whole.len()));
-        let end = async {
-            sleep(LAST_BYTE).await;
-            Err(io::Error::from(io::ErrorKind::TimedOut))
-        };
-        let frames = stream::iter([Ok(Frame::data(begun))]).chain(stream::once(end));
-        Response::from_parts(head, StreamBody::new(frames).boxed_unsync())
-    }
+    };
+    head.headers.insert(CONTENT_LENGTH, HeaderValue::from(whole.len()));
+    let end = async {
+        sleep(LAST_BYTE).await;
+        Err(io::Error::from(io::ErrorKind::TimedOut))
+    };
+    let frames = stream::iter([Ok(Frame::data(begun))]).chain(stream::once(end));
+    Response::from_parts(head, StreamBody::new(frames).boxed_unsync())
 }
 
 fn with_status(status: StatusCode, body: &'static str) -> FullResponse {

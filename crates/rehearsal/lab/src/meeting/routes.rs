@@ -1,7 +1,7 @@
 //! The instance's HTTP routes.
 
 use super::instance::Instance;
-use super::response_mode::{Body, ResponseMode};
+use super::response_mode::{self, Body};
 use super::room_socket::{self, Participant};
 use super::rooms::CapacityError;
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::SystemTime;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use twinsite_drill::scenario::response_mode::ResponseMode;
 use twinsite_model::ClusterName;
 
 pub(super) type FullResponse = Response<FullBody<Bytes>>;
@@ -40,18 +41,18 @@ pub(super) async fn answer(
     let answers = match request.uri().path() {
         "/announced" | "/rooms" => ResponseMode::Well,
         _ => match &instance.answers_file {
-            Some(file) => ResponseMode::read_from(file).await,
+            Some(file) => response_mode::read_from(file).await,
             None => ResponseMode::Well,
         },
     };
-    let mut answer = match answers.override_response().await {
+    let mut answer = match response_mode::override_response(answers).await {
         Some(answer) => answer,
         None => route(&instance, request, answers, &session.id).await,
     };
     if let Some(cookie) = session.cookie {
         answer.headers_mut().insert(SET_COOKIE, cookie);
     }
-    Ok(answers.put_on_wire(answer).await)
+    Ok(response_mode::put_on_wire(answers, answer).await)
 }
 
 async fn route(

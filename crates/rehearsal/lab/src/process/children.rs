@@ -1,7 +1,6 @@
 //! Child processes in one group, and the reaper that kills the group when the runner exits.
 
 use super::ProcessError;
-use crate::lab;
 use parking_lot::Mutex;
 use rustix::process::{
     Pid, Signal, getpriority_process, kill_process, kill_process_group, setpriority_process,
@@ -11,56 +10,15 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fmt, fs, io};
+use std::{fs, io};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
-use twinsite_model::{NodeName, UpstreamName};
+use twinsite_drill::process_name::ProcessName;
 
 /// Timeout for a killed process to exit.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much of a log is shown when its process has failed, in bytes.
 const TAIL_BYTES: usize = 2_000;
-
-/// One process of a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ProcessName {
-    Node(NodeName),
-    Guardian(NodeName),
-    /// A meeting instance.
-    Instance(UpstreamName),
-    /// The cluster's own Redis.
-    Redis,
-    /// A managed Redis on this node's host.
-    ManagedRedis(NodeName),
-    /// The Redis endpoint that meeting servers on this node's host use.
-    Endpoint(NodeName),
-}
-
-impl ProcessName {
-    /// Returns the process's host in a lab.
-    pub fn host(&self) -> &str {
-        match self {
-            Self::Node(name) | Self::Guardian(name) | Self::ManagedRedis(name) | Self::Endpoint(name) => {
-                name.as_str()
-            }
-            Self::Instance(name) => name.as_str(),
-            Self::Redis => lab::REDIS,
-        }
-    }
-}
-
-impl fmt::Display for ProcessName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Node(name) => write!(f, "node {name}"),
-            Self::Guardian(name) => write!(f, "guardian of {name}"),
-            Self::Instance(name) => write!(f, "meeting instance {name}"),
-            Self::Redis => f.write_str("redis"),
-            Self::ManagedRedis(name) => write!(f, "local redis of {name}"),
-            Self::Endpoint(name) => write!(f, "redis endpoint of {name}"),
-        }
-    }
-}
 
 /// The PIDs of the running processes, for code that reads the kernel's tables.
 #[derive(Debug, Clone, Default)]

@@ -7,14 +7,13 @@ mod own_redis;
 use super::children::{Children, PidTable};
 use super::files::Files;
 use super::webhook::Webhook;
-use super::{FilesError, Launcher, LoopbackBlock, ProcessError, ProcessName, StartupProgress, readiness};
+use super::{FilesError, Launcher, LoopbackBlock, ProcessError, StartupProgress, readiness};
 use crate::lab::host_kernel::{self, HostKernel};
 use crate::lab::{self, Disk, LabError, LabNetwork, Prober};
-use crate::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
-use crate::measure::kernel;
-use crate::measure::listeners::listening;
-use crate::meeting::ResponseMode;
+use crate::layout::Layout;
+use crate::listeners::listening;
 use crate::provider::LabProvider;
+use crate::sampler;
 use crate::wan::{self, HolderLookup, Wan};
 use parking_lot::Mutex;
 use rustix::process::Signal;
@@ -27,6 +26,10 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
+use twinsite_drill::process_name::Log;
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::response_mode::ResponseMode;
+use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
 use twinsite_model::{NodeName, Profile, SiteName, UpstreamName};
 
 /// How long a new cluster may take until it is healthy.
@@ -73,15 +76,6 @@ impl fmt::Display for RestartedProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({})", self.process, self.ended)
     }
-}
-
-/// The end of a process's log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Log {
-    /// The process's name, usable as a file name.
-    pub name: String,
-    /// The last bytes of the log.
-    pub end: Vec<u8>,
 }
 
 /// A running cluster. [`Cluster::stop`] kills its processes and waits for them. Dropping it kills them without waiting.
@@ -575,7 +569,7 @@ fn holder(layout: &Layout, pids: PidTable) -> HolderLookup {
         let holder = all.into_iter().find_map(|(name, pid)| {
             let ProcessName::Node(node) = name else { return None };
             let site = layout.node(&node)?.site.clone();
-            kernel::holds(pid, &sockets).then_some(site)
+            sampler::holds(pid, &sockets).then_some(site)
         })?;
         *known.lock() = (sockets, Some(holder.clone()));
         Some(holder)

@@ -1,16 +1,16 @@
 //! The files of a cluster: one folder for each process, and the specification and certificates that they share.
 
 use super::expired_certificate;
-use crate::layout::{Layout, METRICS_PORT, NetworkMode, NodeLayout};
-use crate::meeting::ResponseMode;
+use crate::layout::{Layout, METRICS_PORT, NodeLayout};
 use crate::provider::Access;
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
+use twinsite_drill::scenario::response_mode::ResponseMode;
+use twinsite_drill::scenario::topology::NetworkMode;
 use twinsite_model::dial::DialRule;
 use twinsite_model::{NameError, NodeName, PersonName, Role, UpstreamName};
 use twinsite_pki::{CertificateAuthority, IssuanceError, IssuedCertificate};

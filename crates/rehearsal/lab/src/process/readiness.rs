@@ -1,14 +1,15 @@
 //! Waiting until a cluster is healthy, seen from outside, with visible progress.
 
 use super::ProcessError;
-use crate::layout::{Layout, PEER_PORT, StoreChoice};
-use crate::load::http;
+use crate::layout::{Layout, PEER_PORT};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
+use twinsite_drill::http_client;
+use twinsite_drill::scenario::topology::StoreChoice;
 
 /// A progress update while waiting for a cluster to become ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,7 +107,7 @@ async fn passes(sign: &ReadinessCheck) -> bool {
             matches!(timeout(ASK_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
         }
         ReadinessCheck::Answers { from, to, path } => {
-            let answer = http::get_once(*from, *to, path, ASK_TIMEOUT).await;
+            let answer = http_client::get_once(*from, *to, path, ASK_TIMEOUT).await;
             answer.is_ok_and(|answer| answer.status == 200)
         }
     }

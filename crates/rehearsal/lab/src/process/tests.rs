@@ -1,6 +1,6 @@
 use super::children::Children;
 use super::*;
-use crate::layout::{ClusterShape, Layout, StoreChoice};
+use crate::layout::Layout;
 use rustix::process::Signal;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -8,6 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 use tokio::process::Command;
+use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
 use twinsite_model::{NodeId, Profile};
 use twinsite_pki::CertificateAuthority;
 use x509_parser::extensions::GeneralName;

@@ -1,54 +1,15 @@
 //! The current traffic shaping of one direction between two sites.
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use twinsite_drill::scenario::network_fault::LossPercent;
 
 /// Maximum queueing time on a rate-limited link. Beyond it, packets are dropped.
 const BUFFER: Duration = Duration::from_millis(500);
-
-/// A percentage from 0 to 100.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(try_from = "u8", into = "u8")]
-pub struct LossPercent(u8);
-
-/// A percentage is above 100.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{0} is more than 100 percent")]
-pub struct PercentRangeError(u8);
-
-impl TryFrom<u8> for LossPercent {
-    type Error = PercentRangeError;
-
-    fn try_from(percent: u8) -> Result<Self, PercentRangeError> {
-        if percent <= 100 { Ok(Self(percent)) } else { Err(PercentRangeError(percent)) }
-    }
-}
-
-impl From<LossPercent> for u8 {
-    fn from(percent: LossPercent) -> Self {
-        percent.0
-    }
-}
-
-impl fmt::Display for LossPercent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} %", self.0)
-    }
-}
-
-impl LossPercent {
-    pub const ZERO: Self = Self(0);
-
-    /// Returns true with this probability.
-    fn hits(self) -> bool {
-        self.0 > 0 && fastrand::u8(..100) < self.0
-    }
-}
 
 /// The traffic shaping of one direction. The default passes all traffic without delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

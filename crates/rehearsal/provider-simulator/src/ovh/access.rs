@@ -6,14 +6,14 @@ use super::signature::signature;
 use crate::call::{ApiRequest, ApiResponse, CallContext};
 use crate::clock::ScaledInstant;
 use crate::config::{ConsumerKey, ServiceAccount};
-use crate::faults::ApiFault;
-use crate::permission::grants;
 use crate::secret::{SimulatorSecret, random_name};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::{Method, StatusCode};
 use serde_json::json;
 use std::time::{SystemTime, UNIX_EPOCH};
+use twinsite_provider_faults::faults::ApiFault;
+use twinsite_provider_faults::permission::grants;
 
 /// Maximum number of consumer keys.
 const KEYS_MAX: usize = 2_000;

@@ -1,6 +1,6 @@
 use super::*;
-use crate::faults::{FaultPercent, ScheduledApiFault};
 use proptest::prelude::*;
+use twinsite_provider_faults::faults::{FaultPercent, ScheduledApiFault};
 
 const BLOCK: &str = "198.51.100.7";
 

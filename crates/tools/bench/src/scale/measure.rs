@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
-use twinsite_lab::process::ProcessName;
+use twinsite_drill::process_name::ProcessName;
 use twinsite_model::{NodeName, RoomKey};
 
 /// Time over which the idle cluster is measured.

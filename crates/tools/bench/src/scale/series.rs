@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use twinsite_lab::layout::{ClusterShape, NetworkMode};
+use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode};
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{AnnounceMode, FloatingIpSpec, HumanDuration, RouteSpec, UpstreamSpec};
 

@@ -9,9 +9,9 @@ use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::time::{sleep, timeout};
 use twinsite_api::v1;
-use twinsite_lab::load::IDENTITY_PATH;
-use twinsite_lab::load::http::{self, KeepAliveConnection};
-use twinsite_lab::process::ProcessName;
+use twinsite_drill::http_client::IDENTITY_PATH;
+use twinsite_drill::http_client::{self as http, KeepAliveConnection};
+use twinsite_drill::process_name::ProcessName;
 use twinsite_model::NodeName;
 
 /// Interval between the connection attempts to one address, for each address. The clients share the processors with the cluster.

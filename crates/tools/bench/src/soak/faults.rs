@@ -2,8 +2,8 @@
 
 use crate::error::BenchError;
 use crate::rig::Rig;
-use twinsite_lab::meeting::ResponseMode;
-use twinsite_lab::process::ProcessName;
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::response_mode::ResponseMode;
 use twinsite_lab::wan::LinkShape;
 use twinsite_model::spec::{RouteSpec, UpstreamSpec};
 use twinsite_model::{MoveKind, NodeName};

@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::process::Command;
+use twinsite_drill::process_name::ProcessName;
 use twinsite_lab::lab::{self, INTERFACE, LabNetwork};
 use twinsite_lab::layout::{HTTP_PORT, InstanceLayout, Layout, NodeLayout};
-use twinsite_lab::process::{Children, FilesError, Launcher, ProcessError, ProcessName};
+use twinsite_lab::process::{Children, FilesError, Launcher, ProcessError};
 use twinsite_model::NodeName;
 
 /// Debian's program.
@@ -198,7 +199,7 @@ fn config(layout: &Layout, host: &NodeName, priority: usize, advert: Duration) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use twinsite_lab::layout::{ClusterShape, NetworkMode, StoreChoice};
+    use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
     use twinsite_model::Profile;
 
     #[test]

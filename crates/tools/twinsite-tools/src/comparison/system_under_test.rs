@@ -6,11 +6,14 @@ use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
-use twinsite_drill::engine::{self, ClusterApi, DrillBackend};
+use twinsite_drill::cluster_api::ClusterApi;
+use twinsite_drill::process_name::ProcessName;
 use twinsite_drill::scenario::LeaderRequirement;
+use twinsite_drill::scenario::topology::StoreChoice;
+use twinsite_lab::engine::{self, DrillBackend};
 use twinsite_lab::lab::LabNetwork;
-use twinsite_lab::layout::{Layout, StoreChoice};
-use twinsite_lab::process::{Cluster, ClusterOptions, Launcher, ProcessName};
+use twinsite_lab::layout::Layout;
+use twinsite_lab::process::{Cluster, ClusterOptions, Launcher};
 use twinsite_model::{NodeName, Profile};
 
 /// Timeout for a system to become ready.

@@ -5,10 +5,12 @@ use super::{Cause, CompareError};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, sleep_until};
+use twinsite_drill::http_client::IDENTITY_PATH;
+use twinsite_drill::measure::hosts::{self, Period};
+use twinsite_drill::measure::{Kind, Recorder, gap};
+use twinsite_drill::scenario::load_plan::LoadPlan;
 use twinsite_lab::lab::{LabNetwork, Prober};
-use twinsite_lab::load::{IDENTITY_PATH, LoadGenerator, LoadPlan};
-use twinsite_lab::measure::hosts::{self, Period};
-use twinsite_lab::measure::{Kind, Recorder, gap};
+use twinsite_lab::load::LoadGenerator;
 use twinsite_model::NodeName;
 
 /// How long a cause lasts, before it is repaired.
@@ -92,7 +94,7 @@ pub(super) async fn perform(
     let connections = whole.answers.iter().filter(|answer| answer.kind == Kind::NewConnection);
     let moments: Vec<_> = connections.map(|answer| answer.received).collect();
     let found = hosts::find(&probing, Period { from: began, to: ended });
-    let attempts = twinsite_drill::engine::Attempts::of(&seen.requests, &seen.connects);
+    let attempts = twinsite_drill::report::Attempts::of(&seen.requests, &seen.connects);
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     Ok(Trial {
         gap_ms: ms(gap::longest(moments.iter().copied(), began, ended).lasts()),

@@ -108,9 +108,9 @@ impl HostListener {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::own_process::passed_in_own_process;
     use socket2::{Domain, Socket, Type};
     use std::net::TcpListener;
+    use twinsite_test_support::passed_in_own_process;
     use twinsite_test_support::skip;
 
     fn in_the_way(address: &str) -> Vec<SocketAddr> {

@@ -5,8 +5,8 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use twinsite_controller::{ProviderDigest, ProviderView, RoutingView};
-use twinsite_floating_ip::routed::RequestBudgets;
 use twinsite_model::{BootTime, FloatingIpName, ProviderCallId, ProviderCallOutcome, RequestLog};
+use twinsite_providers::RequestBudgets;
 
 /// The status of each address for which this node has credentials. Clones share it.
 #[derive(Clone, Default)]

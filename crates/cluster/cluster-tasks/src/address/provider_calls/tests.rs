@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use tokio::sync::watch;
 use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::ProviderFuture;
-use twinsite_floating_ip::routed::Routing;
 use twinsite_model::spec::{HumanDuration, ProviderKind};
 use twinsite_model::{Command, Fence, Format, OperationKind, Reason, Token};
+use twinsite_providers::Routing;
 
 const INCARNATION: Incarnation = Incarnation(7);
 /// Call timeout that never expires during a test.

@@ -3,7 +3,7 @@
 use crate::commands::arguments::{ClientArguments, ProfileArgument};
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
-use twinsite_drill::random::MINUTES;
+use twinsite_lab::random::MINUTES;
 use twinsite_model::FloatingIpName;
 
 /// `drill`.

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{fs, io};
+use twinsite_drill::process_identity::ProcessIdentity;
 use twinsite_lab::lab::leftovers;
-use twinsite_lab::lab::process_identity::ProcessIdentity;
 
 /// Time allowed for the runner to exit after its pipe has closed.
 const DEATH_MAX: Duration = Duration::from_secs(60);

@@ -7,7 +7,7 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 use twinsite_drill::archive::{self, Archive, ArchiveEntry};
-use twinsite_drill::engine::{DrillReport, RunReport};
+use twinsite_drill::report::{DrillReport, RunReport};
 
 /// `twinsite drill history`.
 pub(super) fn list(arguments: &HistoryArguments) -> Result<Exit, CliError> {

@@ -16,7 +16,7 @@ use std::path::Path;
 use twinsite_api::client::DrillSubmission;
 use twinsite_api::v1::{self, run_drill_response::Message};
 use twinsite_api::{ApiError, Client};
-use twinsite_drill::engine::DrillReport;
+use twinsite_drill::report::DrillReport;
 use twinsite_model::{DrillId, FloatingIpName};
 
 /// `twinsite drill run --live`.

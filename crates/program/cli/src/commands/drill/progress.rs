@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
-use twinsite_drill::engine::DrillProgress;
+use twinsite_lab::engine::DrillProgress;
 
 /// Refresh interval of the progress line on a terminal.
 const EVERY: Duration = Duration::from_millis(250);
@@ -79,7 +79,7 @@ fn with_clients(scenario: &str, at: &DrillProgress) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use twinsite_lab::measure::Recorder;
+    use twinsite_drill::measure::Recorder;
 
     #[test]
     fn client_counters_appear_once_clients_exist() {

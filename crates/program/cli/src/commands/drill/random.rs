@@ -5,9 +5,9 @@ use super::run::{DrillRunPlan, choose_network_mode, run_plan};
 use crate::error::{CliError, Exit};
 use crate::scenarios::LoadedScenario;
 use crate::{local_cluster, output};
-use twinsite_drill::random::{self, RandomDrillOptions};
-use twinsite_lab::layout::{ClusterShape, StoreChoice};
+use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
 use twinsite_lab::process::Launcher;
+use twinsite_lab::random::{self, RandomDrillOptions};
 
 /// Upper bound of a generated seed, so that it is short enough to retype.
 const SEED_MAX: u64 = 1_000_000_000;

@@ -17,10 +17,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use twinsite_drill::archive::{self, Archive, DrillClaim, PAGE};
-use twinsite_drill::engine::{self, DrillReport};
+use twinsite_drill::report::DrillReport;
 use twinsite_drill::scenario::Scenario;
+use twinsite_drill::scenario::topology::{NetworkMode, StoreChoice};
+use twinsite_lab::engine;
 use twinsite_lab::lab;
-use twinsite_lab::layout::{NetworkMode, StoreChoice};
 use twinsite_lab::process::{ClusterOptions, Launcher};
 use twinsite_model::Profile;
 

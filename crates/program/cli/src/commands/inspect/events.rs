@@ -10,7 +10,7 @@ use twinsite_api::convert::event_to_pb;
 use twinsite_api::describe::{NodeNames, describe_event};
 use twinsite_api::json::event_fields;
 use twinsite_api::{WatchMessage, v1};
-use twinsite_drill::engine::DrillEvent;
+use twinsite_drill::cluster_api::DrillEvent;
 use twinsite_model::{Event, Revision, WallTime};
 
 /// Formats a change as one line.

@@ -3,10 +3,10 @@
 use crate::commands::arguments::{ProfileArgument, duration};
 use clap::{Args, Subcommand};
 use std::ffi::OsString;
-use twinsite_drill::persistent_lab::LabName;
-use twinsite_lab::lab::NetworkFault;
+use twinsite_drill::scenario::network_fault::LossPercent;
+use twinsite_drill::scenario::network_fault::NetworkFault;
+use twinsite_lab::persistent_lab::LabName;
 use twinsite_lab::process::ProgramCommand;
-use twinsite_lab::wan::LossPercent;
 use twinsite_model::SiteName;
 use twinsite_model::spec::HumanDuration;
 

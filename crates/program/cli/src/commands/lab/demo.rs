@@ -10,10 +10,10 @@ use crate::{output, scenarios};
 use std::sync::Arc;
 use twinsite_console::ConsoleServer;
 use twinsite_drill::client::DrillApi;
-use twinsite_drill::engine;
 use twinsite_drill::scenario::Scenario;
+use twinsite_drill::scenario::topology::{ClusterShape, Family, NetworkMode};
+use twinsite_lab::engine;
 use twinsite_lab::lab::LabNetwork;
-use twinsite_lab::layout::{ClusterShape, Family, NetworkMode};
 use twinsite_lab::process::{Cluster, ClusterOptions, Launcher};
 use twinsite_model::Profile;
 

@@ -6,9 +6,9 @@ use crate::error::{CliError, Exit};
 use crate::output;
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime};
-use twinsite_drill::persistent_lab::{LabRequest, LabResponse, LabStatus, ProcessStatus, RegisteredLab};
-use twinsite_lab::lab::host_kernel::{FirewallState, HostAddressState};
+use twinsite_drill::measure::holders::{FirewallState, HostAddressState};
 use twinsite_lab::lab::leftovers;
+use twinsite_lab::persistent_lab::{LabRequest, LabResponse, LabStatus, ProcessStatus, RegisteredLab};
 
 /// `twinsite lab status`.
 pub(super) fn run(arguments: &LabQueryArguments) -> Result<Exit, CliError> {

@@ -16,9 +16,10 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use twinsite_console::ConsoleServer;
 use twinsite_drill::client::DrillApi;
-use twinsite_drill::persistent_lab::{ControlSocket, LabClaim, LabName, LabRegistry, LabSupervisor};
+use twinsite_drill::scenario::topology::{ClusterShape, Family, NetworkMode, StoreChoice};
 use twinsite_lab::lab::{LabNetwork, leftovers};
-use twinsite_lab::layout::{ClusterShape, Family, HTTPS_PORT, Layout, NetworkMode, StoreChoice};
+use twinsite_lab::layout::{HTTPS_PORT, Layout};
+use twinsite_lab::persistent_lab::{ControlSocket, LabClaim, LabName, LabRegistry, LabSupervisor};
 use twinsite_lab::process::{self, Cluster, ClusterOptions, Launcher, MeetingProgram};
 use twinsite_model::{NodeName, SiteName};
 use twinsite_node_config::telemetry;
@@ -303,8 +304,11 @@ async fn run_until_stopped(
         let cluster = Cluster::start(options, &mut on_progress).await?;
         let file = write_client_file(cluster.directory(), cluster.layout(), Some(lab.clients()))?;
         client_file::point_demo_at(&cluster.directory().join(CLIENT_FILE))?;
-        local_cluster::wait_until_healthy(&DrillApi::local(client_file::client(&file)?, cluster.layout()))
-            .await?;
+        local_cluster::wait_until_healthy(&DrillApi::local(
+            client_file::client(&file)?,
+            &cluster.layout().spec(),
+        ))
+        .await?;
         Ok::<_, CliError>((cluster, file))
     };
     let mut interrupts = Interrupts::new();

@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
-use twinsite_drill::persistent_lab::LabRegistry;
-use twinsite_lab::layout::StoreChoice;
+use twinsite_drill::scenario::topology::StoreChoice;
+use twinsite_lab::persistent_lab::LabRegistry;
 use twinsite_lab::process::Launcher;
 
 /// Maximum number of bytes read from the supervisor during start-up.

@@ -1,6 +1,6 @@
 use super::*;
 use twinsite_controller::Alarm;
-use twinsite_drill::engine::{DrillVerdict, Origin};
+use twinsite_drill::report::{DrillVerdict, Origin};
 use twinsite_model::{Fence, Format, Owner, Reason, Step, StepRecord, StepResult, Token};
 
 const ID: OperationId = OperationId(40);

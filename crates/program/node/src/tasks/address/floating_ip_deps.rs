@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_cluster_tasks::{Connections, DataPlane, FloatingIpDeps, GuardianApi};
 use twinsite_controller::LeaseStopReason;
-use twinsite_floating_ip::guardian::{GuardianError, HeldAddress};
-use twinsite_floating_ip::routed::{Admission, RoutedAddress, ServePermit};
 use twinsite_floating_ip::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Lease, Loopback, Netlink, ProviderFuture,
     TableSharing, install_rules, take_over,
 };
+use twinsite_floating_ip::{Admission, RoutedAddress, ServePermit};
+use twinsite_guardian::{GuardianError, HeldAddress};
 use twinsite_model::spec::{FloatingIpSpec, OnQuorumUnknown};
 use twinsite_model::{BootTime, FloatingIpName, Format, InterfaceName, Token};
 use twinsite_node_config::config::HostConfig;

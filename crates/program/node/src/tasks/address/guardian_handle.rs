@@ -9,9 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use twinsite_floating_ip::guardian::{
-    GuardianClient, GuardianConnection, GuardianError, HeldAddress, LeasedAddress,
-};
+use twinsite_guardian::{GuardianClient, GuardianConnection, GuardianError, HeldAddress, LeasedAddress};
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
 /// Pause between connection attempts.
@@ -146,7 +144,7 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicBool, Ordering};
     use twinsite_floating_ip::boot_now;
-    use twinsite_floating_ip::guardian::{EndedToken, GuardianConfig, ReleaseObserver, run};
+    use twinsite_guardian::{EndedToken, GuardianConfig, ReleaseObserver, run};
 
     struct NoopReleases;
     impl ReleaseObserver for NoopReleases {

@@ -1,11 +1,11 @@
 //! Clients of the providers for which this host has credentials.
 
 use std::sync::Arc;
-use twinsite_floating_ip::routed::{
-    ExecClient, HetznerRobot, OvhClient, RequestBudgets, RouteTargets, RoutedApi, TlsSetupError,
-};
 use twinsite_model::spec::ProviderKind;
 use twinsite_node_config::config::ProvidersConfig;
+use twinsite_providers::{
+    ExecClient, HetznerRobot, OvhClient, RequestBudgets, RouteTargets, RoutedApi, TlsSetupError,
+};
 
 /// API clients of the providers for which this host has credentials.
 #[derive(Clone, Default)]

@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{ProviderCallRunner, ProviderStatusMap};
 use twinsite_floating_ip::ProviderFuture;
-use twinsite_floating_ip::routed::{NodeServer, RouteTargets, RoutedApi, RoutedError, Routing};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, ProviderCall, ProviderCallId};
+use twinsite_providers::{NodeServer, RouteTargets, RoutedApi, RoutedError, Routing};
 
 /// Interval for repeating a preflight check that has failed.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(1);

@@ -20,7 +20,7 @@ use twinsite_api::{
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_drill::client::DrillApi;
-use twinsite_drill::engine::ClusterApi;
+use twinsite_drill::cluster_api::ClusterApi;
 use twinsite_drill::live::{
     self, DrillContext, Guard, HttpProbes, LiveDrillProgress, LiveDrillResult, Phase, Preview, PreviewError,
     admissible, prepare, summary,
@@ -386,7 +386,7 @@ fn unknown_ip(problem: &str) -> ApiError {
     ApiError::new(ErrorReason::UnknownFloatingIp, problem)
 }
 
-fn from_engine_error(error: twinsite_drill::engine::ClusterApiError) -> ApiError {
+fn from_engine_error(error: twinsite_drill::cluster_api::ClusterApiError) -> ApiError {
     let reason = match (error.forbidden, error.retryable) {
         (true, _) => ErrorReason::RuleForbids,
         (false, true) => ErrorReason::NoQuorum,

@@ -3,14 +3,14 @@
 use super::super::cluster::{
     ClientObservations, LiveCluster, LiveStatus, PlannedMove, Probes, RuleEvaluation,
 };
-use crate::engine::{ClusterApi, ClusterApiError, ClusterStatus, DrillEvent};
+use crate::cluster_api::{ClusterApi, ClusterApiError, ClusterStatus, DrillEvent};
+use crate::measure::{Kind, Recording, ResponderIdentity, ResponseRecord};
 use crate::time::now;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
-use twinsite_lab::measure::{Kind, Recording, ResponderIdentity, ResponseRecord};
 use twinsite_model::spec::from_toml;
 use twinsite_model::{
     ClusterSpec, DrillId, Event, FloatingIpName, Generation, Incarnation, NodeName, OperationId,

@@ -1,11 +1,13 @@
 //! Condition of the cluster's parts, derived from the actions of the drill and of the processes themselves.
 
-use super::{Cluster, ProcessName};
-use crate::lab::{Disk, NetworkFault};
-use crate::measure::condition::NodeCondition;
-use crate::meeting::ResponseMode;
+use super::Cluster;
+use crate::lab::Disk;
 use std::fs;
 use std::time::Duration;
+use twinsite_drill::measure::condition::NodeCondition;
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::network_fault::NetworkFault;
+use twinsite_drill::scenario::response_mode::ResponseMode;
 use twinsite_model::{NodeName, UpstreamName};
 
 /// Time from the start of a process until it takes part, on a busy machine.

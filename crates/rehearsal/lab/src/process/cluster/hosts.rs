@@ -1,9 +1,11 @@
 //! Faults of a node's host, which are possible only in a lab.
 
-use super::{Cluster, ProcessName};
-use crate::lab::{self, NetworkFault};
+use super::Cluster;
+use crate::lab;
 use crate::process::ProcessError;
 use std::collections::BTreeSet;
+use twinsite_drill::process_name::ProcessName;
+use twinsite_drill::scenario::network_fault::NetworkFault;
 use twinsite_model::NodeName;
 
 /// The files of the client-facing certificate: the shared name, and the name of the expired copy in the node's folder.

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use twinsite_cluster_tasks::{GuardianApi, NodeRuntime, broadcast_releases};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_controller::{Release, ReleaseSource};
-use twinsite_floating_ip::guardian::{GuardianError, HeldAddress};
+use twinsite_guardian::{GuardianError, HeldAddress};
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
 #[derive(Debug, Clone, Copy)]

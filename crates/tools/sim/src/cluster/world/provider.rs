@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::AsyncRuntime;
 use twinsite_floating_ip::ProviderFuture;
-use twinsite_floating_ip::routed::{RoutedApi, RoutedError, Routing};
 use twinsite_model::{BootTime, FloatingIpName, NodeId, ProviderCall, ProviderCallId, Token};
+use twinsite_providers::{RoutedApi, RoutedError, Routing};
 
 /// A provider's behaviour. Probabilities are percentages.
 #[derive(Debug, Clone, Copy)]

@@ -1,0 +1,139 @@
+//! Watches a process until it exits.
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fd::{AsFd, OwnedFd};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::UnixStream;
+use tokio_util::sync::CancellationToken;
+
+/// Interval between attempts to kill a process.
+const KILL_AGAIN: Duration = Duration::from_millis(5);
+
+/// A process, identified by a pidfd, which is immune to PID reuse.
+pub(super) struct Process {
+    pub(super) pid: u32,
+    /// Start time, in kernel ticks.
+    pub(super) started: u64,
+    pidfd: Arc<OwnedFd>,
+    exited: CancellationToken,
+}
+
+impl Process {
+    /// Returns the peer process of a Unix socket.
+    pub(super) fn peer_of(stream: &UnixStream) -> io::Result<Self> {
+        let pid = stream.peer_cred()?.pid().and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
+        let process = Self::open(pid)?;
+        // The PID may have been reused before the pidfd was opened. If the connection is still open, the peer
+        // is alive and its PID was not reused.
+        if poll_now(stream, PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR)? {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "the process exited immediately"));
+        }
+        Ok(process)
+    }
+
+    /// Returns the process with this PID and start time; `None` if it has exited.
+    pub(super) fn recorded(pid: u32, started: u64) -> io::Result<Option<Self>> {
+        let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Ok(None) };
+        match Self::open(pid) {
+            Ok(process) if process.started == started => Ok(Some(process)),
+            Ok(_) => Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound || is_no_process(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn open(pid: Pid) -> io::Result<Self> {
+        let pidfd = Arc::new(pidfd_open(pid, PidfdFlags::empty())?);
+        let started = start_time(pid)?;
+        if poll_now(&pidfd, PollFlags::IN)? {
+            // The process has exited, so the start time may belong to another one.
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let exited = CancellationToken::new();
+        let (waits_for, exit_signal) = (Arc::clone(&pidfd), exited.clone());
+        // A dedicated thread, so that other work in this process cannot delay the notification.
+        std::thread::Builder::new().name("exit".to_owned()).spawn(move || {
+            let mut polled = [PollFd::new(&waits_for, PollFlags::IN)];
+            while poll(&mut polled, None) != Ok(1) {}
+            exit_signal.cancel();
+        })?;
+        Ok(Self { pid: pid.as_raw_nonzero().get().unsigned_abs(), started, pidfd, exited })
+    }
+
+    /// Completes when the process has exited. Sending a signal does not prove an exit.
+    pub(super) async fn exited(&self) {
+        self.exited.cancelled().await;
+    }
+
+    /// Kills the process, retrying as needed. Completes when it has exited.
+    pub(super) async fn kill(&self) {
+        let mut failed = false;
+        loop {
+            match pidfd_send_signal(&self.pidfd, Signal::KILL) {
+                Ok(()) | Err(rustix::io::Errno::SRCH) => return self.exited().await,
+                Err(error) if !failed => {
+                    tracing::error!(%error, "killing the node process failed; retrying");
+                    failed = true;
+                }
+                Err(_) => {}
+            }
+            tokio::select! {
+                () = self.exited() => return,
+                () = tokio::time::sleep(KILL_AGAIN) => {}
+            }
+        }
+    }
+}
+
+/// Polls without blocking, and returns whether any of the flags is set.
+fn poll_now(what: &impl AsFd, flags: PollFlags) -> io::Result<bool> {
+    let mut polled = [PollFd::new(what, flags)];
+    poll(&mut polled, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }))?;
+    Ok(polled[0].revents().intersects(flags))
+}
+
+fn is_no_process(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error())
+}
+
+/// Returns the start time of a process: field 22 of `/proc/PID/stat`. The name before it may contain parentheses.
+fn start_time(pid: Pid) -> io::Result<u64> {
+    let stat = std::fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero()))?;
+    let stat = String::from_utf8_lossy(&stat);
+    let field = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(19));
+    field.and_then(|field| field.parse().ok()).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_test_support::passed_in_own_process;
+
+    #[tokio::test]
+    async fn a_reused_pid_is_not_the_recorded_process() {
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let pid = Pid::from_child(&child);
+        let started = start_time(pid).unwrap();
+        let number = pid.as_raw_nonzero().get().unsigned_abs();
+        assert!(Process::recorded(number, started + 1).unwrap().is_none(), "a later process of that number");
+        let process = Process::recorded(number, started).unwrap().unwrap();
+        assert_eq!((process.pid, process.started), (number, started));
+        process.kill().await;
+        child.wait().unwrap();
+        assert!(Process::recorded(number, started).unwrap().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_closed_connection_identifies_no_process() {
+        if passed_in_own_process() {
+            return;
+        }
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        assert_eq!(Process::peer_of(&ours).unwrap().pid, std::process::id());
+        drop(theirs);
+        assert!(Process::peer_of(&ours).is_err());
+    }
+}

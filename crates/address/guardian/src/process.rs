@@ -1,0 +1,480 @@
+//! The guardian's side: watches the node process, kills it in time if it hangs, and reports the tokens that ended with it.
+
+use super::exit::Process;
+use super::protocol::{FRAME_BYTES_MAX, Frame, WATCHED, decode};
+use super::record::{ProcessRecord, Record};
+use super::watched_process::WatchedProcess;
+use super::{EndedToken, GuardianError, HeldAddress, socket_path};
+use parking_lot::Mutex;
+use rustix::fs::{FlockOperation, flock};
+use std::collections::BTreeMap;
+use std::fs::{File, Permissions};
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use twinsite_floating_ip::address_is_free;
+use twinsite_floating_ip::boot_now;
+use twinsite_model::{FloatingIpName, Incarnation, InterfaceName};
+
+/// Interval between checks that the addresses of an exited process are free.
+const FREE_EVERY: Duration = Duration::from_millis(1);
+/// Time after which an address that is still not free is logged as an error.
+const FREE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between attempts to remove an address.
+const CLEAR_EVERY: Duration = Duration::from_millis(100);
+/// Number of addresses that are removed concurrently. Each thread is costly, because its whole stack is locked in memory.
+const CLEAR_THREADS: usize = 2;
+/// Time for a process watched by an earlier guardian to connect to this one. The node retries every few tens
+/// of milliseconds.
+const FOUND_AGAIN_TIMEOUT: Duration = Duration::from_millis(250);
+/// A recorded process that has not reported by then counts as hung. It may hold an address that the earlier
+/// guardian never recorded.
+const HEARD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between records of extended leases, for each further held address. A record has all addresses, and each is renewed
+/// several times a second. An outdated deadline is earlier, so a later guardian only acts sooner.
+const RECORD_PAUSE_PER_ADDRESS: Duration = Duration::from_millis(1);
+/// Timeout for a write of the record, where the guardian waits for one.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the `Hello` frame.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone)]
+pub struct GuardianConfig {
+    /// The data directory of the node that it guards.
+    pub data: PathBuf,
+}
+
+/// Receives the guardian's events.
+pub trait ReleaseObserver: Send + Sync + 'static {
+    /// Called once per token, after its holder has exited and the address was verified free.
+    fn ended(&self, ended: EndedToken);
+
+    /// Called when the guardian starts to accept connections.
+    fn guarding(&self) {}
+}
+
+/// Runs the guardian until `stop` is cancelled.
+pub async fn run(
+    config: &GuardianConfig,
+    releases: Arc<dyn ReleaseObserver>,
+    stop: CancellationToken,
+) -> Result<(), GuardianError> {
+    protect_this_process();
+    let _lock = lock(&config.data)?;
+    let (record, before) = Record::open(&config.data).map_err(|source| GuardianError::Setup {
+        what: "read the previous guardian's record in",
+        path: config.data.clone(),
+        source,
+    })?;
+    let context = GuardianContext { releases, incarnations: IncarnationRegistry::default(), record };
+    let mut watching: JoinSet<()> = JoinSet::new();
+    for recorded in before {
+        // Register before the process can connect.
+        let registration = context.incarnations.register(recorded.incarnation);
+        watching.spawn(log_failure(resume(recorded, registration, context.clone())));
+    }
+    let listener = listen(&config.data)?;
+    context.releases.guarding();
+    tracing::info!(data = %config.data.display(), "guarding");
+    loop {
+        let accepted = tokio::select! {
+            () = stop.cancelled() => {
+                let _blocked = timeout(RECORD_TIMEOUT, context.record.flush()).await;
+                return Ok(());
+            }
+            Some(ended) = watching.join_next() => match ended {
+                Ok(()) => continue,
+                // A process is now unwatched. The next guardian finds it in the record.
+                Err(_) => return Err(GuardianError::Broken),
+            },
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((stream, _)) => drop(watching.spawn(log_failure(guard(stream, context.clone())))),
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a node");
+                sleep(Duration::from_millis(20)).await; // most likely out of descriptors
+            }
+        }
+    }
+}
+
+/// Runs a watch and logs its error.
+async fn log_failure(watch: impl Future<Output = io::Result<()>>) {
+    if let Err(error) = watch.await {
+        tracing::warn!(%error, "process cannot be guarded");
+    }
+}
+
+/// Locks memory and exempts this process from the OOM killer. Both need a capability; without it the guardian
+/// runs unprotected.
+fn protect_this_process() {
+    if let Err(error) =
+        rustix::mm::mlockall(rustix::mm::MlockAllFlags::CURRENT | rustix::mm::MlockAllFlags::FUTURE)
+    {
+        tracing::info!(%error, "memory is not locked (needs CAP_IPC_LOCK)");
+    }
+    if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "-1000") {
+        tracing::info!(%error, "no protection from the out-of-memory killer (needs CAP_SYS_RESOURCE)");
+    }
+}
+
+/// Ensures one guardian per data directory. The kernel releases the lock when the process exits.
+fn lock(data: &Path) -> Result<File, GuardianError> {
+    let path = data.join("guardian.lock");
+    let file = File::options().create(true).truncate(false).write(true).open(&path);
+    let file = file.map_err(|source| GuardianError::Setup { what: "open", path, source })?;
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(file),
+        Err(_) => Err(GuardianError::AlreadyGuarded { path: data.to_owned() }),
+    }
+}
+
+fn listen(data: &Path) -> Result<UnixListener, GuardianError> {
+    let path = socket_path(data);
+    let failed = |what| {
+        let path = path.clone();
+        move |source| GuardianError::Setup { what, path, source }
+    };
+    match std::fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("replace")(error)),
+        _ => {} // left by an earlier guardian, which the lock proves has exited
+    }
+    let listener = UnixListener::bind(&path).map_err(failed("listen on"))?;
+    std::fs::set_permissions(&path, Permissions::from_mode(0o600)).map_err(failed("protect"))?;
+    Ok(listener)
+}
+
+/// State shared by all connections of a guardian.
+#[derive(Clone)]
+struct GuardianContext {
+    releases: Arc<dyn ReleaseObserver>,
+    incarnations: IncarnationRegistry,
+    record: Record,
+}
+
+/// Channel that requests the watch state from an incarnation's current connection.
+type TakeoverSender = oneshot::Sender<oneshot::Sender<WatchedProcess>>;
+
+/// Registration of a connection as the current one of its incarnation.
+struct Registration {
+    /// Sequence number of this connection within its incarnation.
+    number: u64,
+    /// Receives the takeover request of the next connection.
+    successor: oneshot::Receiver<oneshot::Sender<WatchedProcess>>,
+    /// Channel to the previous connection, if any.
+    earlier: Option<TakeoverSender>,
+}
+
+impl Registration {
+    /// Takes over the watch state of the previous connection.
+    async fn inherit(&mut self) -> WatchedProcess {
+        let Some(earlier) = self.earlier.take() else { return WatchedProcess::default() };
+        let (give, given) = oneshot::channel();
+        drop(earlier.send(give)); // a finished watch holds no address
+        given.await.unwrap_or_default()
+    }
+}
+
+/// The current connection of each incarnation. A later connection takes over from an earlier one.
+#[derive(Clone, Default)]
+struct IncarnationRegistry(Arc<Mutex<BTreeMap<Incarnation, (u64, TakeoverSender)>>>);
+
+impl IncarnationRegistry {
+    /// Registers a connection as the current one of an incarnation.
+    fn register(&self, incarnation: Incarnation) -> Registration {
+        let (successor, receiver) = oneshot::channel();
+        let mut incarnations = self.0.lock();
+        let number = incarnations.get(&incarnation).map_or(0, |(number, _)| number + 1);
+        let earlier = incarnations.insert(incarnation, (number, successor)).map(|(_, earlier)| earlier);
+        Registration { number, successor: receiver, earlier }
+    }
+
+    fn unregister(&self, incarnation: Incarnation, number: u64) {
+        let mut incarnations = self.0.lock();
+        if incarnations.get(&incarnation).is_some_and(|(newest, _)| *newest == number) {
+            incarnations.remove(&incarnation);
+        }
+    }
+}
+
+/// Guards the peer process of a connection.
+async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
+    let process = Process::peer_of(&stream)?;
+    let mut line = FrameReader { stream, buffer: Vec::new() };
+    let hello = timeout(HELLO_TIMEOUT, line.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    let Some(Frame::Hello { incarnation }) = hello else { return Err(io::ErrorKind::InvalidData.into()) };
+    let mut registration = context.incarnations.register(incarnation);
+    let mut watched = registration.inherit().await;
+    watched.alive(boot_now());
+    watched.reconnected();
+    // Once recorded, the process is known to any later guardian and may acquire addresses.
+    let (pid, started) = (process.pid, process.started);
+    let is_new = !context.record.has(incarnation);
+    context.record.put(ProcessRecord { incarnation, pid, started, held: watched.held() });
+    // A known process may hold addresses, so its watch must not wait for the disk.
+    if is_new && timeout(RECORD_TIMEOUT, context.record.flush()).await.is_err() {
+        context.record.remove(incarnation);
+        context.incarnations.unregister(incarnation, registration.number);
+        return Err(io::Error::other("the data directory does not complete a write"));
+    }
+    line.acknowledge()?;
+    tracing::info!(%incarnation, "a node is guarded");
+    Watch {
+        incarnation,
+        registration,
+        process,
+        line: Some(line),
+        watched,
+        context,
+        next_record: Instant::now(),
+    }
+    .run()
+    .await;
+    Ok(())
+}
+
+/// Resumes a watch that an earlier guardian recorded. A live process is expected to reconnect.
+async fn resume(
+    known: ProcessRecord,
+    registration: Registration,
+    context: GuardianContext,
+) -> io::Result<()> {
+    let ProcessRecord { incarnation, pid, started, held } = known;
+    let Some(process) = Process::recorded(pid, started)? else {
+        tracing::info!(%incarnation, held = held.len(), "node process exited while no guardian was running");
+        context.incarnations.unregister(incarnation, registration.number);
+        release(held.into_iter().map(|(holding, _, _)| holding).collect(), incarnation, &context).await;
+        return Ok(());
+    };
+    tracing::info!(%incarnation, held = held.len(), "a node is guarded again");
+    let watched = WatchedProcess::recorded(held, boot_now(), FOUND_AGAIN_TIMEOUT, HEARD_TIMEOUT);
+    Watch { incarnation, registration, process, line: None, watched, context, next_record: Instant::now() }
+        .run()
+        .await;
+    Ok(())
+}
+
+/// The watch over one process.
+struct Watch {
+    incarnation: Incarnation,
+    registration: Registration,
+    process: Process,
+    /// `None` once the connection is closed.
+    line: Option<FrameReader>,
+    watched: WatchedProcess,
+    context: GuardianContext,
+    /// Earliest time at which an extended lease is recorded.
+    next_record: Instant,
+}
+
+impl Watch {
+    async fn run(mut self) {
+        let incarnation = self.incarnation;
+        loop {
+            let quiet = self.watched.next_check_in(boot_now());
+            tokio::select! {
+                biased;
+                Ok(successor) = &mut self.registration.successor => {
+                    self.read_all();
+                    let _gone = successor.send(self.watched);
+                    return;
+                }
+                () = self.process.exited() => break,
+                frame = next(&mut self.line) => match frame {
+                    Ok(Some(frame)) => self.take(frame),
+                    // The process closed the connection. It may be exiting, and is watched until it has.
+                    Ok(None) | Err(_) => self.line = None,
+                },
+                () = sleep(quiet.unwrap_or_default()), if quiet.is_some() => {}
+            }
+            // Read pending frames before deciding, because the guardian itself may have been slow.
+            self.read_all();
+            if self.watched.must_kill(boot_now()) {
+                tracing::error!(%incarnation, "node did not release an expiring lease; killing it");
+                self.process.kill().await;
+                break;
+            }
+        }
+        self.read_all();
+        self.context.incarnations.unregister(incarnation, self.registration.number);
+        let held = self.watched.into_held();
+        tracing::info!(%incarnation, held = held.len(), "the node's process has ended");
+        release(held, incarnation, &self.context).await;
+    }
+
+    fn read_all(&mut self) {
+        while let Some(Ok(Some(frame))) = self.line.as_mut().map(FrameReader::ready) {
+            self.take(frame);
+        }
+    }
+
+    fn take(&mut self, frame: Frame) {
+        self.watched.alive(boot_now());
+        match frame {
+            Frame::Holding { holding, until, slack } => {
+                let is_extension = self.watched.has(&holding);
+                self.watched.holding(holding, until, slack);
+                if is_extension && Instant::now() < self.next_record {
+                    return;
+                }
+            }
+            Frame::Released { ip, token } => self.watched.released(&ip, token),
+            Frame::Complete => self.watched.complete(),
+            Frame::Alive | Frame::Hello { .. } => return,
+        }
+        let (incarnation, pid, started) = (self.incarnation, self.process.pid, self.process.started);
+        let held = self.watched.held();
+        let further = u32::try_from(held.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        self.next_record = Instant::now() + RECORD_PAUSE_PER_ADDRESS * further;
+        self.context.record.put(ProcessRecord { incarnation, pid, started, held });
+    }
+}
+
+/// Returns the next frame; never completes without a connection.
+async fn next(line: &mut Option<FrameReader>) -> io::Result<Option<Frame>> {
+    match line {
+        Some(line) => line.next().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Reports each address of an exited process as soon as it is free. The addresses are checked concurrently.
+async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, context: &GuardianContext) {
+    let (mut freed, threads) = (Vec::new(), Arc::new(Semaphore::new(CLEAR_THREADS)));
+    for HeldAddress { ip, addresses, interface, token } in held {
+        let (releases, threads) = (Arc::clone(&context.releases), Arc::clone(&threads));
+        freed.push(async move {
+            match interface {
+                None => all_free(&addresses).await,
+                Some(interface) => cleared(&ip, &addresses, &interface, &threads).await,
+            }
+            releases.ended(EndedToken { ip, token, incarnation });
+        });
+    }
+    futures_util::future::join_all(freed).await;
+    context.record.remove(incarnation);
+}
+
+/// Removes an abandoned address from its interface. The kernel already blocks its traffic, or will in a moment.
+async fn cleared(
+    ip: &FloatingIpName,
+    addresses: &[SocketAddr],
+    interface: &InterfaceName,
+    threads: &Semaphore,
+) {
+    let Some(address) = addresses.first().map(SocketAddr::ip) else { return };
+    let mut last_error = None;
+    loop {
+        let (name, interface) = (ip.clone(), interface.clone());
+        let thread = threads.acquire().await;
+        // The call may block in the kernel, and other processes must be watched meanwhile.
+        let cleared =
+            tokio::task::spawn_blocking(move || twinsite_floating_ip::clear(&name, address, &interface))
+                .await;
+        drop(thread);
+        let error = match cleared {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        };
+        if last_error.as_ref() != Some(&error) {
+            tracing::error!(%ip, %error, "the node's process is gone, but removing its address failed: not released");
+        }
+        last_error = Some(error);
+        sleep(CLEAR_EVERY).await;
+    }
+}
+
+/// Returns the reason why an address is not known to be free.
+fn not_free(address: SocketAddr) -> Option<String> {
+    match address_is_free(address) {
+        Ok(true) => None,
+        Ok(false) => Some("the address is in use".to_owned()),
+        Err(error) => Some(format!("the check failed: {error}")),
+    }
+}
+
+/// Waits until all socket addresses are free.
+async fn all_free(addresses: &[SocketAddr]) {
+    let warn_at = Instant::now() + FREE_TIMEOUT;
+    let mut warned = false;
+    while let Some((taken, why)) = addresses.iter().find_map(|address| Some((address, not_free(*address)?))) {
+        if !warned && Instant::now() >= warn_at {
+            tracing::error!(address = %taken, %why, "the node's process is gone, but its address is still in use: not released");
+            warned = true;
+        }
+        sleep(if warned { FREE_TIMEOUT } else { FREE_EVERY }).await;
+    }
+}
+
+/// Reads frames from a connection. Cancel-safe.
+struct FrameReader {
+    stream: UnixStream,
+    buffer: Vec<u8>,
+}
+
+impl FrameReader {
+    /// Returns the next frame; `None` when the connection is closed.
+    async fn next(&mut self) -> io::Result<Option<Frame>> {
+        loop {
+            if let Some(frame) = self.decoded()? {
+                return Ok(Some(frame));
+            }
+            self.stream.readable().await?;
+            match self.fill(UnixStream::try_read) {
+                Ok(0) => return Ok(None),
+                Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns a frame that has already arrived.
+    fn ready(&mut self) -> io::Result<Option<Frame>> {
+        // `try_read` would miss bytes that the runtime has not noticed yet. `next` reports any error.
+        drop(self.fill(|stream, bytes| Ok(rustix::io::read(stream, bytes)?)));
+        self.decoded()
+    }
+
+    fn decoded(&mut self) -> io::Result<Option<Frame>> {
+        decode(&mut self.buffer).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    }
+
+    /// Confirms to the process that it is watched.
+    fn acknowledge(&self) -> io::Result<()> {
+        Ok(rustix::io::write(&self.stream, &[WATCHED]).map(drop)?)
+    }
+
+    fn fill(&mut self, read: fn(&UnixStream, &mut [u8]) -> io::Result<usize>) -> io::Result<usize> {
+        let mut bytes = [0; FRAME_BYTES_MAX];
+        let read = read(&self.stream, &mut bytes)?;
+        self.buffer.extend_from_slice(&bytes[..read]);
+        Ok(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::encode;
+
+    #[tokio::test]
+    async fn a_frame_is_read_before_the_runtime_has_noticed_it() {
+        let (stream, node) = UnixStream::pair().unwrap();
+        rustix::io::write(&node, &encode(&Frame::Alive)).unwrap();
+        let mut reader = FrameReader { stream, buffer: Vec::new() };
+        assert_eq!(reader.ready().unwrap(), Some(Frame::Alive));
+        reader.acknowledge().unwrap();
+    }
+}

@@ -1,0 +1,322 @@
+//! Tests with real processes. The child that listens, dies or hangs is this test program, run again.
+
+use super::*;
+use parking_lot::Mutex;
+use std::io::{BufRead, BufReader};
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
+use twinsite_floating_ip::boot_now;
+use twinsite_floating_ip::{AddressProvider, ConnectionAcceptor};
+use twinsite_floating_ip::{Loopback, address_is_free};
+use twinsite_test_support::passed_in_own_process;
+use twinsite_test_support::{is_strict, time_limit};
+
+const CHILD: &str = "TWINSITE_TEST_HOLDER";
+const SLACK: Duration = Duration::from_millis(100);
+const LEASE: Duration = Duration::from_millis(1_500);
+const SOON: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+struct ReleaseRecorder(Mutex<Vec<(EndedToken, Instant)>>);
+
+impl ReleaseObserver for ReleaseRecorder {
+    fn ended(&self, ended: EndedToken) {
+        self.0.lock().push((ended, Instant::now()));
+    }
+}
+
+struct NullAcceptor;
+impl ConnectionAcceptor for NullAcceptor {
+    fn accept(&self, _: TcpStream) {}
+}
+
+fn ip() -> FloatingIpName {
+    FloatingIpName::new("public").unwrap()
+}
+
+/// Not a test: the main function of the child process, which holds an address and may renew its lease.
+#[test]
+fn child_that_holds() {
+    let Ok(arguments) = std::env::var(CHILD) else { return };
+    let (data, rest) = arguments.split_once('|').unwrap();
+    let (address, mode) = rest.split_once('|').unwrap();
+    let address: SocketAddr = address.parse().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = connected(|| GuardianClient::connect(Path::new(data), Incarnation(7))).await;
+        let provider = Loopback::new(address.ip(), &[address.port()], |_| Arc::new(NullAcceptor));
+        let token = Token::new(1, 5);
+        let holding = || HeldAddress { ip: ip(), addresses: vec![address], interface: None, token };
+        let lease = if mode == "lasting" { Duration::from_hours(1) } else { LEASE };
+        client.holding(holding(), boot_now() + lease, SLACK).unwrap();
+        provider.hold(token, boot_now() + lease).await.unwrap();
+        println!("holding");
+        loop {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            match mode {
+                "renewed" => client.holding(holding(), boot_now() + lease, SLACK).unwrap(),
+                "again" => {
+                    // The connection breaks, the process reconnects, and then it hangs.
+                    let held = [(holding(), boot_now() + lease, SLACK)];
+                    drop(client);
+                    let line = connected(|| GuardianClient::dial(Path::new(data), Incarnation(7))).await;
+                    let _new = line.begin(held).unwrap();
+                    println!("hangs");
+                    std::thread::sleep(Duration::from_secs(60));
+                    return;
+                }
+                "let-go" => {
+                    provider.release().await.unwrap();
+                    client.released(&ip(), token).unwrap();
+                    println!("let go");
+                    tokio::time::sleep(Duration::from_secs(60)).await;
+                }
+                _ => {}
+            }
+        }
+    });
+}
+
+struct HolderProcess {
+    child: Child,
+    lines: std::io::Lines<BufReader<std::process::ChildStdout>>,
+}
+
+impl HolderProcess {
+    fn start(data: &Path, address: SocketAddr, mode: &str) -> Self {
+        let mut child = Command::new(std::env::current_exe().unwrap())
+            .args(["--exact", "tests::child_that_holds", "--nocapture"])
+            .env(CHILD, format!("{}|{address}|{mode}", data.display()))
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut holder = Self { lines: BufReader::new(child.stdout.take().unwrap()).lines(), child };
+        holder.expect_line("holding");
+        holder
+    }
+
+    fn expect_line(&mut self, wanted: &str) {
+        assert!(self.lines.by_ref().any(|line| line.unwrap().contains(wanted)), "the child ended early");
+    }
+
+    fn signal(&self, signal: rustix::process::Signal) {
+        let pid = rustix::process::Pid::from_child(&self.child);
+        rustix::process::kill_process(pid, signal).unwrap();
+    }
+}
+
+impl Drop for HolderProcess {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+struct GuardianFixture {
+    data: tempfile::TempDir,
+    heard: Arc<ReleaseRecorder>,
+    stop: CancellationToken,
+    guardian: tokio::task::JoinHandle<()>,
+}
+
+impl GuardianFixture {
+    async fn start() -> Self {
+        let data = tempfile::tempdir().unwrap();
+        let (heard, stop) = (Arc::new(ReleaseRecorder::default()), CancellationToken::new());
+        let guardian = begin(data.path(), &heard, &stop);
+        until(SOON, || socket_path(data.path()).exists()).await;
+        Self { data, heard, stop, guardian }
+    }
+
+    /// Stops the guardian and all its tasks.
+    async fn end(&mut self) {
+        self.stop.cancel();
+        (&mut self.guardian).await.unwrap();
+    }
+
+    fn begin_again(&mut self) {
+        self.stop = CancellationToken::new();
+        self.guardian = begin(self.data.path(), &self.heard, &self.stop);
+    }
+
+    async fn ended(&self, timeout: Duration) -> (EndedToken, Instant) {
+        until(timeout, || !self.heard.0.lock().is_empty()).await;
+        self.heard.0.lock()[0].clone()
+    }
+}
+
+fn begin(data: &Path, heard: &Arc<ReleaseRecorder>, stop: &CancellationToken) -> tokio::task::JoinHandle<()> {
+    let config = GuardianConfig { data: data.to_owned() };
+    let (releases, stopped) = (Arc::clone(heard), stop.clone());
+    tokio::spawn(async move { run(&config, releases, stopped).await.unwrap() })
+}
+
+/// Retries like a node, because a starting or busy guardian may not respond in time.
+async fn connected<T, F: Future<Output = Result<T, GuardianError>>>(connect: impl Fn() -> F) -> T {
+    let deadline = Instant::now() + SOON;
+    loop {
+        match connect().await {
+            Ok(connection) => return connection,
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+async fn until(timeout: Duration, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + timeout;
+    while !condition() {
+        assert!(Instant::now() < deadline, "did not come true within {timeout:?}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_is_released_once_and_only_when_the_address_is_free() {
+    if passed_in_own_process() {
+        return;
+    }
+    let guarded = GuardianFixture::start().await;
+    let address = "127.44.7.1:8180".parse().unwrap();
+    let holder = HolderProcess::start(guarded.data.path(), address, "lasting");
+    assert!(!address_is_free(address).unwrap());
+    holder.signal(rustix::process::Signal::KILL);
+    let (ended, _) = guarded.ended(SOON).await;
+    assert_eq!(ended, EndedToken { ip: ip(), token: Token::new(1, 5), incarnation: Incarnation(7) });
+    assert!(address_is_free(address).unwrap());
+    guarded.stop.cancel();
+    assert_eq!(guarded.heard.0.lock().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frozen_holder_is_killed_before_its_lease_expires() {
+    let guarded = GuardianFixture::start().await;
+    let address = "127.44.7.2:8180".parse().unwrap();
+    let started = Instant::now();
+    let mut holder = HolderProcess::start(guarded.data.path(), address, "renewed");
+    let frozen = Instant::now();
+    holder.signal(rustix::process::Signal::STOP);
+    let (_, at) = guarded.ended(SOON).await;
+    // Only on an idle machine did the last renewal come just before the freeze.
+    let lived = at - if is_strict() { frozen } else { started };
+    assert!(lived + 3 * SLACK >= LEASE, "ended long before its lease: {lived:?}");
+    assert!(at - frozen <= time_limit(LEASE + SLACK), "ended too late: {:?}", at - frozen);
+    let status = holder.child.wait().unwrap();
+    assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(9));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_live_holder_with_an_expired_lease_is_killed() {
+    let guarded = GuardianFixture::start().await;
+    let mut holder =
+        HolderProcess::start(guarded.data.path(), "127.44.7.3:8180".parse().unwrap(), "not-renewed");
+    guarded.ended(SOON).await;
+    assert!(!holder.child.wait().unwrap().success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_guardian_kills_a_hung_holder() {
+    if passed_in_own_process() {
+        return;
+    }
+    let mut guarded = GuardianFixture::start().await;
+    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.5:8180".parse().unwrap(), "renewed");
+    holder.signal(rustix::process::Signal::STOP);
+    guarded.end().await;
+    guarded.begin_again();
+    // The holder is killed even if the first guardian had not yet recorded its address.
+    let mut status = None;
+    let deadline = Instant::now() + SOON;
+    while status.is_none() {
+        assert!(Instant::now() < deadline, "a hung holder lives on");
+        status = holder.child.try_wait().unwrap();
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    assert_eq!(status.and_then(|status| std::os::unix::process::ExitStatusExt::signal(&status)), Some(9));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_guardian_reports_a_missed_exit() {
+    if passed_in_own_process() {
+        return;
+    }
+    let mut guarded = GuardianFixture::start().await;
+    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.6:8180".parse().unwrap(), "lasting");
+    // The record contains the name of the address in clear text.
+    let record = guarded.data.path().join("guardian.record");
+    let noted = || std::fs::read(&record).unwrap().windows(6).any(|bytes| bytes == b"public");
+    until(SOON, noted).await;
+    guarded.end().await;
+    holder.signal(rustix::process::Signal::KILL);
+    holder.child.wait().unwrap();
+    guarded.begin_again();
+    let (ended, _) = guarded.ended(SOON).await;
+    assert_eq!((ended.token, ended.incarnation), (Token::new(1, 5), Incarnation(7)));
+
+    guarded.end().await;
+    guarded.begin_again();
+    // The guardian listens only after it has read the previous record.
+    let socket = socket_path(guarded.data.path());
+    until(SOON, || std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
+    assert_eq!(guarded.heard.0.lock().len(), 1, "it is told once");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_connection_inherits_the_held_addresses() {
+    let guarded = GuardianFixture::start().await;
+    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.7:8180".parse().unwrap(), "again");
+    holder.expect_line("hangs");
+    let hung = Instant::now();
+    let (ended, at) = guarded.ended(SOON).await;
+    assert_eq!(ended.token, Token::new(1, 5));
+    assert!(at - hung <= time_limit(LEASE + SLACK), "ended too late: {:?}", at - hung);
+    assert_eq!(guarded.heard.0.lock().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_released_is_not_killed() {
+    let guarded = GuardianFixture::start().await;
+    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.4:8180".parse().unwrap(), "let-go");
+    holder.expect_line("let go");
+    tokio::time::sleep(LEASE + 3 * SLACK).await;
+    assert!(holder.child.try_wait().unwrap().is_none(), "it was ended though it holds nothing");
+    holder.signal(rustix::process::Signal::KILL);
+    holder.child.wait().unwrap();
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    assert!(guarded.heard.0.lock().is_empty(), "nothing was held, so nothing ended");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_guardian_is_refused_and_a_stale_socket_replaced() {
+    if passed_in_own_process() {
+        return;
+    }
+    let guarded = GuardianFixture::start().await;
+    let config = GuardianConfig { data: guarded.data.path().to_owned() };
+    let second = run(&config, Arc::new(ReleaseRecorder::default()), CancellationToken::new()).await;
+    assert!(matches!(second, Err(GuardianError::AlreadyGuarded { .. })), "{second:?}");
+    let client = connected(|| GuardianClient::connect(guarded.data.path(), Incarnation(1))).await;
+    client
+        .holding(
+            HeldAddress { ip: ip(), addresses: Vec::new(), interface: None, token: Token::new(1, 1) },
+            boot_now(),
+            Duration::from_hours(1),
+        )
+        .unwrap();
+
+    let empty = tempfile::tempdir().unwrap();
+    let absent = GuardianClient::connect(empty.path(), Incarnation(1)).await;
+    assert!(absent.is_err_and(|error| error.retryable() && error.to_string().contains("twinsite guardian")));
+    drop(std::os::unix::net::UnixListener::bind(socket_path(empty.path())).unwrap()); // a stale socket
+    let stop = CancellationToken::new();
+    let (config, stopped) = (GuardianConfig { data: empty.path().to_owned() }, stop.clone());
+    let guardian =
+        tokio::spawn(async move { run(&config, Arc::new(ReleaseRecorder::default()), stopped).await });
+    let client = connected(|| GuardianClient::connect(empty.path(), Incarnation(1))).await;
+    stop.cancel();
+    guardian.await.unwrap().unwrap();
+    drop(client);
+}

@@ -1,0 +1,262 @@
+//! OVH additional IPs, through API v1 (`https://eu.api.ovh.com/console`, section `/ip`).
+//!
+//! | module | content |
+//! |---|---|
+//! | `client` | one call: authentication, safe retries, error messages |
+//! | `signature` | request signing, and OVH's clock |
+//! | `api_types` | the API's response types |
+//! | `credential` | permissions and expiry of a consumer key |
+//! | `dns` | TXT records for the ACME challenge `dns-01` |
+//!
+//! A task moves the address in about a minute. The task may not be listed yet when the call returns, and an
+//! unanswered call may have started one. Both cases count as busy until the task is seen to finish, or a
+//! timeout passes.
+
+mod api_types;
+mod client;
+mod credential;
+mod dns;
+mod signature;
+#[cfg(test)]
+mod tests;
+
+pub use client::{OvhClientConfig, OvhLogin};
+
+use super::budget::{Priority, RequestBudgets};
+use super::https::segment;
+use super::pending_call::PendingCall;
+use super::servers::{RouteTargets, is_same, unnamed};
+use super::{RoutedApi, RoutedError, Routing};
+use api_types::{IpView, MoveDestinations, Task};
+use client::{CallError, Client};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use twinsite_connector::TlsSetupError;
+use twinsite_floating_ip::ProviderFuture;
+use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId};
+
+/// Time allowed for a task to be listed after its call returned. Users have seen more than three seconds.
+const SHOWN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time in which an unanswered call may still take effect.
+const TAKEN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Age at which an unfinished task no longer blocks another call. OVH's Terraform provider uses the same limit.
+const TASK_TIMEOUT: Duration = Duration::from_mins(5);
+/// Polling interval while no change is expected. A poll takes two requests.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+/// Polling interval during a task. A poll takes one request.
+const TASK_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between preflight checks. A check takes three requests.
+const CHECK_INTERVAL: Duration = Duration::from_mins(10);
+/// The function of a task that moves an address.
+const MOVES: &str = "genericMoveFloatingIp";
+
+/// OVH API client, shared by all addresses of one customer.
+#[derive(Clone)]
+pub struct OvhClient {
+    client: Arc<Client>,
+    /// The TXT records that this process has created and not yet removed, by name and value.
+    created: Arc<Mutex<BTreeMap<(String, String), dns::CreatedRecord>>>,
+}
+
+impl OvhClient {
+    /// Creates the client without making a call.
+    ///
+    /// # Errors
+    ///
+    /// See [`TlsSetupError`].
+    pub fn new(config: OvhClientConfig, budgets: &RequestBudgets) -> Result<Self, TlsSetupError> {
+        Ok(Self { client: Arc::new(Client::new(config, budgets)?), created: Arc::default() })
+    }
+
+    /// Returns the API for one address.
+    pub fn route(&self, to: RouteTargets) -> Arc<dyn RoutedApi> {
+        let path = format!("/ip/{}", segment(&to.prefix()));
+        let client = Arc::clone(&self.client);
+        Arc::new(Route {
+            client,
+            to,
+            path,
+            settling: PendingCall::default(),
+            running: Mutex::default(),
+            ended: Mutex::default(),
+        })
+    }
+}
+
+/// The API for one address.
+struct Route {
+    client: Arc<Client>,
+    to: RouteTargets,
+    /// `/ip/198.51.100.7%2F32`.
+    path: String,
+    /// This node's last call, with its task ID if it was answered.
+    settling: PendingCall<Option<u64>>,
+    /// The unfinished task, and the last provider call at the time. A later call makes the entry obsolete.
+    running: Mutex<Option<(ProviderCallId, u64)>>,
+    /// The newest task that is known to have finished. A task never restarts.
+    ended: Mutex<Option<u64>>,
+}
+
+impl Route {
+    /// Returns the routing, and the unfinished task. Tasks run in order, so only the newest one is read.
+    async fn read_routing(&self, priority: Priority) -> Result<(Routing, Option<u64>), CallError> {
+        // Read the tasks first, so that the routing reflects any task that finishes in between.
+        let tasks: Vec<u64> =
+            self.client.read(&format!("{}/task?function={MOVES}", self.path), priority).await?;
+        let newest = tasks.iter().max().copied();
+        let running = match newest {
+            Some(task) if !self.has_ended(task, priority).await? => Some(task),
+            Some(_) | None => None,
+        };
+        if self.settling.call().is_some_and(|call| call.response.is_some() && call.response <= newest) {
+            self.settling.clear(); // the list shows its task now
+        }
+        let busy = running.is_some() || self.settling.call().is_some();
+        Ok((Routing { to: self.routed_to(priority).await?, busy }, running))
+    }
+
+    async fn routed_to(&self, priority: Priority) -> Result<Option<NodeId>, CallError> {
+        let view: IpView = self.client.read(&self.path, priority).await?;
+        let to = view.routed_to().and_then(|server| self.to.node_on(server));
+        if to.is_some() && to == self.settling.call().map(|call| call.to) {
+            self.settling.clear();
+        }
+        Ok(to)
+    }
+
+    /// Reads only the known task until it ends, and then the route.
+    async fn follow(&self, after: ProviderCallId) -> Result<Option<Routing>, CallError> {
+        let known = self.running.lock().filter(|(call, _)| *call == after);
+        let Some((_, task)) = known else {
+            let (routing, running) = self.read_routing(Priority::Awaited).await?;
+            *self.running.lock() = running.map(|task| (after, task));
+            return Ok(Some(routing));
+        };
+        if !self.has_ended(task, Priority::Awaited).await? {
+            return Ok(None);
+        }
+        let to = self.routed_to(Priority::Awaited).await?;
+        self.settling.clear();
+        *self.running.lock() = None;
+        Ok(Some(Routing { to, busy: false }))
+    }
+
+    async fn has_ended(&self, task: u64, priority: Priority) -> Result<bool, CallError> {
+        if *self.ended.lock() == Some(task) {
+            return Ok(true);
+        }
+        let ended = match self.client.read::<Task>(&format!("{}/task/{task}", self.path), priority).await {
+            Ok(seen) if !seen.has_ended() && seen.age(self.client.now()) >= TASK_TIMEOUT => {
+                tracing::warn!(ip = %self.to.ip, task, "OVH move task hangs for five minutes; it no longer blocks moves");
+                true
+            }
+            Ok(seen) => {
+                if let Some(failure) = seen.failure() {
+                    tracing::warn!(ip = %self.to.ip, task, "OVH move task failed: {failure}");
+                }
+                seen.has_ended()
+            }
+            // A new task may be unknown for some seconds.
+            Err(error) if error.is_not_found() => {
+                self.settling.call().is_none_or(|call| call.response != Some(task))
+            }
+            Err(error) => return Err(error),
+        };
+        if ended {
+            *self.ended.lock() = Some(task);
+        }
+        Ok(ended)
+    }
+
+    async fn call(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
+        let target = self.to.server_of(call.to);
+        let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
+        let body = serde_json::json!({ "to": target.server }).to_string();
+        // Record the call before sending, because it may be cancelled at any moment.
+        self.settling.begin(call.to, None, TAKEN_TIMEOUT);
+        match self.client.change::<Task>(&format!("{}/move", self.path), body, until).await {
+            Ok((task, query)) => {
+                self.settling.begin(call.to, Some(task.id()), SHOWN_TIMEOUT);
+                *self.running.lock() = Some((call.id, task.id()));
+                tracing::info!(
+                    ip = %self.to.ip, errand = %call.id, server = %target.server, task = task.id(), %query,
+                    "OVH is moving a floating IP"
+                );
+                Ok(())
+            }
+            Err(error) => {
+                let error = RoutedError::from(error);
+                if !error.retryable() {
+                    self.settling.clear();
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Runs the preflight check. Only its first request is routine, because an abandoned check wastes the budget.
+    async fn findings(&self) -> Option<Vec<String>> {
+        let address = self.to.prefix();
+        let view: IpView = match self.client.check(&self.path, Priority::Routine).await {
+            Ok(view) => view,
+            Err(error) if error.is_deferred() => return None,
+            Err(error) => return Some(vec![format!("{address}: {error}")]),
+        };
+        let mut findings = self.client.check_credential(&format!("{}/move", self.path)).await?;
+        match self.client.check::<MoveDestinations>(&format!("{}/move", self.path), Priority::Awaited).await {
+            Ok(movable) => {
+                let here = view.routed_to();
+                let candidates = self.to.servers.iter().filter(|server| server.is_candidate);
+                let barred = candidates.filter(|server| {
+                    let name = server.server.as_str();
+                    !here.is_some_and(|here| is_same(here, name)) && !movable.allows(name)
+                });
+                findings.extend(barred.map(|server| {
+                    format!(
+                        "OVH does not allow {address} to move to {} ({}): check that the server belongs to this customer, is in a region that the address may move to, and has no virtual MAC for it",
+                        server.server, server.name
+                    )
+                }));
+            }
+            Err(error) if error.is_deferred() => return None,
+            Err(error) => findings.push(format!("cannot query where {address} may move: {error}")),
+        }
+        Some(findings)
+    }
+}
+
+impl RoutedApi for Route {
+    fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
+        Box::pin(async { Ok(self.read_routing(Priority::Routine).await?.0) })
+    }
+
+    fn follow_move(&self, after: ProviderCallId) -> ProviderFuture<'_, Result<Option<Routing>, RoutedError>> {
+        Box::pin(async move { Ok(self.follow(after).await?) })
+    }
+
+    fn route<'a>(
+        &'a self,
+        call: &'a ProviderCall,
+        until: BootTime,
+    ) -> ProviderFuture<'a, Result<(), RoutedError>> {
+        Box::pin(self.call(call, until))
+    }
+
+    fn poll_interval(&self, awaited: bool) -> Duration {
+        if awaited { TASK_INTERVAL } else { IDLE_INTERVAL }
+    }
+
+    fn check_interval(&self) -> Duration {
+        CHECK_INTERVAL
+    }
+
+    fn credentials_modified(&self) -> Option<SystemTime> {
+        self.client.credentials_modified()
+    }
+
+    fn preflight_check(&self) -> ProviderFuture<'_, Option<Vec<String>>> {
+        Box::pin(self.findings())
+    }
+}
