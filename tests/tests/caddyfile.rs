@@ -300,7 +300,7 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
         assert_eq!(
             service.through(other, "/").await.instance(),
             first_name,
-            "fewer failures in a row change nothing"
+            "fewer failures in a row have no effect"
         );
         for _ in 0..fails {
             assert_eq!(service.through(other, "/hang-up").await.status, 502);

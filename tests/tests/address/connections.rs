@@ -126,7 +126,7 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
         let owned = cut.elapsed();
         let (ended, after) = listening.join().unwrap();
         assert_eq!(ended, end, "tickle ACKs are {setting}; owned after {owned:?}, ended after {after:?}");
-        println!("tickle ACKs {setting}: owned after {owned:?}, heard of after {after:?}");
+        println!("tickle ACKs {setting}: owned after {owned:?}, noticed after {after:?}");
     }
 }
 
@@ -145,7 +145,7 @@ fn a_participant_is_notified_of_a_planned_move() {
     running.lab.ask(&["switchover", "--to", to]).assert_success();
     let (heard, end) = listening.join().unwrap();
     assert!(heard.ends_with(&SERVICE_RESTART), "{heard:x?}");
-    assert_eq!(end, Some(CloseKind::Finished), "nothing was cut off");
+    assert_eq!(end, Some(CloseKind::Finished), "no connection was cut off");
     running.lab.wait("the other site owns the address", |status| {
         owner(status).is_some_and(|owner| owner.starts_with(to))
     });

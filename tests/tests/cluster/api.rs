@@ -141,7 +141,7 @@ async fn a_repeated_move_request_is_idempotent(lab: &TestCluster) {
     let deadline = std::time::Instant::now() + SOON;
     let (mut began, mut refusal) = (Vec::new(), None);
     while began.len() < 2 {
-        assert!(std::time::Instant::now() < deadline, "nobody carries it out: {refusal:?}");
+        assert!(std::time::Instant::now() < deadline, "no node carries it out: {refusal:?}");
         for node in &nodes {
             let mut service = OperationServiceClient::new(channel(lab, node).await);
             match service.switchover(request.clone()).await {

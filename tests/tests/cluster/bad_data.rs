@@ -54,7 +54,7 @@ fn a_data_directory_of_a_newer_version() {
         "install the newer version",
     ]);
     assert_eq!(output.code, 78, "{output:?}");
-    assert_eq!(contents(&path), written, "what a newer version wrote is left alone");
+    assert_eq!(contents(&path), written, "the data of a newer version is left alone");
     set_format(&path, 1);
     assert_eq!(node.start_and_stop(), 0, "the newer version could go on with it");
 }
@@ -102,7 +102,7 @@ fn damaged_data() {
     let output = node.run();
     output.assert_one_line(&["data", "new node id"]);
     assert_eq!(output.code, 78, "{output:?}");
-    assert_eq!(fs::read(&path).unwrap(), bytes, "nothing was repaired by guessing");
+    assert_eq!(fs::read(&path).unwrap(), bytes, "no file was repaired by guessing");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_damaged_or_missing_incarnation_counter() {
     output.assert_one_line(&["data", "lives is missing", "new node id"]);
     assert_eq!(output.code, 78, "{output:?}");
     fs::write(&path, whole).unwrap();
-    assert_eq!(node.start_and_stop(), 0, "what is whole again is used again");
+    assert_eq!(node.start_and_stop(), 0, "restored data is used again");
 }
 
 /// A node's response to `/ready`.
@@ -193,7 +193,7 @@ async fn a_founder_without_its_disk_hides_no_second_history() {
     let status = lab.wait("a quorum with the witness", SOON, |status| is_reporting(status, "wit-1"));
     assert!(status["paused_until_ms"].is_u64(), "the acknowledged change is gone: {status:#}");
 
-    // Empty nodes that reach no history cannot tell this from the first founding.
+    // Empty nodes that reach no history cannot distinguish this from the first founding.
     lab.cluster.kill_all(&processes(&lab, "sbg-1")).await.unwrap();
     lose_disks(&mut lab, &["gra-1", "wit-1"]).await;
     start_nodes(&mut lab, &["gra-1", "wit-1"]);

@@ -94,14 +94,14 @@ async fn a_node_without_a_valid_certificate() {
     let beyond = length(&log(&lab, &place));
     lab.cluster.start_process(&process).unwrap();
     wait_for_line(&log(&lab, &place), beyond, &["starting"]);
-    lab.wait("it is not heard", SOON, |status| !is_reporting(status, place.name.as_str()));
+    lab.wait("it does not report", SOON, |status| !is_reporting(status, place.name.as_str()));
     // Wait for many election timeouts, so that the node has every chance to join.
     let timing = twinsite_model::Timing::of(layout.profile);
     let until =
         Instant::now() + timing.election_max * if twinsite_test_support::is_strict() { 20 } else { 10 };
     while Instant::now() < until {
         let status = lab.wait("the others go on", SOON, |_| true);
-        assert!(!is_reporting(&status, place.name.as_str()), "a stranger is heard: {status:#}");
+        assert!(!is_reporting(&status, place.name.as_str()), "an outsider is accepted: {status:#}");
         assert_eq!(status["generation"], before["generation"]);
         std::thread::sleep(timing.election_min);
     }
@@ -158,7 +158,7 @@ async fn a_disk_that_fills_while_the_node_runs() {
     // Kill the guardian too, because its socket is in the data directory.
     let guardian = ProcessName::Guardian(place.name.clone());
     lab.cluster.kill_all(&[guardian.clone(), process.clone()]).await.unwrap();
-    lab.wait("it is not heard", SOON, |status| !is_reporting(status, place.name.as_str()));
+    lab.wait("it does not report", SOON, |status| !is_reporting(status, place.name.as_str()));
 
     // Move the data to a disk with little spare room.
     let data = lab.cluster.directory().join(place.name.as_str()).join("data");
@@ -197,7 +197,7 @@ async fn a_disk_that_fills_while_the_node_runs() {
     }
     assert!(!log_text.contains("panicked"), "{log_text}");
     let status = lab.wait("the others see it", SOON, |status| !is_reporting(status, place.name.as_str()));
-    assert_eq!(owner(&status).as_deref(), Some(&*holder), "the owner had nothing to do with it");
+    assert_eq!(owner(&status).as_deref(), Some(&*holder), "the owner was not involved");
 
     fs::remove_file(filler).unwrap();
     lab.cluster.start_process(&process).unwrap();
@@ -231,7 +231,7 @@ async fn recovery_needs_a_lost_quorum_and_raises_the_generation() {
     let others = layout.nodes.iter().filter(|node| node.name != survivor.name);
     let lost: Vec<_> = others.map(|node| node.name.clone()).collect();
     let refused = lab.cluster.recover(&survivor.name, &lost, false).await.unwrap_err().to_string();
-    assert!(refused.contains("they are a quorum, and nothing is lost"), "{refused}");
+    assert!(refused.contains("they are a quorum, and no data is lost"), "{refused}");
     lab.start_missing();
     // The state may still hold the report of the previous incarnation.
     lab.wait("the cluster is whole again", SOON, |status| {

@@ -62,7 +62,7 @@ async fn a_removal_keeps_the_quorum_and_revokes_access() {
         members(&lab).iter().any(|member| member["name"] == "sbg-2" && member["heard"] == false)
     });
     let output = lab.ask(&["members", "remove", "wit-1"]);
-    assert_eq!(output.code, 0, "three remain, and two are heard: {output:?}");
+    assert_eq!(output.code, 0, "three remain, and two report: {output:?}");
     let refused = lab.ask(&["members", "remove", "sbg-1"]);
     refused.assert_one_line(&["sbg-1 cannot be removed", "lose its quorum", "Not heard: sbg-2"]);
     lab.ask(&["members", "remove", "sbg-2"]).assert_success();

@@ -166,7 +166,7 @@ async fn flood(from: SocketAddr, to: Vec<SocketAddr>, until: Instant) -> usize {
 }
 
 async fn a_flood_of_connections_keeps_no_operator_out(lab: &TestCluster) {
-    let before = lab.wait("somebody owns the address", SOON, |status| owner(status).is_some());
+    let before = lab.wait("a node owns the address", SOON, |status| owner(status).is_some());
     let layout = lab.cluster.layout();
     let at = |port| layout.nodes.iter().map(move |node| SocketAddr::new(node.ip, port)).collect::<Vec<_>>();
     let ports = [at(PEER_PORT), layout.nodes.iter().map(|node| layout.api(node)).collect()].concat();
@@ -186,5 +186,5 @@ async fn a_flood_of_connections_keeps_no_operator_out(lab: &TestCluster) {
         let opened = outsider.await.unwrap();
         assert!(opened > 1_000, "that is no flood: {opened}");
     }
-    lab.wait("everybody hears everybody", SOON, all_are_reporting);
+    lab.wait("all nodes reach each other", SOON, all_are_reporting);
 }

@@ -14,7 +14,7 @@ use twinsite_tests::{in_namespace, retry, time_limit, wait_until};
 
 const TUNNELS: usize = 20;
 
-/// Clients that keep a tunnel open, and send nothing. A success of a client is the end of its tunnel.
+/// Clients that keep a tunnel open, and send no data. A success of a client is the end of its tunnel.
 struct Tunnels {
     clients: [Client; TUNNELS],
     open: Arc<AtomicUsize>,

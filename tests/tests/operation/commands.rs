@@ -64,7 +64,7 @@ impl Demo {
     fn text(&self, arguments: &[&str]) -> String {
         let output = self.ask(arguments);
         assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
-        assert!(!output.out.trim().is_empty(), "{arguments:?} said nothing");
+        assert!(!output.out.trim().is_empty(), "{arguments:?} printed no output");
         output.out
     }
 
@@ -258,7 +258,7 @@ fn check_apply(demo: &Demo) {
         (dry["changes"].as_array().map(Vec::len), &dry["changes"][0]["before"]),
         (Some(1), &Value::Null)
     );
-    assert!(demo.text(&["apply", &name]).contains("nothing changes"), "a dry run changed something");
+    assert!(demo.text(&["apply", &name]).contains("nothing changes"), "a dry run changed the state");
     let same = demo.json(&["apply", &name, "--dry-run"]);
     assert_eq!(same["changes"].as_array().map(Vec::len), Some(0), "{same}");
 
@@ -393,7 +393,7 @@ fn ctrl_c_cleans_up_completely() {
     let status = retry("the end of the demo", SOON, || demo.process.try_wait().unwrap().ok_or("it runs"));
     assert!(status.success(), "{status}");
     assert_eq!(processes_about(&directory), 0, "processes outlive the demo");
-    assert_eq!(listening_in(block), 0, "something still listens in 127.{block}.0.0/16");
+    assert_eq!(listening_in(block), 0, "a process still listens in 127.{block}.0.0/16");
     let left: Vec<_> =
         fs::read_dir(demo.temporary.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert_eq!(left, Vec::<PathBuf>::new(), "files outlive the demo");

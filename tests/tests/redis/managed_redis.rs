@@ -159,7 +159,7 @@ impl Clients {
         for (first, write) in lost.iter().flat_map(|first| kept.iter().map(move |write| (first, write))) {
             let of_other = write.began > first.acknowledged;
             let later = lost.iter().find(|later| of_other && later.began > write.acknowledged);
-            assert!(later.is_none(), "two servers were used at once: {first:?}, {write:?}, {later:?}");
+            assert!(later.is_none(), "two servers were used concurrently: {first:?}, {write:?}, {later:?}");
         }
         lost.len()
     }
@@ -198,7 +198,7 @@ async fn sessions_survive_every_redis_fault() {
             println!(
                 "round {round}, {fault} of the Redis beside {primary}: {lost} writes lost, {errors} errors"
             );
-            assert_eq!(errors, 0, "the other server takes over long before anybody has waited too long");
+            assert_eq!(errors, 0, "the other server takes over before any command times out");
         }
     }
 }
@@ -459,7 +459,7 @@ async fn start_apart() -> Option<(TestCluster, NodeLayout, NodeLayout)> {
     Some((lab, owner, far))
 }
 
-/// The witness leads, so it hears the nodes of both sites during the cut.
+/// The witness leads, so it reaches the nodes of both sites during the cut.
 fn cut_between(lab: &TestCluster, one: &SiteName, other: &SiteName) {
     // After a while in a whole network, a witness would pass the leadership on.
     lab.ask(&["members", "lead", "wit-1"]).assert_success();

@@ -44,7 +44,7 @@ impl Drop for Program {
     }
 }
 
-/// Sends a command to all programs at once, and returns their results. Fails if one has ended.
+/// Sends a command to all programs concurrently, and returns their results. Fails if one has ended.
 fn ask(programs: &mut [Program], command: &str) -> Vec<Value> {
     for program in &mut *programs {
         drop(writeln!(program.child.stdin.as_mut().unwrap(), "{command}"));

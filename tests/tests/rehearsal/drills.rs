@@ -243,7 +243,7 @@ fn a_node_killed_by_its_guardian_is_restarted() {
     let timeline = report["runs"][0]["timeline"].as_array().unwrap();
     let started = timeline
         .iter()
-        .any(|entry| entry["what"].as_str().unwrap().starts_with("start of what had ended by itself: node "));
+        .any(|entry| entry["what"].as_str().unwrap().starts_with("start of processes that had ended: node "));
     assert!(started, "{timeline:#?}");
 }
 
@@ -404,7 +404,7 @@ fn a_lab_is_cleaned_up_after_a_killed_runner() {
     gone("namespaces", || lab_namespaces(pid));
     gone("mounts", mounts);
     gone("files", || if folder.exists() { vec![folder.display().to_string()] } else { Vec::new() });
-    assert_eq!(reports.history(), Vec::<Value>::new(), "nothing half done");
+    assert_eq!(reports.history(), Vec::<Value>::new(), "no step is half done");
     // Its claim is now stale.
     reports.ask(&["abort"]).assert_one_line(&["no drill runs"]);
 }

@@ -102,7 +102,7 @@ fn the_next_lab_cleans_up_a_killed_one() {
     wait_until("all namespaces", SOON, || lab_namespaces(first.id()).len() >= 12);
     kill_process(Pid::from_child(&first), Signal::KILL).unwrap();
     first.wait().unwrap();
-    assert!(!lab_namespaces(first.id()).is_empty(), "nobody was there to remove them");
+    assert!(!lab_namespaces(first.id()).is_empty(), "no process was there to remove them");
     run_drill("owner-killed", &["--lab", "--embedded"]);
     assert_eq!(lab_namespaces(first.id()), Vec::<String>::new());
     let names =
@@ -112,5 +112,5 @@ fn the_next_lab_cleans_up_a_killed_one() {
         let pid = name.strip_prefix("twinsite-lab-").and_then(|rest| rest.split('-').next()?.parse().ok());
         pid.is_some_and(|pid| ProcessIdentity::of(pid).is_none())
     };
-    assert_eq!(names.filter(is_left).collect::<Vec<_>>(), Vec::<String>::new(), "and nothing of its own");
+    assert_eq!(names.filter(is_left).collect::<Vec<_>>(), Vec::<String>::new(), "and no file of its own");
 }

@@ -163,7 +163,7 @@ async fn unsafe_live_drills_are_refused_in_one_line() {
     assert_eq!(lab.ask(&["pause", "--for", "5m", "--reason", "work"]).code, 0);
     run(&lab, &[&file]).assert_one_line(&["paused by admin demo"]);
     assert_eq!(lab.ask(&["resume"]).code, 0);
-    assert_eq!(history(&lab), Vec::<Value>::new(), "nothing of it was begun");
+    assert_eq!(history(&lab), Vec::<Value>::new(), "no step was begun");
 
     // An impossible limit: clients send a request every 20 ms.
     let before = owner_now(&lab);
@@ -204,7 +204,7 @@ async fn a_drill_can_be_aborted_even_without_its_runner() {
     lab.wait("the address is at the other site", SOON, away);
     lab.cluster.kill_all(&[TestCluster::node(&witness)]).await.unwrap();
     let ended = watching.wait().unwrap();
-    assert_eq!(ended.code(), Some(4), "who watches is told that nobody tells any more");
+    assert_eq!(ended.code(), Some(4), "a follower learns that the runner is gone");
     let unheard = |status: &Value| {
         let nodes = status["nodes"].as_array().unwrap();
         nodes.iter().any(|node| node["name"] == "wit-1" && node["heard"] == false)

@@ -229,14 +229,14 @@ fn its_links_are_changed(lab: &Lab) {
     lab.done("link", &["gra", "sbg", "--heal"]);
     assert_eq!(link(&lab_status(lab), "gra", "sbg")["rate"], Value::Null);
 
-    lab.wait("the witness is heard", |status| is_reporting(status, "wit-1"));
+    lab.wait("the witness reports", |status| is_reporting(status, "wit-1"));
     for site in ["gra", "sbg"] {
         lab.done("link", &["wit", site, "--cut"]);
     }
-    lab.wait("the witness is not heard", |status| !is_reporting(status, "wit-1"));
+    lab.wait("the witness does not report", |status| !is_reporting(status, "wit-1"));
     assert_eq!(link(&lab_status(lab), "wit", "gra")["cut"], true);
     lab.done("link", &["--heal", "--all"]);
-    lab.wait("the witness is heard again", |status| is_reporting(status, "wit-1"));
+    lab.wait("the witness reports again", |status| is_reporting(status, "wit-1"));
 
     assert!(lab.done("cut", &["wit-1"]).contains("wit-1: cut off"));
     lab.wait("the witness's host is cut off", |status| !is_reporting(status, "wit-1"));
@@ -304,16 +304,16 @@ fn a_killed_lab_is_reported_and_can_be_removed() {
     wait_until("all its processes have ended with it", SOON, || {
         lived.iter().all(|incarnation| !incarnation.is_alive())
     });
-    assert!(!lab_namespaces(pid).is_empty(), "nobody was there to remove them");
+    assert!(!lab_namespaces(pid).is_empty(), "no process was there to remove them");
     let output = lab.control("status", &[]);
     output.assert_one_line(&[&name, "is gone", "lab down"]);
     assert_eq!(output.code, 4);
-    assert!(output.out.contains("NOBODY KEEPS IT"), "{output:?}");
+    assert!(output.out.contains("NO SUPERVISOR"), "{output:?}");
     let output = lab.control("status", &["--json"]);
     assert_eq!((&output.json()["state"], output.code), (&Value::from("killed"), 4));
     lab.control("shell", &["gra-1", "--", "true"]).assert_one_line(&["is gone", "lab down"]);
 
-    assert!(lab.done("down", &[]).contains("what was left"));
+    assert!(lab.done("down", &[]).contains("the leftovers"));
     assert_gone(&name, pid, &lived);
     assert!(lab.done("down", &[]).contains("no lab called"));
 }

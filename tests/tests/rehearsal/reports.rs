@@ -80,5 +80,5 @@ async fn survivors_report_a_failover_but_not_a_planned_move() {
     assert_eq!(row("planned")["handover"]["count"], 1);
     assert_eq!(row("released")["handover"]["count"], 1);
     let text = lab.ask(&["status"]).out;
-    assert!(text.contains("(by the timings)"), "one move of a way says too little to foretell from: {text}");
+    assert!(text.contains("(by the timings)"), "one move of a kind is too few for a prediction: {text}");
 }

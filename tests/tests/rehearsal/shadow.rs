@@ -37,9 +37,9 @@ async fn line_about(lines: &mut Lines<BufReader<ChildStdout>>, kind: &str, part:
                 return line;
             }
         }
-        panic!("it ended, and never said {part:?}");
+        panic!("it ended, and never printed {part:?}");
     };
-    timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("it never said {part:?}"))
+    timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("it never printed {part:?}"))
 }
 
 #[tokio::test]
@@ -127,5 +127,5 @@ timeout = "900ms"
     );
     let left: Vec<_> =
         std::fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
-    assert_eq!(left, ["cluster.toml"], "it writes nothing");
+    assert_eq!(left, ["cluster.toml"], "it writes no file");
 }

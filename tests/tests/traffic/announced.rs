@@ -156,7 +156,7 @@ fn an_address_changes_in_a_running_server() {
 
     // The server reports the address through the endpoint, which is its only way to do so.
     let name = layout.instances[0].name.to_string();
-    let upstream = site.until("what it announces is agreed on", || site.recorded(&floating));
+    let upstream = site.until("its announcement is committed", || site.recorded(&floating));
     assert!(upstream["announced_since_ms"].as_u64() > Some(0), "{upstream}");
 
     // A client long-polls for the next address.
@@ -215,12 +215,12 @@ fn a_server_without_live_updates_is_restarted() {
     let restart =
         RESTART.replace("HOST", &address.ip().to_string()).replace("PORT", &address.port().to_string());
     site.files.write("restart.sh", &restart);
-    site.until("the node says what to announce", || {
+    site.until("the node names the address to announce", || {
         site.files.path("announced.started").exists().then_some(())
     });
     assert!(Command::new("sh").arg(link.join("restart.sh")).status().unwrap().success());
     let first = site.announces(&floating);
-    site.until("what it was started with is agreed on", || site.recorded(&floating));
+    site.until("its initial address is committed", || site.recorded(&floating));
     site.announce_own();
     let second = site.announces(&own);
     assert_ne!(first["pid"], second["pid"]);

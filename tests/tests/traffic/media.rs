@@ -92,7 +92,7 @@ fn media_reaches_its_instance_before_and_after_a_move() {
     }
     let (_, first) = plan.iter().next().unwrap();
     let to = SocketAddr::new(floating, first.media().first());
-    assert_eq!(cluster.answer(to), None, "nobody has asked for it yet");
+    assert_eq!(cluster.answer(to), None, "no instance has requested it yet");
     let nodes: Vec<_> = spec.nodes.iter().filter(|node| node.kind.may_own()).collect();
     for node in &nodes {
         // The setting that `twinsite render systemd` asks operators to put in sysctl.d.
@@ -106,7 +106,7 @@ fn media_reaches_its_instance_before_and_after_a_move() {
     cluster.media_arrives("before", floating, &plan);
     let holder = lab.owner();
     lab.run_on(&holder, "nft flush ruleset");
-    cluster.media_arrives("after somebody flushed the rules", floating, &plan);
+    cluster.media_arrives("after a flush of the rules", floating, &plan);
 
     let site = if holder.starts_with("gra") { "sbg" } else { "gra" };
     lab.ask(&["switchover", "--to", site]).assert_success();

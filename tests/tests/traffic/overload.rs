@@ -3,7 +3,7 @@
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a test's helpers end the test, and say what was measured"
+    reason = "a test's helpers end the test, and print measurements"
 )]
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
@@ -251,11 +251,11 @@ async fn tenfold_overload_is_shed() {
         "served_ms": [ms(good_50), ms(good_99)], "told_ms": [ms(rejected_50), ms(rejected_99)],
     });
     note(&numbers);
-    assert!(good > seconds * capacity / 2, "hardly anybody was served: {numbers}");
-    assert!(good_99 < WORK + Duration::from_secs(1), "who is let in waits: {numbers}");
-    assert!(rejected > (all.len() - good) * 8 / 10, "most of the others are not told: {numbers}");
-    assert!(rejected_99 < Duration::from_secs(1), "they are told late: {numbers}");
-    assert_eq!(waited(&all, ClientOutcome::Nothing).0, 0, "some wait for nothing: {numbers}");
+    assert!(good > seconds * capacity / 2, "too few clients were served: {numbers}");
+    assert!(good_99 < WORK + Duration::from_secs(1), "admitted clients wait: {numbers}");
+    assert!(rejected > (all.len() - good) * 8 / 10, "most of the others get no refusal: {numbers}");
+    assert!(rejected_99 < Duration::from_secs(1), "the refusals are late: {numbers}");
+    assert_eq!(waited(&all, ClientOutcome::Nothing).0, 0, "some wait in vain: {numbers}");
     assert!(grown < u64::from(ROOM + GOODBYES) * KB_EACH, "memory: {numbers}");
     let refused = node.metric("twinsite_proxy_connections_refused_total{why=\"connections_max\"}");
     assert!(refused >= rejected as f64, "{refused} were counted: {numbers}");
@@ -264,7 +264,8 @@ async fn tenfold_overload_is_shed() {
     let requested_at = Instant::now();
     assert_eq!(ask(node.own, node.client(1)).await.0, ClientOutcome::Answer(200), "it is over");
     assert!(requested_at.elapsed() < 5 * WORK, "{:?} when it was over", requested_at.elapsed());
-    node.until("nothing is left of it", async || node.metric("twinsite_proxy_open_connections") == 0.0).await;
+    node.until("no trace of it is left", async || node.metric("twinsite_proxy_open_connections") == 0.0)
+        .await;
 }
 
 /// Idle clients hold as many descriptors as they can get, but the node keeps its own reserve.
@@ -323,7 +324,7 @@ async fn clients_wait_when_no_descriptor_is_left() {
         }
     }
     let busy = node.busy_for(Duration::from_secs(2)).await;
-    assert!(busy < Duration::from_millis(400), "{busy:?} in two seconds with nothing to do");
+    assert!(busy < Duration::from_millis(400), "{busy:?} in two idle seconds");
     assert!(node.process.try_wait().unwrap().is_none(), "{}", node.log());
     let log = node.log();
     assert!(

@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a test's helpers end the test, and say what was measured"
+    reason = "a test's helpers end the test, and print measurements"
 )]
 
 use parking_lot::Mutex;
@@ -152,7 +152,7 @@ impl Participants {
                 .flat_map(|peer| mates(peer).map(move |from| (peer, from)))
                 .filter(|pair| !heard.contains(pair));
             let Some(first) = missing.next() else { return };
-            assert!(Instant::now() < deadline, "{first:?}: who is not heard by whom; {:#?}", self.last());
+            assert!(Instant::now() < deadline, "{first:?}: missing links; {:#?}", self.last());
         }
     }
 }

@@ -193,11 +193,11 @@ mod tests {
         let address = first.listener.local_addr().unwrap();
         tokio::net::TcpStream::connect(address).await.unwrap();
         let deaf = first.deactivate().await;
-        assert!(served.recv().await.is_some(), "who came before is served");
+        assert!(served.recv().await.is_some(), "earlier clients are served");
 
         let mut late = tokio::spawn(tokio::net::TcpStream::connect(address));
         let early = timeout(Duration::from_millis(200), &mut late).await;
-        assert!(early.is_err(), "it hears nothing: {early:?}");
+        assert!(early.is_err(), "it gets no response: {early:?}");
         drop(deaf);
         let (_next, mut served) = start(address);
         late.await.unwrap().unwrap();

@@ -102,7 +102,7 @@ pub trait AddressProvider: Send + Sync {
     /// Returns the time until which this node may answer under this token; `None` if it may not.
     fn until(&self, token: Token) -> Option<BootTime>;
 
-    /// Tells the network again where a held address is, if this provider announces addresses. It does not block, and
+    /// Announces a held address again, if this provider announces addresses. It does not block, and
     /// any number of calls cause one announcement a second.
     fn announce_again(&self) {}
 

@@ -261,7 +261,7 @@ async fn a_restarted_guardian_reports_a_missed_exit() {
     // The guardian listens only after it has read the previous record.
     let socket = socket_path(guarded.data.path());
     until(SOON, || std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
-    assert_eq!(guarded.heard.0.lock().len(), 1, "it is told once");
+    assert_eq!(guarded.heard.0.lock().len(), 1, "it is reported once");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -282,11 +282,11 @@ async fn a_node_that_released_is_not_killed() {
     let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.4:8180".parse().unwrap(), "let-go");
     holder.expect_line("let go");
     tokio::time::sleep(LEASE + 3 * SLACK).await;
-    assert!(holder.child.try_wait().unwrap().is_none(), "it was ended though it holds nothing");
+    assert!(holder.child.try_wait().unwrap().is_none(), "it was killed although it holds no address");
     holder.signal(rustix::process::Signal::KILL);
     holder.child.wait().unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(guarded.heard.0.lock().is_empty(), "nothing was held, so nothing ended");
+    assert!(guarded.heard.0.lock().is_empty(), "no address was held, so no token ended");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -154,7 +154,7 @@ mod tests {
         assert!(!watched.must_kill(at(980)));
         watched.alive(at(1_005));
         assert!(!watched.must_kill(at(1_009)));
-        assert!(watched.must_kill(at(1_010)), "half a slack after the end nothing excuses a holder");
+        assert!(watched.must_kill(at(1_010)), "half a slack after the end, no holder is excused");
     }
 
     #[test]
@@ -183,7 +183,7 @@ mod tests {
         assert!(watched.must_kill(at(1_200)));
         watched.reconnected();
         watched.complete();
-        assert!(!watched.must_kill(at(1_200)), "it let go while nobody listened");
+        assert!(!watched.must_kill(at(1_200)), "it released while no guardian listened");
 
         let mut watched = recorded(held);
         watched.reconnected();
@@ -195,7 +195,7 @@ mod tests {
 
         let unheard = recorded(Vec::new());
         assert!(!unheard.must_kill(at(1_999)));
-        assert!(unheard.must_kill(at(2_000)), "it hangs, and what it holds may never have been read");
+        assert!(unheard.must_kill(at(2_000)), "it hangs, and its addresses may be unknown");
         assert_eq!(unheard.next_check_in(at(1_400)), Some(Duration::from_millis(600)));
     }
 

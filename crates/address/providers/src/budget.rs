@@ -55,7 +55,7 @@ pub(super) enum Priority {
 }
 
 impl Priority {
-    /// Share of the limit up to which such a request is sent. The last percent cover requests that this node has not heard of yet.
+    /// Share of the limit up to which such a request is sent. The last percent cover requests that this node does not know of yet.
     const fn percent(self) -> u32 {
         match self {
             Self::Routine => 45,

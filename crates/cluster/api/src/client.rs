@@ -317,7 +317,7 @@ mod tests {
     }
 
     fn refused(reason: ErrorReason) -> Result<u32, Status> {
-        Err(ApiError::new(reason, "told by the test").into())
+        Err(ApiError::new(reason, "injected by the test").into())
     }
 
     /// Starts a server that reads a request without responding, and closes the connection after the text `last`.

@@ -15,7 +15,7 @@ use tonic::body::Body;
 use tonic::{Request, Status};
 use twinsite_model::Principal;
 
-/// Interval of the checks while a call has nothing to send. A watch sends more often, so it needs none of them.
+/// Interval of the checks while a call is idle. A watch sends more often, so it needs none of them.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The certificate behind a call, for checks while the call lasts.
@@ -27,7 +27,7 @@ pub struct CallerAccess {
 }
 
 impl CallerAccess {
-    /// Identifies the sender of a request, or the caller for whom a node forwards it.
+    /// Identifies the sender of a request, or the original caller of a forwarded one.
     pub(crate) fn of<T>(check: &CallerCheck, request: &Request<T>) -> Self {
         let mut certificates = request.peer_certs().unwrap_or_default();
         let mut holder = check(&certificates);

@@ -56,7 +56,7 @@ fn check_message(of: &DescriptorProto) {
         let time_like = field.name().ends_with("_seconds") || field.name().ends_with("_time");
         assert!(
             !time_like,
-            "{}.{}: durations and times are in milliseconds, and say `_ms`",
+            "{}.{}: durations and times are in milliseconds, and end with `_ms`",
             of.name(),
             field.name()
         );

@@ -30,7 +30,7 @@ pub(crate) fn boot_now() -> BootTime {
 pub(crate) struct NoPeers;
 
 #[derive(Debug, thiserror::Error)]
-#[error("there is nobody else")]
+#[error("there is no other node")]
 pub(crate) struct NoPeersError;
 
 impl PeerRpc for NoPeers {

@@ -27,7 +27,7 @@ pub struct UnsetVariable {
 
 impl UnsetVariable {
     pub(crate) fn problem(&self) -> String {
-        format!("the variable {} is not set, and stands for nothing", self.name)
+        format!("the variable {} is not set, and is empty", self.name)
     }
 
     pub(crate) fn remedy(&self) -> String {
@@ -97,7 +97,7 @@ fn value(named: &str, environment: &dyn SourceEnvironment) -> Option<String> {
     environment.variable(name).or_else(|| default.map(str::to_owned))
 }
 
-/// The kind of text at a position of a line, as far as it tells comments apart.
+/// The kind of text at a position of a line, as far as the detection of comments needs it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Context {
     Space,

@@ -104,7 +104,7 @@ pub enum LeaseStopReason {
 enum Phase {
     /// This node does not own the address.
     Idle,
-    /// This node is the committed owner, but has no valid lease. The flag says whether resources of an
+    /// This node is the committed owner, but has no valid lease. The flag is set if resources of an
     /// earlier lease may remain.
     Acquiring { token: Token, may_have_resources: bool },
     /// This node holds a lease until `until`.
@@ -486,7 +486,7 @@ mod tests {
         holder.step(at(1_001), LeaseClientInput::Granted { token, seq: 1, lease });
         let out = holder.step(at(1_002), LeaseClientInput::Release);
         let stop = LeaseClientAction::Stop { token, number: 1, why: LeaseStopReason::Planned };
-        assert_eq!(out, [stop], "nothing is said before it is gone");
+        assert_eq!(out, [stop], "no release is reported before the address is gone");
         assert_eq!(holder.step(at(1_003), LeaseClientInput::Release), [], "once");
         assert_eq!(holder.step(at(1_003), mine(1)), [], "the same token is not taken again");
         let out = holder.step(at(1_004), LeaseClientInput::Stopped { token, number: 1 });

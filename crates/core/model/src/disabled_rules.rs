@@ -90,7 +90,7 @@ pub enum DisabledRule {
     RedisTakeoversUnlimited,
     /// Managed Redis: a replica counts as long as it responds, however far behind it is.
     RedisLagIgnored,
-    /// Managed Redis: the reported loss begins at the replica's last contact, whatever its offset.
+    /// Managed Redis: the reported loss begins at the replica's last contact, regardless of its offset.
     RedisLossFromContact,
     /// Managed Redis: a replica that is not in step replaces a primary that the owner does not reach.
     RedisStaleTakesOver,

@@ -149,7 +149,7 @@ pub struct AnnounceConfig {
 /// `TWINSITE_REDIS_PASSWORD` from the environment apply.
 #[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[allow(clippy::struct_field_names, reason = "the keys say that they name files")]
+#[allow(clippy::struct_field_names, reason = "the keys end with `file`")]
 pub struct SessionsConfig {
     /// A file that holds the user name.
     pub username_file: Option<PathBuf>,

@@ -127,7 +127,7 @@ impl From<ProxyError> for NodeError {
 fn socket_problem(source: &io::Error) -> String {
     match source.kind() {
         io::ErrorKind::AddrInUse => {
-            "something else is there; end the program that uses it, or choose another path".to_owned()
+            "the path is in use; end the program that uses it, or choose another path".to_owned()
         }
         io::ErrorKind::NotFound => "its folder does not exist; create it".to_owned(),
         _ => source.to_string(),

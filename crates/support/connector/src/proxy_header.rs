@@ -1,4 +1,4 @@
-//! The PROXY protocol header, which tells an upstream the client of a connection.
+//! The PROXY protocol header, which names the client of a connection to an upstream.
 
 use ppp::{v1, v2};
 use std::io;

@@ -1,4 +1,4 @@
-//! Connection attempts that fail for lack of a resource on this host. They say nothing about the target.
+//! Connection attempts that fail for lack of a resource on this host. They are no evidence against the target.
 
 use crate::ConnectError;
 use std::io::{self, ErrorKind};

@@ -1,4 +1,4 @@
-//! Delivery by SMTP. The library's own transport is not used, because it resolves the server's name by itself.
+//! Delivery by SMTP. The library's own transport is not used, because it uses its own resolver.
 
 use crate::config::MailConfig;
 use crate::error::DeliveryError;

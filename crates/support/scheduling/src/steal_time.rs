@@ -102,6 +102,6 @@ mod tests {
         assert_eq!(account.most_lost(zero, zero + MS(500)), MS(90));
         assert_eq!(account.most_lost(zero + MS(600), zero + MS(650)), MS(0));
         assert_eq!(account.most_lost(zero, zero + MS(900)), MS(220), "from the fourth reading on");
-        assert_eq!(account.most_lost(zero + MS(2_000), zero + MS(3_000)), Duration::ZERO, "nothing was read");
+        assert_eq!(account.most_lost(zero + MS(2_000), zero + MS(3_000)), Duration::ZERO, "no line was read");
     }
 }

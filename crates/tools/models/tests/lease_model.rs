@@ -433,7 +433,7 @@ impl Model for Lease {
             Property::sometimes("a recovered cluster answers", |_, world: &ModelState| {
                 world.nodes[1].answers.is_some_and(|(token, _)| token.generation == 2)
             }),
-            Property::sometimes("a released address moves at once", |_, world: &ModelState| {
+            Property::sometimes("a released address moves immediately", |_, world: &ModelState| {
                 world.agreed.token.epoch == 2 && world.now == 0
             }),
         ]
@@ -470,7 +470,7 @@ fn without_any_one_rule_two_nodes_answer() {
         let checker = Lease(Some(rule)).checker().finish_when(HasDiscoveries::AnyFailures);
         let checker = checker.threads(threads()).spawn_bfs().join();
         let found = checker.discovery("at most one node answers");
-        let path = found.unwrap_or_else(|| panic!("{rule:?} can be left out, and nothing is ever wrong"));
+        let path = found.unwrap_or_else(|| panic!("{rule:?} can be left out, and no invariant is violated"));
         println!("without {rule:?}: {:?}", path.into_actions());
     }
 }

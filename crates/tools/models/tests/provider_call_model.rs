@@ -346,7 +346,7 @@ fn without_any_one_rule_calls_meet_or_overtake_each_other() {
         let checker = ProviderCallModel(Some(rule)).checker().finish_when(HasDiscoveries::AnyFailures);
         let checker = checker.threads(threads()).spawn_bfs().join();
         let found = checker.discovery("one call at a time, and in order");
-        let path = found.unwrap_or_else(|| panic!("{rule:?} can be left out, and nothing is ever wrong"));
+        let path = found.unwrap_or_else(|| panic!("{rule:?} can be left out, and no invariant is violated"));
         println!("without {rule:?}: {:?}", path.into_actions());
     }
 }

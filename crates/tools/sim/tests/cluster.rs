@@ -35,5 +35,5 @@ fn a_failing_run_is_shrunk() {
     assert_eq!(breaks(&short), breaks(&run));
     let (left, all) = (short.only.unwrap().len() as u64, run.execute().events);
     assert!(left * 2 <= all, "{left} of {all}");
-    assert!(shrink(&Run::of(run.seed), |_| {}).is_none(), "without the mistake nothing is broken");
+    assert!(shrink(&Run::of(run.seed), |_| {}).is_none(), "without the seeded bug no rule is violated");
 }

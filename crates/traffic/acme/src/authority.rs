@@ -167,7 +167,7 @@ impl<'a> Authority<'a> {
         let list = self.read(list).await?;
         let urls: Vec<_> =
             list["orders"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-        // The standard does not say whether the newest order is the first or the last.
+        // The standard does not specify whether the newest order is the first or the last.
         let (first, rest) = urls.split_at(urls.len().saturating_sub(LISTED_ORDERS_MAX));
         for url in rest.iter().rev().chain(first.iter().take(LISTED_ORDERS_MAX)) {
             let order = self.read(url).await?;

@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(
             of(SILENT, ObservedLocation::Here),
             Some(address(11)),
-            "nobody waits for one that belongs to others"
+            "no site waits for the address of another site"
         );
         assert_eq!(of(SILENT, ObservedLocation::Elsewhere), own);
         assert_eq!(of(SILENT, SILENT), None);

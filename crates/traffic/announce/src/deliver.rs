@@ -209,7 +209,7 @@ mod tests {
         assert!(!write(&mut announcer, announcement(1, 5)).unwrap());
         assert_eq!(fs::read_to_string(&path).unwrap(), "192.0.2.1\n");
 
-        fs::write(&path, "somebody's editor was here").unwrap();
+        fs::write(&path, "a manual edit").unwrap();
         assert!(write(&mut announcer, announcement(1, 5)).unwrap());
         fs::remove_file(&path).unwrap();
         assert!(write(&mut announcer, announcement(1, 5)).unwrap());
@@ -284,7 +284,7 @@ mod tests {
         let mut left: Vec<_> =
             fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         left.sort();
-        assert_eq!(left, ["announced", "announced.lock", "announced.token"], "nothing else is left lying");
+        assert_eq!(left, ["announced", "announced.lock", "announced.token"], "no other file is left");
     }
 
     #[test]
@@ -296,7 +296,7 @@ mod tests {
         assert!(write(&mut announcer(&path), announcement(1, 5)).unwrap());
         assert!(begun.elapsed() >= LOCK_TIMEOUT, "it stands still: {:?}", begun.elapsed());
         drop(held);
-        assert!(lock(&path).unwrap().is_some(), "nobody holds it");
+        assert!(lock(&path).unwrap().is_some(), "no process holds it");
         assert!(write(&mut announcer(&path), announcement(2, 6)).unwrap());
     }
 }

@@ -53,7 +53,7 @@ mod tests {
         all[4].is_wrong = false;
         assert_eq!(next(&all).as_deref(), Some("b"));
         all[3].down_for = Some(Duration::from_secs(3600));
-        assert_eq!(next(&all).as_deref(), Some("b"), "nobody waits for what is broken");
+        assert_eq!(next(&all).as_deref(), Some("b"), "no restart waits for a broken instance");
         all[1].is_wrong = false;
         all[0].is_wrong = false;
         assert_eq!(next(&all), None);

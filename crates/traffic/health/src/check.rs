@@ -185,7 +185,7 @@ pub(crate) fn judge_response(settings: &ProbeSettings, answer: &ProbeResponse) -
     let json: Option<serde_json::Value> = serde_json::from_slice(&answer.body).ok();
     match json.as_ref().and_then(|json| json.get("status")) {
         Some(status) if answer.status.is_success() && !is_good_word(status) => {
-            Err(format!("says that its status is {}", twinsite_diagnostics::one_line(&status.to_string())))
+            Err(format!("reports the status {}", twinsite_diagnostics::one_line(&status.to_string())))
         }
         _ => Ok(()),
     }

@@ -319,7 +319,7 @@ async fn ask(connector: &Connector, config: &ProbeConfig) -> ExternalProbeResult
         }
         Ok(answer) => parse_identity(&answer.body).unwrap_or_else(|| ExternalProbeResult::Silent {
             port,
-            detail: "something that is no twinsite answers".to_owned(),
+            detail: "another program answers".to_owned(),
         }),
     }
 }

@@ -153,7 +153,7 @@ pub async fn ask(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
     answer
 }
 
-/// Asks an instance how long ago it last handed out an address that no longer works. `None` if it does not tell.
+/// Asks an instance how long ago it last handed out an address that no longer works. `None` if it does not respond.
 pub async fn stale_announcement_age(to: SocketAddr) -> Option<Duration> {
     let answer = timeout(ATTEMPT_TIMEOUT, exchange("twinsite-stale 1", to)).await.ok()?.ok()?;
     answer.parse().ok().map(Duration::from_millis)

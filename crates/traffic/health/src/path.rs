@@ -21,7 +21,7 @@ pub enum PathProbeError {
     Late,
 }
 
-/// Opens a connection and sends nothing. A refusal is a success.
+/// Opens a connection without sending data. A refusal is a success.
 pub async fn probe_handshake(
     connector: &Connector,
     address: SocketAddr,

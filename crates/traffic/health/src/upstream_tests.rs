@@ -147,7 +147,7 @@ async fn an_incomplete_body_times_out() {
 #[tokio::test]
 async fn bad_status_fields_codes_and_truncated_responses_fail() {
     let server = Server::start(|_| answer("200 OK", "", "{\"status\":\"degraded\"}")).await;
-    assert_eq!(opinion_of(&server, quick()).await.detail, "sick, says that its status is \"degraded\"");
+    assert_eq!(opinion_of(&server, quick()).await.detail, "sick, reports the status \"degraded\"");
     let server = Server::start(|_| answer("200 OK", "", "{\"status\":\"\u{9b}\u{202e}\"}")).await;
     assert!(opinion_of(&server, quick()).await.detail.ends_with(r#""\u{9b}\u{202e}""#));
     let server = Server::start(|_| answer("503 Service Unavailable", "", "")).await;
@@ -155,7 +155,7 @@ async fn bad_status_fields_codes_and_truncated_responses_fail() {
     let server = Server::start(|_| b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\nshort".to_vec()).await;
     assert!(!opinion_of(&server, quick()).await.healthy);
     let server = Server::start(|_| answer("200 OK", "", "<html>")).await;
-    assert!(opinion_of(&server, quick()).await.healthy, "what is no JSON has no status");
+    assert!(opinion_of(&server, quick()).await.healthy, "a body that is not JSON has no status");
 }
 
 #[tokio::test]
@@ -190,7 +190,7 @@ async fn suspicion_triggers_a_probe_and_removal_clears_the_status() {
     assert!(began.elapsed() < Duration::from_secs(3), "waited for the next probe: {:?}", began.elapsed());
 
     probes.configure(&slow, vec![target]);
-    assert!(opinions.borrow().contains_key(&name()), "nothing changed, nothing is forgotten");
+    assert!(opinions.borrow().contains_key(&name()), "an unchanged target keeps its results");
     probes.configure(&slow, Vec::new());
     assert!(opinions.borrow().is_empty());
 }

@@ -187,7 +187,7 @@ impl Proxy {
         self.inner.connections.take()
     }
 
-    /// Sets the addresses by which connections are told apart for [`Self::last_clients`].
+    /// Sets the addresses by which connections are classified for [`Self::last_clients`].
     pub fn set_networks(&self, networks: OwnNetworks) {
         self.inner.outcomes.set_nodes(networks.cluster.clone());
         self.inner.clients.set_networks(networks);

@@ -342,7 +342,7 @@ mod tests {
         assert_eq!(queue.awaited().unwrap().message, "a");
         queue.answered(b"+1", 1);
         assert_eq!(texts(&queue.requeue_after_disconnect(false)), [b"b"]);
-        assert_eq!(gathered(&mut queue), "cd", "what was not sent is no trouble");
+        assert_eq!(gathered(&mut queue), "cd", "an unsent command is no failure");
         assert_eq!(queue.bytes, 2);
     }
 

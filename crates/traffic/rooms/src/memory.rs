@@ -1,8 +1,5 @@
 //! The bounded in-memory pin table. It notifies the proxy whenever a room moves.
-#![allow(
-    clippy::disallowed_types,
-    reason = "looked up with every request; what is told is told in another order"
-)]
+#![allow(clippy::disallowed_types, reason = "looked up with every request; reports sort their entries")]
 
 use crate::pin::{PinEvent, PinUpdate, RoomPin, VERSION_PROVISIONAL};
 use crate::runtime::{Runtime, RuntimeInstant};

@@ -95,7 +95,7 @@ async fn constant_use_does_not_starve_the_background_tasks() {
     });
     eventually("the registry is written", || store.registry_writes.load(Ordering::Relaxed) >= 5).await;
     let gossip = bench.peers.broadcasts();
-    eventually("the peers are told", || bench.peers.broadcasts() >= gossip + 5).await;
+    eventually("the peers are informed", || bench.peers.broadcasts() >= gossip + 5).await;
     assert!(!busy.is_finished());
     busy.abort();
 }
@@ -169,7 +169,7 @@ async fn a_room_expires_early_unless_a_tunnel_proves_it() {
     })
     .await;
     eventually("the other is forgotten", || bench.sessions.answer(room(2)).is_none()).await;
-    assert!(bench.sessions.answer(room(1)).is_some(), "nobody is in it now, but somebody was");
+    assert!(bench.sessions.answer(room(1)).is_some(), "the room is empty now, but was in use");
     assert!(bench.store.kept().iter().all(|(update, _)| update.room != room(2)));
 }
 
@@ -200,9 +200,9 @@ async fn outdated_gossip_is_corrected_even_for_an_unused_room() {
     bench.sessions.receive(make_gossip(pin("two", 9)));
     let broadcasts_before = bench.peers.broadcasts();
     eventually("two turns of the keeper", || bench.peers.broadcasts() >= broadcasts_before + 2).await;
-    assert_eq!(bench.store.kept().len(), 0, "what is heard is written by who decided it");
+    assert_eq!(bench.store.kept().len(), 0, "the deciding node writes the pin");
     bench.sessions.receive(make_gossip(pin("one", 8)));
-    eventually("the store hears of it", || !bench.store.kept().is_empty()).await;
+    eventually("the store gets it", || !bench.store.kept().is_empty()).await;
     let ours = PinUpdate { room: room(1), pin: pin("two", 9) };
     assert_eq!(bench.store.kept()[0].0, ours);
     eventually("the others hear of it", || bench.peers.broadcast_pins().contains(&ours)).await;
@@ -213,7 +213,7 @@ async fn a_failed_scan_resumes_at_its_cursor() {
     let step = |number| vec![PinUpdate { room: room(number), pin: pin("two", 9) }];
     let pages = vec![Ok(step(1)), Ok(Vec::new()), Err(()), Ok(step(2)), Err(()), Err(()), Ok(step(3))];
     let bench = fixture(options(), Script { pages, ..Script::default() });
-    eventually("what came before a failure is not lost", || bench.sessions.answer(room(1)).is_some()).await;
+    eventually("a write before a failure is not lost", || bench.sessions.answer(room(1)).is_some()).await;
     eventually("all is there", || bench.sessions.len() == 3).await;
     assert_eq!(bench.store.cursors(), [0, 1, 2, 2, 3, 3, 3], "no step that succeeded is repeated");
 }

@@ -96,7 +96,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         name: "`respond` with a body",
         covers: |it| it.is("x-content-type-options", None, Some("nosniff")),
     },
-    // The status tells all, and the texts are those of Go's library.
+    // The status is sufficient, and the texts are those of Go's library.
     Difference {
         name: "308, 412 and 416 for a file",
         covers: |it| {
@@ -119,7 +119,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         name: "the redirect for a directory",
         covers: |it| it.is("location", Some("/docs/"), Some("/docs/?download=1")),
     },
-    // A 200 would tell the client that its data was accepted.
+    // A 200 would mean that its data was accepted.
     Difference {
         name: "`POST` to a file",
         covers: |it| it.is_of_request("POST") && it.has_statuses("200", "405"),

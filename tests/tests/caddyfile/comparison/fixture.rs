@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// The header that marks a request of the comparison, and tells it from a probe.
+/// The header that marks a request of the comparison, and distinguishes it from a probe.
 pub(super) const MARK: &str = "x-comparison";
 
 /// Named parts of a request or a response.

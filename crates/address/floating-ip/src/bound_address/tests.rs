@@ -94,7 +94,7 @@ async fn serves_without_a_lease_but_attaches_only_with_one() {
     host.provider.hold(second, boot_now() + SOON).await.unwrap();
     assert_eq!((host.provider.observe().attached, host.answers().unwrap()), (Some(second), "1.2".to_owned()));
     host.provider.end(first);
-    assert_eq!(host.provider.observe().attached, Some(second), "an older token ends nothing");
+    assert_eq!(host.provider.observe().attached, Some(second), "an older token stops no holder");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,14 +105,14 @@ async fn admission_controls_which_clients_are_served() {
     let host = host("127.0.0.1");
     wait_until("it listens", || host.answers().is_some() && host.provider.observe().error.is_none()).await;
     host.admission.store(1, Ordering::Relaxed);
-    wait_until("nobody new is let in", || {
+    wait_until("no new client is admitted", || {
         host.answers().is_none() && host.provider.observe().error.is_some()
     })
     .await;
-    assert!(host.serving.holds(), "who is there may stay");
+    assert!(host.serving.holds(), "connected clients may stay");
     assert!(host.provider.hold(Token::new(1, 1), boot_now() + SOON).await.is_err());
     host.admission.store(2, Ordering::Relaxed);
-    wait_until("nobody is answered", || !host.serving.holds()).await;
+    wait_until("no client gets a response", || !host.serving.holds()).await;
     host.admission.store(0, Ordering::Relaxed);
     wait_until("it listens again", || host.answers().is_some()).await;
     assert!(host.serving.holds());

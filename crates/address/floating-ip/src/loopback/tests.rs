@@ -120,9 +120,13 @@ async fn a_second_node_cannot_listen_until_the_first_releases() {
     assert_eq!(first.observe(), Observation { attached: Some(Token::new(1, 1)), ..Observation::default() });
 
     first.close().await;
-    assert_eq!(answer(address).await, None, "closed: nothing new is accepted");
+    assert_eq!(answer(address).await, None, "closed: no new connection is accepted");
     let still = second.hold(Token::new(1, 2), soon()).await;
-    assert_eq!(still, Err(AddressProviderError::Held(address)), "what was accepted may still be answered");
+    assert_eq!(
+        still,
+        Err(AddressProviderError::Held(address)),
+        "accepted connections may still get a response"
+    );
 
     first.release().await.unwrap();
     assert!(address_is_free(address).unwrap());
@@ -141,7 +145,7 @@ async fn holding_again_extends_the_lease_and_repairs_the_listener() {
     let holder = holder(address);
     let token = Token::new(1, 3);
     holder.hold(token, boot_now() - Duration::from_millis(1)).await.unwrap();
-    assert_eq!(holder.observe().attached, None, "a lease that has ended attaches nothing");
+    assert_eq!(holder.observe().attached, None, "an expired lease attaches no address");
     assert_eq!(answer(address).await, None);
     holder.hold(token, soon()).await.unwrap();
     assert_eq!(holder.observe().attached, Some(token));

@@ -67,7 +67,7 @@ fn an_address_is_held_announced_and_released() {
         assert_eq!(watch.seen(FrameKind::Anything), 0, "{address}: it is dark before it is held");
         holder.hold(1);
         watch.wait("it answers", &hosts, |watch| watch.seen(FrameKind::Answer) > 0);
-        watch.wait("the network is told", &hosts, |watch| watch.seen(FrameKind::Announcement) > 0);
+        watch.wait("the address is announced", &hosts, |watch| watch.seen(FrameKind::Announcement) > 0);
         assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
         assert!(hosts.at("a", "ip address show dev eth0").contains(&address.to_string()));
         holder.release();
@@ -76,7 +76,7 @@ fn an_address_is_held_announced_and_released() {
         assert_eq!(
             watch.seen_after(FrameKind::Anything, after),
             0,
-            "{address}: nothing is said after the release"
+            "{address}: no packet follows the release"
         );
         assert!(!hosts.at("a", "ip address show dev eth0").contains(&address.to_string()));
         holder.end();

@@ -93,7 +93,7 @@ fn media_reaches_its_instance_through_the_current_holder() {
         let forward = |host| hosts.inside(host, move || forward_media(&forwarded(address)).unwrap());
         let (mut a, mut b) =
             (HolderProcess::start(&hosts, "a", address), HolderProcess::start(&hosts, "b", address));
-        assert!(forward("a") && forward("b"), "there was nothing");
+        assert!(forward("a") && forward("b"), "there was no leftover");
         assert!(!forward("a"), "all is there");
         a.hold(1);
         reached(&hosts, address);
@@ -104,7 +104,7 @@ fn media_reaches_its_instance_through_the_current_holder() {
         a.release();
         std::thread::sleep(Duration::from_millis(50));
         while flow.0.recv(&mut [0; 64]).is_ok() {}
-        assert_eq!(flow.ask(), None, "{address}: nobody holds it");
+        assert_eq!(flow.ask(), None, "{address}: no process holds it");
         b.hold(2);
         reached(&hosts, address);
         assert!(flow.reaches("b"), "{address}: the conversation goes on through the other host");
@@ -116,7 +116,7 @@ fn media_reaches_its_instance_through_the_current_holder() {
         }
         for host in ["a", "b"] {
             assert!(hosts.inside(host, || forward_media(&[]).unwrap()));
-            assert!(!hosts.inside(host, || forward_media(&[]).unwrap()), "nothing is left to remove");
+            assert!(!hosts.inside(host, || forward_media(&[]).unwrap()), "no leftover remains");
             assert!(!hosts.at(host, "nft list ruleset").contains("twinsite_media"));
         }
         b.release();

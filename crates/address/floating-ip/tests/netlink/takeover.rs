@@ -58,7 +58,7 @@ fn clients_of_a_silent_owner_are_reset_immediately() {
         assert_eq!(
             error_after_takeover(hosts, address, false),
             None,
-            "{address}: nothing else would tell it"
+            "{address}: only a tickle would inform the client"
         );
     });
 }
@@ -170,7 +170,11 @@ fn connections_of_a_lost_address_end_in_silence() {
             let blocked_at = Instant::now();
             a.reset();
             a.release();
-            assert_eq!(ends(&mut client, Duration::from_millis(300)), None, "{address}: it was told");
+            assert_eq!(
+                ends(&mut client, Duration::from_millis(300)),
+                None,
+                "{address}: the client was informed"
+            );
             let seen = watch.seen_after(FrameKind::Anything, blocked_at);
             assert_eq!(seen, 0, "{address}, its rules flushed: {flushed}");
 

@@ -61,7 +61,7 @@ async fn distinguishes_unsent_requests_from_lost_responses() {
     let untrusted = HttpsClient::new(server.endpoint("/1.0"), Some(&foreign_host.authorities())).unwrap();
     let refused = ask(&untrusted, SOON, None).await;
     assert!(matches!(&refused, Err(HttpsError::NotSent(why)) if why.contains("TLS")), "{refused:?}");
-    assert_eq!(server.requests().len(), 1, "what is not sent does not arrive");
+    assert_eq!(server.requests().len(), 1, "an unsent message does not arrive");
 }
 
 #[tokio::test]

@@ -178,7 +178,7 @@ async fn a_call_counts_as_busy_until_its_task_was_seen_to_end() {
     assert_eq!(
         set.api.routing().await,
         Ok(Routing { to: Some(NodeId(1)), busy: false }),
-        "it has done nothing"
+        "the call had no effect"
     );
     let unknown = set.api.route(&provider_call(9), soon()).await;
     assert!(matches!(&unknown, Err(RoutedError::Refused(why)) if why.contains("node 9")), "{unknown:?}");
@@ -223,7 +223,7 @@ async fn only_a_rejection_proves_no_change() {
         assert!(set.contract.instead.lock().is_empty());
     }
     let calls = set.server.lines().iter().filter(|line| line.starts_with("POST")).count();
-    assert_eq!(calls, documented.len() + 4, "a call that changes something is never repeated");
+    assert_eq!(calls, documented.len() + 4, "a mutating call is never repeated");
 }
 
 #[tokio::test]
@@ -232,7 +232,7 @@ async fn no_call_is_made_after_the_deadline() {
     set.api.routing().await.unwrap();
     assert!(matches!(set.api.route(&provider_call(2), boot_now()).await, Err(RoutedError::Refused(_))));
     assert!(set.server.lines().iter().all(|line| line.starts_with("GET")));
-    assert!(!set.api.routing().await.unwrap().busy, "nothing comes of it");
+    assert!(!set.api.routing().await.unwrap().busy, "the call has no effect");
 }
 
 #[tokio::test]

@@ -113,7 +113,7 @@ impl Client {
                 answer.map(tonic::Response::into_inner)
             }
         };
-        // A second installation of the same files changes nothing.
+        // A second installation of the same files has no effect.
         for _ in 0..INSTALL_RETRIES {
             match self.call_node(node, deadline(), &ask).await {
                 Err(error) if should_retry(&error) => tokio::time::sleep(INSTALL_PAUSE).await,

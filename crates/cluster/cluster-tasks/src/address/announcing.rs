@@ -324,7 +324,7 @@ mod tests {
         assert_eq!(
             of(None, Some(silent()), true),
             ObservedLocation::Elsewhere,
-            "a site that is cut off holds nothing"
+            "an isolated site holds no address"
         );
         assert_eq!(of(None, None, true), nowhere, "never asked");
         let elsewhere = &spec.node(far).unwrap().site;
@@ -410,7 +410,7 @@ mod tests {
         let of = |to| owned_by(here, to);
         assert_eq!(owned_by(far, Some(here)), ObservedLocation::Elsewhere, "the provider is moving it");
         assert_eq!(of(Some(here)), ObservedLocation::Here);
-        assert_eq!(of(Some(far)), ObservedLocation::Elsewhere, "whoever holds it");
+        assert_eq!(of(Some(far)), ObservedLocation::Elsewhere, "the holder does not matter");
         assert_eq!(of(None), ObservedLocation::Nowhere { expected_here: true });
     }
 

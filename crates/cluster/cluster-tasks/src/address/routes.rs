@@ -56,7 +56,7 @@ mod tests {
         assert!(changes.has_changed().unwrap());
         assert_eq!(known(long), Some(NodeId(3)));
         std::thread::sleep(Duration::from_millis(5));
-        assert_eq!(known(Duration::from_millis(1)), None, "said too long ago");
+        assert_eq!(known(Duration::from_millis(1)), None, "reported too long ago");
 
         let changes = routes.changes();
         routes.update(TokioRuntime::boot_now(), BTreeMap::from([(ip.clone(), NodeId(3))]));

@@ -452,7 +452,7 @@ mod tests {
     async fn wait_for_leader_term(controller_task: &ControllerHandle) {
         let deadline = Instant::now() + Duration::from_secs(10);
         while controller_task.inspect(Controller::term).await.unwrap().is_none() {
-            assert!(Instant::now() < deadline, "the controller never heard that its node leads");
+            assert!(Instant::now() < deadline, "the controller never learnt that its node leads");
             sleep(Duration::from_millis(5)).await;
         }
     }

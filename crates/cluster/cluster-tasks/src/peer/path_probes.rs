@@ -43,7 +43,7 @@ pub enum ProbeOutcome {
     Complete,
 }
 
-/// Probes one path for ever, and publishes its quality after each probe.
+/// Probes one path until it is dropped, and publishes its quality after each probe.
 pub async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>(
     interval: impl Fn() -> Duration,
     send: impl Fn(ProbeSize) -> F,
@@ -53,7 +53,7 @@ pub async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>(
     loop {
         let began = M::boot_now();
         let outcome = if history.is_in_doubt() {
-            // A second handshake tells heavy loss from silence sooner.
+            // A second handshake distinguishes heavy loss from silence sooner.
             let (large, small) = tokio::join!(send(ProbeSize::Large), send(ProbeSize::Small));
             large.max(small.min(ProbeOutcome::Connected))
         } else {

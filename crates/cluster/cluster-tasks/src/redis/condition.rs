@@ -1,6 +1,6 @@
 //! Derives the condition of the local Redis server from a series of observations.
 //!
-//! A replica's last contact with its primary says nothing about its data, because it may be reading old bytes.
+//! A replica's last contact with its primary does not show the age of its data, because it may be reading old bytes.
 //! So its progress is measured by offsets: this node records the primary's offset with its own clock, and
 //! compares the replica's offset with those records. The result survives the loss of the primary and the leader.
 

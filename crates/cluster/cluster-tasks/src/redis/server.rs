@@ -223,7 +223,7 @@ mod tests {
             fenced: false,
         };
         state.redis.switch = Some(switch.clone());
-        assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), None, "somebody may still write");
+        assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), None, "a host may still write");
         switch.fenced = true;
         state.redis.switch = Some(switch.clone());
         assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), Some(RedisRoleChange::HandOver(at(3))));

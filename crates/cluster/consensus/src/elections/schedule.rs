@@ -129,7 +129,7 @@ mod tests {
             turns.0.borrow().pre_vote_at.unwrap()
         };
         let first = request_pre_vote();
-        assert_eq!(request_pre_vote(), first, "who is cut off asks again and again");
+        assert_eq!(request_pre_vote(), first, "an isolated node retries");
         turns.record_leader_contact(NodeId(2));
         let second = request_pre_vote();
         assert!(second > first, "another silence");

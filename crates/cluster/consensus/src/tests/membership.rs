@@ -155,7 +155,7 @@ async fn a_node_that_missed_too_much_gets_a_snapshot() {
     let (_, mut changes) = node.subscribe();
     wait_for_request(&node, "r99").await;
     let change = tokio::time::timeout(DEADLINE, changes.next()).await.unwrap().unwrap();
-    assert!(change.skipped && change.events.is_empty(), "a snapshot skips revisions and says so");
+    assert!(change.skipped && change.events.is_empty(), "a snapshot skips revisions and reports that");
     let snapshots = cluster
         .net
         .sent()
@@ -184,7 +184,7 @@ async fn a_change_that_was_left_half_done_can_be_finished() {
     let leader = cluster.leader_among(&[1, 2, 3]).await;
     cluster.propose("between").await;
     if leader.status().borrow().voters().count() == 4 {
-        assert!(leader.status().borrow().is_changing, "nobody takes the second step by himself");
+        assert!(leader.status().borrow().is_changing, "no node takes the second step unasked");
         retry(|| leader.finish_change()).await.unwrap();
     } else {
         // An election has undone the first step.

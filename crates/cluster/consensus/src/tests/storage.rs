@@ -164,7 +164,7 @@ async fn an_unreadable_database_is_kept_and_an_unformatted_one_replaced() {
     bytes[0] ^= 0xff;
     std::fs::write(&file, &bytes).unwrap();
     assert!(matches!(contents(directory.path()), Err(DiskError::Damaged { .. })));
-    assert_eq!(std::fs::read(&file).unwrap(), bytes, "what may be somebody's only copy was touched");
+    assert_eq!(std::fs::read(&file).unwrap(), bytes, "a possibly unique copy was changed");
 
     for never_begun in [Vec::new(), vec![0; 4_096]] {
         std::fs::write(&file, never_begun).unwrap();
@@ -220,7 +220,7 @@ async fn a_flipped_byte_is_never_silent() {
         tried += flips.len();
         refused += workers.into_iter().map(|worker| worker.join().unwrap()).sum::<usize>();
     }
-    assert!(refused > tried / 20, "only {refused} of {tried} flips were noticed: the sweep hits nothing");
+    assert!(refused > tried / 20, "only {refused} of {tried} flips were noticed: the sweep misses the data");
 }
 
 /// (file, offset, mask)

@@ -115,7 +115,7 @@ async fn trap_3_no_transfer_to_a_slow_target() {
     assert_eq!(refused, Err(TransferError::TooSlow { node: to, timeout }));
     assert!(
         cluster.net.sent().iter().all(|(_, _, kind)| *kind != MessageKind::Transfer),
-        "nothing was tried"
+        "no case was tried"
     );
     assert!(leader.status().borrow().is_leader);
     cluster.net.delay_answers(Duration::ZERO);
@@ -252,7 +252,7 @@ async fn trap_6_a_restarted_leader_does_not_resume() {
     }
     let alone = cluster.boot(leader).await;
     tokio::time::sleep(2 * timing().election_max).await;
-    assert!(!alone.status().borrow().is_leader, "it leads without anybody");
+    assert!(!alone.status().borrow().is_leader, "it leads without a quorum");
     for node in cluster.others(leader).into_iter().chain((1..=3).filter(|node| *node != leader)) {
         cluster.boot(node).await;
     }
@@ -272,7 +272,7 @@ async fn trap_6_state_does_not_regress_after_a_restart() {
         cluster.stop(node).await;
     }
     let alone = cluster.boot(2).await;
-    assert!(super::harness::has_applied(&alone, "r9"), "before it heard from anybody");
+    assert!(super::harness::has_applied(&alone, "r9"), "before it received any message");
 }
 
 /// Trap 7: there is one leader per term, so that a term identifies a leader.

@@ -42,7 +42,7 @@ pub enum Headline {
 /// The severity of a headline, the mildest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Nothing needs an operator.
+    /// No condition needs an operator.
     Good,
     /// The state is not known.
     Unknown,

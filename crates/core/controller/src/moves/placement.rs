@@ -233,7 +233,7 @@ pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) ->
     }
     let silent_at = view.silent_at(&ip.name, owner);
     if view.now >= silent_at {
-        let line = format!("no grant to {name} can be valid any more: it is silent, or hears nothing");
+        let line = format!("no grant to {name} can be valid any more: it is silent, or receives no messages");
         return Ok(Cause::unserved(Reason::OwnerSilent, line));
     }
     Err(silent_at)

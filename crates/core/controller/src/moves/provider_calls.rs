@@ -138,7 +138,7 @@ pub(crate) fn no_caller_reason(view: &View<'_>, ip: &FloatingIpSpec) -> Option<S
         unable(view, &ip.name).map(|(node, why)| format!("{}: {why}", view.name(node))).collect();
     let provider = ip.provider.as_str();
     Some(if why.is_empty() {
-        format!("no node that is heard has credentials: write [provider.{provider}] in the node.toml of some")
+        format!("no reporting node has credentials: write [provider.{provider}] in the node.toml of some")
     } else {
         format!("no node gets an answer of the provider: {}", why.join("; "))
     })

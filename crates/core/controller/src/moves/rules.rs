@@ -80,7 +80,7 @@ fn target_ready(
     match unready(view, ip, target) {
         Some(why) if urgency.unserved => (true, why + BETTER_THAN_NOBODY),
         Some(why) => (false, why),
-        None => (true, format!("{} is heard and ready", target.name)),
+        None => (true, format!("{} reports and is ready", target.name)),
     }
 }
 
@@ -160,7 +160,7 @@ pub(crate) fn unprepared(view: &View<'_>, node: &NodeSpec) -> Option<String> {
     if let Some(why) = &view.fresh_report(node.id)?.not_ready {
         return Some(format!("{name} is not ready: {why}"));
     }
-    view.lags(node.id).then(|| format!("{name} is heard, and does not hear what is agreed"))
+    view.lags(node.id).then(|| format!("{name} reports, but lags behind the agreed state"))
 }
 
 fn not_paused(view: &View<'_>, kind: OperationKind, urgency: MoveUrgency) -> (bool, String) {

@@ -1,7 +1,7 @@
 //! Decides which servers have a good copy of the data.
 //!
 //! Every server replaces its data with that of the next primary, also one that returns much later. The leader cannot
-//! tell a lost server from one that is cut off or still loading. So only an operator may discard a silent server's data
+//! distinguish a lost server from one that is cut off or still loading. So only an operator may discard a silent server's data
 //! in favour of an empty or stale copy.
 
 use super::servers::{COUNTS_WITHIN, has_followed, is_at_owner, last_primary_contact, server, servers};
@@ -36,7 +36,7 @@ pub(super) fn is_in_step(
         && (is_counted || lag(view, last, (node, seen)).is_some_and(|lag| lag <= limit))
 }
 
-/// Whether a server may replace a lost primary, whatever data the silent servers have.
+/// Whether a server may replace a lost primary, regardless of the data on the silent servers.
 pub(super) fn is_good(view: &View<'_>, last: &RedisPrimary, (node, seen): (NodeId, RedisServerView)) -> bool {
     let is_original = seen.incarnation == last.incarnation || (node == last.node && seen.keys > 0);
     // A paired primary rejects writes without its replica. Only this evidence survives a restart of all hosts.

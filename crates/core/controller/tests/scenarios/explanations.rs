@@ -26,7 +26,7 @@ fn a_quiet_cluster_explains_itself() {
     };
     assert_eq!(target, GRA_2);
     assert!(after_crash.about < after_silence.about && after_silence.about > cluster.wait());
-    assert_eq!((after_crash.moves, after_silence.moves), (0, 0), "nothing has moved yet");
+    assert_eq!((after_crash.moves, after_silence.moves), (0, 0), "no address has moved yet");
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn a_new_leader_resumes_the_journal_at_the_recorded_step() {
     let proposed = cluster.proposed.len();
     cluster.elect();
     cluster.run(Duration::from_secs(1));
-    assert_eq!(cluster.running(), Some(&before), "nothing is repeated, nothing given up");
+    assert_eq!(cluster.running(), Some(&before), "no step is repeated or abandoned");
     cluster.outside = true;
     cluster.run_until("the end", Cluster::is_settled);
     let done = cluster.core.state.operation(before.id).unwrap();
@@ -98,7 +98,11 @@ fn a_lagging_leader_waits_out_an_unapplied_longer_lease() {
     cluster.run(3 * short);
     let wanted = cluster.catch_up();
     let fence = |effect: &&ControllerEffect| matches!(effect, ControllerEffect::Propose { proposal, .. } if is_fence(&proposal.command));
-    assert_eq!(wanted.iter().find(fence), None, "who has not caught up cannot know how long to wait");
+    assert_eq!(
+        wanted.iter().find(fence),
+        None,
+        "a leader that has not caught up cannot know how long to wait"
+    );
     cluster.run_until("the new owner", |cluster| cluster.owner_node() == Some(GRA_2));
     let took = cluster.since(elected);
     assert!(took >= cluster.wait(), "{took:?}, W = {:?}", cluster.wait());

@@ -23,7 +23,7 @@ fn a_verdict_applied_late_is_corrected() {
     let late = NewVerdict { upstream: upstream.clone(), health: Verdict::Unhealthy, evidence: Vec::new() };
     assert_eq!(cluster.core.state.verdict(&upstream), Verdict::Healthy);
     cluster.commit(Command::SetVerdicts { verdicts: vec![late] });
-    cluster.run_until("what everybody finds is agreed on", |cluster| {
+    cluster.run_until("a unanimous result becomes the verdict", |cluster| {
         cluster.core.state.verdict(&upstream) == Verdict::Healthy
     });
 }

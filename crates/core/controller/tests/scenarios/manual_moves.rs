@@ -15,7 +15,7 @@ fn a_plan_matches_the_switchover() {
     let request = move_request(MoveKind::Switchover, MoveTarget::Best, &[]);
     let before = cluster.core.state.clone();
     let plan = cluster.plan(&request);
-    assert_eq!(cluster.core.state, before, "a plan changes nothing");
+    assert_eq!(cluster.core.state, before, "a plan has no effect");
     assert_eq!((plan.kind, plan.from, plan.target), (OperationKind::Switchover, Some(GRA_1), Some(SBG_1)));
     assert_eq!(plan.refusal, None);
     let rules: Vec<_> = plan.rules.iter().map(|rule| (rule.rule, rule.holds())).collect();

@@ -23,7 +23,7 @@ fn placement_prefers_the_owner_then_its_site() {
         .run_until("the other site", |cluster| cluster.is_settled() && cluster.owner_node() == Some(SBG_1));
     cluster.silent.clear();
     cluster.run(Duration::from_secs(3));
-    assert_eq!(cluster.owner_node(), Some(SBG_1), "whoever comes back does not take the address back");
+    assert_eq!(cluster.owner_node(), Some(SBG_1), "a returning node does not take the address back");
     cluster.silent.insert(SBG_1);
     cluster.run_until("staying at the site", |cluster| cluster.owner_node() == Some(SBG_2));
 }
@@ -132,7 +132,7 @@ fn a_near_failover_is_reported_once() {
     cluster.run(Duration::from_millis(100));
     cluster.silent.clear();
     cluster.run(Duration::from_secs(1));
-    assert_eq!(near_failover(&cluster), [], "a third of a lease is nothing to speak of");
+    assert_eq!(near_failover(&cluster), [], "a third of a lease is harmless");
     cluster.silent.insert(GRA_1);
     cluster.run(Duration::from_millis(220));
     cluster.silent.clear();

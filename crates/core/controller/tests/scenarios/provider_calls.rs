@@ -72,7 +72,7 @@ fn a_move_is_observed_when_the_provider_has_done_it() {
     cluster.run_until("its end", |cluster| pending_call(cluster).is_none());
     cluster.run(Duration::from_secs(5));
     assert_eq!(cluster.step(), Some(Step::Observe));
-    assert_eq!(sent(&cluster).len(), 2, "what is under way is waited for");
+    assert_eq!(sent(&cluster).len(), 2, "a running call is awaited");
     (cluster.provider.busy, cluster.provider.to) = (false, Some(SBG_1));
     cluster.run_until("the move", Cluster::is_settled);
     assert_eq!(sent(&cluster).len(), 2);
@@ -206,7 +206,7 @@ fn an_unreachable_provider_raises_the_failover_pending_alarm() {
         OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), overrides))
     };
     let refusal = cluster.request(planned(&[])).unwrap_err();
-    assert!(refusal.to_string().contains("provider-ready"), "nobody is drained in vain: {refusal}");
+    assert!(refusal.to_string().contains("provider-ready"), "no owner is drained in vain: {refusal}");
     cluster.request(planned(&[SafetyRule::ProviderReady])).unwrap();
     cluster.run_until("the new owner", |cluster| cluster.owner_node() == Some(SBG_1));
     let alarm = Alarm::FailoverPending { ip: ip() };
@@ -215,7 +215,7 @@ fn an_unreachable_provider_raises_the_failover_pending_alarm() {
     assert!(moving.waiting_for.contains("sbg-1 (no node gets an answer"), "{}", moving.waiting_for);
     cluster.run_until("the end of waiting", Cluster::is_settled);
     assert!(pending(&cluster).is_some_and(|why| why.contains("wit-1: no answer")), "{:?}", pending(&cluster));
-    assert_eq!(cluster.provider.to, Some(GRA_1), "and whoever had it is left alone");
+    assert_eq!(cluster.provider.to, Some(GRA_1), "and the former owner is left alone");
 
     cluster.provider.unseen_by.clear();
     cluster.run_until("the routing", |cluster| cluster.provider.to == Some(SBG_1));

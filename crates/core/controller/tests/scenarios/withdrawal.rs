@@ -32,7 +32,7 @@ fn an_address_is_renamed_after_its_owner_releases_it() {
     let took = cluster.run_until("the placement", |cluster| {
         cluster.core.state.owner(&renamed.name).is_some_and(|o| !o.revoked)
     });
-    assert!(took < cluster.wait(), "{took:?}: the owner says that it has let go");
+    assert!(took < cluster.wait(), "{took:?}: the owner reports its release");
     assert_eq!((cluster.owner(), cluster.core.state.pending_spec.as_ref()), (None, None));
 }
 
@@ -103,6 +103,6 @@ fn a_removed_address_does_not_affect_the_election_order() {
     let action = with(&cluster, &[]);
     cluster.request(action).unwrap();
     cluster.run_until("both are free", |cluster| cluster.core.state.pending_spec.is_none());
-    assert_eq!(turn(&cluster, GRA_1), 0, "what is not named does not count");
+    assert_eq!(turn(&cluster, GRA_1), 0, "an unnamed address does not count");
     assert_eq!(turn(&cluster, WITNESS), 4);
 }

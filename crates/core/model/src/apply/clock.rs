@@ -53,7 +53,7 @@ impl State {
         });
     }
 
-    /// Changes the times that record when something happened.
+    /// Changes the times of past events.
     fn change_records(&mut self, change: &impl Fn(&mut WallTime)) {
         self.pause.iter_mut().for_each(|pause| change(&mut pause.since));
         self.drill.iter_mut().for_each(|drill| change(&mut drill.since));

@@ -39,7 +39,7 @@ impl State {
             unreachable!("called for BeginDrill only");
         };
         check_length("the drill's name", name, DRILL_TEXT_BYTES_MAX)?;
-        check_length("the name of who wants it", by, DRILL_TEXT_BYTES_MAX)?;
+        check_length("the requester's name", by, DRILL_TEXT_BYTES_MAX)?;
         if self.nodes.get(runner).map(|recorded| recorded.incarnation) != Some(*incarnation) {
             return Err(Refusal::UnknownNode(*runner));
         }
@@ -92,7 +92,7 @@ impl State {
 
     pub(super) fn stop_drill(&mut self, drill: DrillId, by: &str, reason: &str) -> HandlerResult {
         check_length("the reason", reason, DRILL_TEXT_BYTES_MAX)?;
-        check_length("the name of who wants it", by, DRILL_TEXT_BYTES_MAX)?;
+        check_length("the requester's name", by, DRILL_TEXT_BYTES_MAX)?;
         let running = self.drill.as_mut().filter(|running| running.id == drill);
         let running = running.ok_or(Refusal::NoSuchDrill(drill))?;
         if running.stop.is_some() {

@@ -153,6 +153,6 @@ mod tests {
     #[test]
     fn an_invalid_specification_is_not_updated() {
         let wanted = spec::from_toml(TEXT).unwrap();
-        assert_eq!(update_text("# nothing yet", &wanted), None);
+        assert_eq!(update_text("# empty", &wanted), None);
     }
 }

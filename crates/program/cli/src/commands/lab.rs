@@ -263,7 +263,7 @@ fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
     output::line(&if was_kept {
         format!("the lab `{name}` is down")
     } else {
-        format!("removed what was left of the lab `{name}`: {} namespaces", removed.namespaces)
+        format!("removed the leftovers of the lab `{name}`: {} namespaces", removed.namespaces)
     })
 }
 

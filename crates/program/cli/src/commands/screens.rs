@@ -251,7 +251,7 @@ fn a_plan_shows_steps_rules_and_the_refusal() {
             step(v1::Step::Verify, "another node reaches the address and sees the new token", 3_000),
         ],
         rules: vec![
-            rule("target-ready", true, false, "sbg-1 is heard and ready"),
+            rule("target-ready", true, false, "sbg-1 reports and is ready"),
             rule("store-reachable", false, true, "sbg-1 does not reach the session store"),
             rule("target-healthy", false, false, "site sbg has 0 healthy upstreams; 2 are needed"),
         ],

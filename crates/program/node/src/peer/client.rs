@@ -519,12 +519,12 @@ mod tests {
             let at = began + Duration::from_millis(millis);
             assert!(
                 connection.channel_for_call(at).is_some(),
-                "calls given up early say nothing: {millis} ms"
+                "calls that are abandoned early prove no fault: {millis} ms"
             );
         }
         connection.unanswered_since = None; // one call got a response
         let later = began + Duration::from_secs(3_600);
-        assert!(connection.channel_for_call(later).is_some(), "nobody asked anything meanwhile");
+        assert!(connection.channel_for_call(later).is_some(), "no call was made meanwhile");
         assert!(connection.channel_for_call(later + STALE_AFTER).is_some());
         assert!(connection.channel_for_call(later + STALE_AFTER + Duration::from_millis(1)).is_none());
     }

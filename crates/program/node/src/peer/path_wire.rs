@@ -48,7 +48,7 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
     }
 }
 
-/// Adds the paths to a view. An older node does not tell its clients apart, so all of them count as routed.
+/// Adds the paths to a view. An older node does not classify its clients, so all of them count as routed.
 pub(super) fn with_paths(
     view: FloatingIpView,
     m: Option<pb::ReportedPaths>,

@@ -270,14 +270,14 @@ async fn connection_logs_replicate_only_for_known_addresses() {
 
     let all = |connections| SyncChunk::Part { at: 7, number: 0, connections, until: 7, last: true };
     let unknown = send(served.id(1), call(&ip, all(vec![v4]))).await;
-    assert!(is_refused(&unknown, "no such floating IP"), "nothing is agreed yet: {unknown:?}");
+    assert!(is_refused(&unknown, "no such floating IP"), "no value is agreed yet: {unknown:?}");
     served.commit(Command::ApplySpec { spec: Arc::new(served.spec.clone()) }).await;
     assert_eq!(send(served.id(1), call(&ip, all(vec![v4, v6]))).await, Ok(7));
     assert_eq!(served.connections.before(&ip, Token::new(1, 5)), [v4, v6]);
     assert_eq!(served.connections.before(&ip, Token::new(1, 4)), []);
 
     let wrong_sum = SyncChunk::Changes { from: 7, changes: vec![(v4, false)], sum: 1 };
-    assert_eq!(send(served.id(1), call(&ip, wrong_sum)).await, Ok(0), "it must be told anew");
+    assert_eq!(send(served.id(1), call(&ip, wrong_sum)).await, Ok(0), "it must be informed again");
     let borrowed = send(served.id(2), call(&ip, all(vec![v4]))).await;
     assert!(is_refused(&borrowed, "belongs to another node"), "{borrowed:?}");
     let too_long = send(served.id(1), call(&ip, all(vec![v4; PIECE_MAX + 1]))).await;

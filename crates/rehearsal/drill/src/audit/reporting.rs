@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 /// Time for which clients may fail before an operator must know.
 pub const REPORT_LIMIT: Duration = Duration::from_secs(30);
-/// The alarms that tell an operator that clients fail.
+/// The alarms which report that clients fail.
 const ABOUT_CLIENTS: [&str; 3] = ["not-served", "drift", "requests-fail"];
 /// Time beyond the limit in which a cluster with a quorum must give one sample.
 const SAMPLE_LIMIT: Duration = Duration::from_secs(4);
@@ -21,7 +21,7 @@ pub struct OperatorView {
     pub is_green: bool,
     /// Whether a notification had arrived for an alarm that was still raised.
     pub is_notified: bool,
-    /// Whether such an alarm said that clients fail.
+    /// Whether such an alarm reported that clients fail.
     pub is_about_clients: bool,
 }
 
@@ -57,7 +57,7 @@ impl UnreportedFailure {
             None => "there was no status, despite a quorum",
             Some((true, false)) => "the status was green, and no alarm had been sent",
             Some((true, true)) => "the status was green",
-            Some((false, true)) => "no alarm had said so",
+            Some((false, true)) => "no alarm had reported it",
             Some((false, false)) => "no alarm had been sent",
         };
         format!("clients had failed for {} ms, but {missing}", self.after.as_millis())
@@ -105,7 +105,7 @@ mod tests {
         assert!(judged(41, true, "drift", "drift").unwrap().ends_with("the status was green"));
         assert!(judged(41, false, "drift", "").unwrap().ends_with("but no alarm had been sent"));
         assert!(judged(41, false, "drift", "no-standby").is_some(), "the notified alarm has ended");
-        assert!(judged(41, false, "no-standby", "no-standby").unwrap().ends_with("no alarm had said so"));
+        assert!(judged(41, false, "no-standby", "no-standby").unwrap().ends_with("no alarm had reported it"));
     }
 
     #[test]

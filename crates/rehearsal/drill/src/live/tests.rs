@@ -194,7 +194,7 @@ async fn an_externally_ended_drill_moves_back_unless_another_runs() {
     fake.after("switchover sbg", |fake| fake.world().status.drill = Some(twinsite_model::DrillId(8)));
     let done = drill(&fake, &scenario(&forever)).await;
     assert_eq!(done.outcome, DrillOutcome::Aborted);
-    assert_eq!(switchovers(&fake), ["switchover sbg"], "what becomes of it is the other drill's business");
+    assert_eq!(switchovers(&fake), ["switchover sbg"], "the other drill decides the result");
 }
 
 #[tokio::test(start_paused = true)]
@@ -250,7 +250,7 @@ async fn a_preview_lists_the_steps_without_side_effects() {
     fake.world().status.cluster.heard.remove(&name("gra-2"));
     let preview = prepare(&scenario(THERE), &spec, ip, &fake).await.unwrap();
     let failing: Vec<_> = preview.failing().map(|guard| guard.name.as_str()).collect();
-    assert_eq!(failing, ["nodes-heard", "way-back"], "nothing leaves a site that it could not go back to");
+    assert_eq!(failing, ["nodes-heard", "way-back"], "no drill leaves a site to which it could not return");
 }
 
 #[test]

@@ -121,7 +121,7 @@ mod tests {
 
     fn seen(mut hosts: Vec<(NodeName, VecDeque<HostAddressState>)>) -> BTreeMap<NodeName, HostAddressState> {
         let seen = query_holders(&mut hosts, |answers| answers.pop_front().ok_or("asked too often")).unwrap();
-        assert!(hosts.iter().all(|(_, answers)| answers.is_empty()), "asked too seldom");
+        assert!(hosts.iter().all(|(_, answers)| answers.is_empty()), "too few queries");
         seen
     }
 
@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(twice.len(), 2);
         let frozen =
             seen(vec![host("gra-1", &[blocked]), host("gra-2", &[absent]), host("sbg-1", &[unblocked])]);
-        assert_eq!(frozen.len(), 2, "what is dark is recorded too");
+        assert_eq!(frozen.len(), 2, "a blocked address is recorded too");
     }
 
     #[test]

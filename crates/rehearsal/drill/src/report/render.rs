@@ -80,7 +80,7 @@ impl DrillReport {
         write!(out, "{style}{}{style:#}", self.verdict.as_str())?;
         match self.verdict {
             DrillVerdict::Disturbed => {
-                writeln!(out, ": this machine stalled; run the drill again when nothing else is done here")?;
+                writeln!(out, ": this machine stalled; run the drill again when the machine is idle")?;
             }
             _ => writeln!(out)?,
         }

@@ -41,7 +41,7 @@ impl Run<'_> {
     pub(super) fn tend(&mut self) {
         let started = self.backend.tend().unwrap_or_default();
         if !started.is_empty() {
-            self.record_action(format!("start of what had ended by itself: {}", list(&started)));
+            self.record_action(format!("start of processes that had ended: {}", list(&started)));
         }
         self.record_conditions();
     }

@@ -1,5 +1,5 @@
 //! Cuts a host off, or breaks one part of its network. Except for a route, the faults are outside the host, at
-//! its bridge ports. The host therefore sees no error from its own kernel, and a flush of its rules repairs nothing.
+//! its bridge ports. The host therefore sees no error from its own kernel, and a flush of its rules is no repair.
 
 use super::LabNetwork;
 use super::commands::{batch, feed, require_nft};

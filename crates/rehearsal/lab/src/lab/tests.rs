@@ -100,7 +100,7 @@ impl EchoClient {
     fn comes_through(&mut self) {
         let deadline = Instant::now() + SOON;
         while self.round_trip().is_none() {
-            assert!(Instant::now() < deadline, "nothing comes through");
+            assert!(Instant::now() < deadline, "no packet passes");
         }
     }
 

@@ -126,7 +126,7 @@ fn parameter(request: &Request<Incoming>, name: &str) -> Option<String> {
 
 async fn log_in(instance: &Instance, request: &Request<Incoming>, session: &str) -> FullResponse {
     let Some(logins) = &instance.logins else {
-        return refuse(StatusCode::NOT_FOUND, "this instance has no Redis, so nobody logs in");
+        return refuse(StatusCode::NOT_FOUND, "this instance has no Redis, so logins are impossible");
     };
     let Some(peer) = parameter(request, "peerId").filter(|peer| (1..=NAME_BYTES_MAX).contains(&peer.len()))
     else {

@@ -196,7 +196,7 @@ async fn the_mode_file_selects_broken_responses() {
     assert_eq!(
         server.json("/announced").await["announcedIp"],
         "192.0.2.1",
-        "whoever measures sees what is so"
+        "the measurement shows the true state"
     );
 }
 

@@ -364,7 +364,7 @@ mod tests {
             loss_percent: None,
         };
         let before = LinkShape { cut: true, ..LinkShape::default() };
-        assert_eq!(change.applied(before), Ok(before), "what is not named stays");
+        assert_eq!(change.applied(before), Ok(before), "unnamed leftovers stay");
         let long = Some(HumanDuration(Duration::from_secs(61)));
         assert!(LinkChange { delay: long, ..change.clone() }.applied(before).unwrap_err().contains("1m"));
         assert!(

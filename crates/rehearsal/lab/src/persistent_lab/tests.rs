@@ -78,13 +78,17 @@ fn leftovers_of_a_killed_supervisor_are_removed() {
     assert!(!found.is_supervised());
     assert_eq!(found.remove().unwrap(), LabCleanupResult::default(), "it had no namespaces");
     assert!(!found.folder().exists());
-    assert_eq!(found.remove().unwrap(), LabCleanupResult::default(), "and again, although nothing is left");
+    assert_eq!(
+        found.remove().unwrap(),
+        LabCleanupResult::default(),
+        "and again, although no leftover remains"
+    );
 
     let found = leave(&register, &name("one"));
     let claim = register.claim(&name("one"), &layout()).unwrap();
     assert!(claim.found().is_supervised());
     assert_eq!(found.remove().unwrap(), LabCleanupResult::default());
-    assert!(claim.found().folder().exists(), "what is another one's by now is not removed");
+    assert!(claim.found().folder().exists(), "a name that another lab now uses is not removed");
 }
 
 #[test]
@@ -158,11 +162,7 @@ async fn malformed_requests_are_rejected_without_side_effects() {
         path
     });
     let path = asking.await.unwrap();
-    assert_eq!(
-        supervisor.await.unwrap(),
-        [LabRequest::HealAll, LabRequest::Down],
-        "and nothing of the nonsense"
-    );
+    assert_eq!(supervisor.await.unwrap(), [LabRequest::HealAll, LabRequest::Down], "and no invalid entry");
     let gone = tokio::task::spawn_blocking(move || ask(&path, LabRequest::Status, Duration::from_secs(2)));
     let gone = gone.await.unwrap().unwrap_err().to_string();
     assert!(gone.contains("does not answer"), "{gone}");

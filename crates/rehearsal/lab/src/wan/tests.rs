@@ -61,7 +61,7 @@ async fn arrives(from: &mut TcpStream, to: &mut TcpStream, text: &str) {
 async fn vanishes(from: &mut TcpStream, to: &mut TcpStream) {
     from.write_all(b"lost").await.unwrap();
     let mut byte = [0];
-    assert!(timeout(SILENCE, to.read(&mut byte)).await.is_err(), "something came through");
+    assert!(timeout(SILENCE, to.read(&mut byte)).await.is_err(), "some data passed");
 }
 
 async fn is_reset(stream: &mut TcpStream) {
@@ -139,7 +139,7 @@ async fn a_close_does_not_cross_a_cut() {
     bench.cut("gra", "sbg");
     drop(near);
     let mut byte = [0];
-    assert!(timeout(SILENCE, far.read(&mut byte)).await.is_err(), "the end was heard");
+    assert!(timeout(SILENCE, far.read(&mut byte)).await.is_err(), "the close arrived");
     bench.wan.heal().unwrap();
     is_reset(&mut far).await;
 }

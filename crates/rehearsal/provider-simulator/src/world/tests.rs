@@ -105,7 +105,7 @@ fn cancelling_a_stuck_task_unblocks_the_queue() {
     let mut world = world(1, "50s");
     let (stuck, behind) = (world.ask("sbg", at(0), &[ends("how=stuck")]), world.ask("rbx", at(1), &[]));
     world.pass(at(5));
-    assert_eq!(world.pass(at(1_000)), None, "nothing comes by itself");
+    assert_eq!(world.pass(at(1_000)), None, "no data arrives unrequested");
     assert!(world.end(stuck, Status::Cancelled, at(1_000)));
     assert!(!world.end(stuck, Status::Cancelled, at(1_000)), "it has ended");
     world.pass(at(1_005));

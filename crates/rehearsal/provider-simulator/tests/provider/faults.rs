@@ -58,7 +58,7 @@ async fn silenced_calls_are_neither_answered_nor_executed() {
     while simulator.view().calls == 0 {
         assert!(is_silent(&mut waits).await && began.elapsed() < SOON);
     }
-    assert_eq!(client.get(PATH).await.status, 200, "who asks is answered");
+    assert_eq!(client.get(PATH).await.status, 200, "each query gets a response");
     assert!(simulator.view().tasks.is_empty());
     // A call that is pending when the fault ends fails and is not executed.
     assert!(is_silent(&mut waits).await);

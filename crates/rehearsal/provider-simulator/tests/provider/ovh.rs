@@ -218,7 +218,7 @@ async fn invalid_requests_are_rejected() {
     refused(&put, 405, "Client::MethodNotAllowed", None);
     let can = client.get(&format!("/dedicated/server/{SBG}/ipCanBeMovedTo?ip=198.51.100.7%2F32")).await;
     assert_eq!((can.status.as_u16(), can.json()), (200, json!(null)));
-    assert!(simulator.view().tasks.is_empty(), "nothing has begun");
+    assert!(simulator.view().tasks.is_empty(), "no task has begun");
 }
 
 #[tokio::test]

@@ -115,11 +115,11 @@ async fn packets_follow_the_providers_routing() {
     assert_eq!(network.answers().as_deref(), Ok("gra"), "from the start");
     let task = client.begin(SBG).await;
     client.until(task, "done").await;
-    assert_eq!(network.answers().as_deref(), Ok("sbg"), "when it says that it is done");
+    assert_eq!(network.answers().as_deref(), Ok("sbg"), "when it reports its end");
     simulator.fault(fault("task-ends how=not-routed")).unwrap();
     let task = client.begin(GRA).await;
     client.until(task, "done").await;
-    assert_eq!(network.answers().as_deref(), Ok("sbg"), "it only says so");
+    assert_eq!(network.answers().as_deref(), Ok("sbg"), "only the report changed");
     simulator.stop().await;
     network.answers().unwrap_err();
 }

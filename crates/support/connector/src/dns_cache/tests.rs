@@ -78,7 +78,7 @@ async fn a_silent_resolver_never_delays_or_expires_a_known_name() {
         }
         fixture.reply(Err(SILENT)).await;
         assert_eq!(fixture.pending_lookups(), 0);
-        assert!(fixture.queries.try_recv().is_err(), "the name had several lookups at once");
+        assert!(fixture.queries.try_recv().is_err(), "the name had concurrent lookups");
     }
     assert_eq!(fixture.at_once(NAME), Some(Ok(at(1))));
 }

@@ -73,6 +73,6 @@ mod tests {
             assert!(incarnation.run().violation.is_none());
             left
         });
-        assert!(!left(), "the network is still held by somebody");
+        assert!(!left(), "a task still holds the network");
     }
 }

@@ -37,7 +37,7 @@ async fn ask(address: SocketAddr, query: &str, accept: &str) -> String {
 async fn serves_the_published_address_as_json_and_text() {
     let endpoint = AnnounceEndpoint::new([name("one")]);
     let (address, _stop) = serve(&endpoint).await;
-    assert!(ask(address, "upstream=one", "*/*").await.starts_with("HTTP/1.1 503"), "nothing is known yet");
+    assert!(ask(address, "upstream=one", "*/*").await.starts_with("HTTP/1.1 503"), "no address is known yet");
     endpoint.publish(&name("one"), "192.0.2.1");
     let answer = ask(address, "upstream=one", "*/*").await;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();

@@ -91,7 +91,7 @@ impl Body for ClientBody {
 pub(crate) enum BodyError {
     #[error("the body is larger than {0} bytes")]
     TooLarge(u64),
-    #[error("nothing came for {0:?}")]
+    #[error("no data came for {0:?}")]
     Silent(Duration),
     #[error("the body comes too slowly")]
     Slow,

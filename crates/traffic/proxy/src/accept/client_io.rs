@@ -329,13 +329,13 @@ mod tests {
         waiting.busy(Instant::now());
         waiting.set_stall(at(5));
         assert_eq!(waiting.deadline(), None, "a request takes its time");
-        assert!(waiting.next_check() <= Instant::now() + at(3), "a shorter stall may begin at once");
+        assert!(waiting.next_check() <= Instant::now() + at(3), "a shorter stall may begin immediately");
         waiting.wrote(true);
         let over = waiting.deadline().unwrap();
         assert!(over <= waiting.born.elapsed() + at(5));
         waiting.stalled_since.store(0, Ordering::Relaxed);
         waiting.wrote(true);
-        assert_eq!(waiting.deadline(), Some(at(5)), "the next refusal begins nothing");
+        assert_eq!(waiting.deadline(), Some(at(5)), "the next refusal begins no period");
         waiting.wrote(false);
         assert_eq!(waiting.deadline(), None);
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use twinsite_model::FloatingIpName;
 use twinsite_model::spec::Cidr;
 
-/// The addresses that tell the cluster's own probes and the clients on this host's segments from other clients.
+/// The addresses that distinguish the cluster's own probes and the clients on this host's segments from other clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OwnNetworks {
     /// All addresses of the cluster, the floating ones included. A connection from one of them is no client.

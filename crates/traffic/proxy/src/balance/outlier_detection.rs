@@ -114,10 +114,7 @@ mod tests {
                 && outlier_detector.record_failure(&health())
         );
         assert!(outlier_detector.is_ejected());
-        assert!(
-            !OutlierDetector::default().record_failure(&HealthSpec::default()),
-            "it is off unless somebody wants it"
-        );
+        assert!(!OutlierDetector::default().record_failure(&HealthSpec::default()), "it is off by default");
     }
 
     #[test]

@@ -331,7 +331,7 @@ mod tests {
             }
         })
         .await
-        .expect("what nobody asked for ends it");
+        .expect("unrequested data ends it");
     }
 
     #[tokio::test]

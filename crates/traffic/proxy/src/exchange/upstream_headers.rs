@@ -271,7 +271,7 @@ mod tests {
             &[host, forwarded_headers[0], forwarded_headers[1]],
             forwarded_info(true, Version::HTTP_11),
         );
-        assert_eq!(all(&map, "x-forwarded-for"), ["192.0.2.7"], "who it is was found out before");
+        assert_eq!(all(&map, "x-forwarded-for"), ["192.0.2.7"], "the client was identified before");
         assert_eq!(all(&map, "x-forwarded-proto"), ["https"]);
         for (name, value) in forwarded_headers {
             assert_eq!(all(&map, name), [value]);

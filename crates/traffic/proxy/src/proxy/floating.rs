@@ -66,7 +66,7 @@ impl Proxy {
         }
     }
 
-    /// Waits until a floating IP has no request that will end by itself.
+    /// Waits until a floating IP has no request other than event streams.
     pub async fn drained(&self, ip: &FloatingIpName) {
         while self.group(ip).map(|group| group.load()).is_some_and(|load| load.requests > load.event_streams)
         {

@@ -139,7 +139,7 @@ pub(crate) fn dispatch(
 /// The result of routing a request.
 #[allow(
     clippy::large_enum_variant,
-    reason = "it is taken apart at once, and a box would be one more for each request"
+    reason = "it is destructured immediately, and a box would be one more for each request"
 )]
 enum RoutingResult {
     Response(Response<Bytes>),

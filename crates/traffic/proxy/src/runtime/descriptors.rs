@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(Descriptors { max: 65_536 }.shortage(10_000), None);
         let message = Descriptors { max: 1_024 }.shortage(10_000).unwrap();
         assert!(message.contains("enough for 384") && message.contains("allow it 21024"), "{message}");
-        assert_eq!(Descriptors { max: 21_024 }.shortage(10_000), None, "what is advised is enough");
+        assert_eq!(Descriptors { max: 21_024 }.shortage(10_000), None, "the advised limit is enough");
     }
 
     #[test]

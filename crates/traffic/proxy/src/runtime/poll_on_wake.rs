@@ -102,7 +102,7 @@ mod tests {
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), all).await.expect("its own ring is heard");
+        tokio::time::timeout(Duration::from_secs(10), all).await.expect("its own wake-up arrives");
         polls.get()
     }
 

@@ -156,7 +156,7 @@ async fn a_stalled_client_and_its_upstream_are_disconnected() {
     let mut stream = TcpStream::connect(bench.floating).await.unwrap();
     stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
     read_until(&mut stream, b"\r\n\r\nxxxx").await;
-    timeout(SOON, broken_off.notified()).await.expect("the upstream writes for nobody");
+    timeout(SOON, broken_off.notified()).await.expect("the upstream writes to a closed connection");
     until("the connection is forgotten", || bench.proxy.in_flight(&public()).connections == 0).await;
 }
 

@@ -137,7 +137,7 @@ async fn configuration_changes_leave_unrelated_websockets_alone() {
             ended.push(sockets.join_next().await.unwrap().unwrap());
         }
     };
-    timeout(SOON, of_two).await.expect("those of the removed upstream are not told");
+    timeout(SOON, of_two).await.expect("the clients of the removed upstream are not informed");
     assert!(
         ended.iter().all(|(from, how)| from == "two" && *how == TrafficOutcome::Closed),
         "{:?}",

@@ -230,7 +230,7 @@ async fn a_connection_is_tracked_until_its_client_is_notified() {
     assert_eq!(noted().len(), 1);
     bench.authority.holds.store(false, Ordering::Relaxed);
     bench.proxy.close_floating(&public(), CloseMode::Involuntary, Duration::ZERO).await;
-    assert_eq!(noted(), [], "nobody told this client");
+    assert_eq!(noted(), [], "this client was not informed");
 }
 
 /// Runs ten times, because the cores race with the closing of the listeners.

@@ -39,7 +39,7 @@ async fn requests_pass_with_the_headers_that_upstreams_need() {
         assert!(!lower.contains(unwanted), "{unwanted} is in {answer}");
     }
     let plain = ask(bench.own, &get("/web/")).await.to_lowercase();
-    assert!(!plain.contains("x-twinsite"), "nobody asked: {plain}");
+    assert!(!plain.contains("x-twinsite"), "no client requested it: {plain}");
 }
 
 #[tokio::test]
@@ -187,7 +187,7 @@ async fn a_handshake_follows_a_room_that_moves() {
     assert!(socket.next().await.unwrap().unwrap().is_text());
     let tunnels = bench.proxy.live_rooms();
     assert_eq!(tunnels.iter().map(|(_, at)| at.clone()).collect::<Vec<_>>(), [name(other)]);
-    assert_eq!(bench.proxy.connections(), BTreeMap::from([(name(other), 1)]), "nobody is left at {home}");
+    assert_eq!(bench.proxy.connections(), BTreeMap::from([(name(other), 1)]), "no client is left at {home}");
 }
 
 #[tokio::test]
@@ -240,5 +240,5 @@ async fn an_address_in_use_is_an_error_with_its_name() {
     let error =
         Proxy::start(options(taken.local_addr().unwrap()), Arc::new(FakeRoomStore::default())).err().unwrap();
     let error = error.to_string();
-    assert!(error.contains("in use") && error.contains("ss -ltnp"), "what it is, and what to do: {error}");
+    assert!(error.contains("in use") && error.contains("ss -ltnp"), "the problem and the remedy: {error}");
 }

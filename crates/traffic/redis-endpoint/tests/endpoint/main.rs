@@ -222,7 +222,7 @@ fn stale_replies_keep_users_logged_in_during_an_outage() {
     redis.restart();
     let begun = Instant::now();
     while client.ask(&["GET", "sess:a"]) != "$-1" {
-        assert!(begun.elapsed() < SOON, "what the server says counts again");
+        assert!(begun.elapsed() < SOON, "the server's reply counts again");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -428,7 +428,7 @@ fn only_a_script_can_run_a_server_command() {
     for command in [&["FLUSHALL"][..], &["SWAPDB", "0", "1"]] {
         assert!(client.ask(command).contains("does not go through"));
     }
-    assert_eq!(client.ask(&["EVAL", "return redis.call('FLUSHALL')", "0"]), "+OK", "as SECURITY.md says");
+    assert_eq!(client.ask(&["EVAL", "return redis.call('FLUSHALL')", "0"]), "+OK", "as SECURITY.md states");
 }
 
 /// A batch may be half answered when the connection is lost.

@@ -210,7 +210,7 @@ impl RedisAdmin {
         if seen.partial || seen.hands_over {
             return Ok(seen); // A hand-over blocks writes.
         }
-        // An empty range passes every check of a write, and changes nothing. A replica rejects all writes, but
+        // An empty range passes every check of a write, and has no effect. A replica rejects all writes, but
         // it also rejects `PING` while its disk fails.
         let words: &[&str] = if seen.leads { &["SETRANGE", "twinsite:probe", "0", ""] } else { &["PING"] };
         match self.rejection(words).await?.as_deref() {

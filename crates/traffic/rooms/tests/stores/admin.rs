@@ -43,7 +43,7 @@ async fn pair() -> Option<([(RedisServer, RedisAdmin, SocketAddr); 2], TempDir)>
     std::fs::write(&file, PASSWORD).unwrap();
     let ((first, one), (second, other)) = (start(&file).await?, start(&file).await?);
     // The configuration file starts a server as an unlinked replica.
-    becomes("a replica of nobody", &one, |seen| !seen.leads && !seen.linked).await;
+    becomes("a replica without a primary", &one, |seen| !seen.leads && !seen.linked).await;
     one.lead(false).await.unwrap();
     becomes("a primary", &one, |seen| seen.leads && !seen.paired).await;
     let [at_one, at_other] = [first.port(), second.port()].map(|port| ([127, 0, 0, 1], port).into());

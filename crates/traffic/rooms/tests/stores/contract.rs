@@ -135,7 +135,7 @@ async fn the_token_is_raised_again_in_a_store_that_forgot(bench: &mut impl Store
     bench.store().assert_token(newest);
     place(bench.store(), place_request(1, "one", newest)).await;
     let forgot = bench.forget().await;
-    assert_eq!(forgot, bench.store().incarnations().is_some(), "it says that it never forgets");
+    assert_eq!(forgot, bench.store().incarnations().is_some(), "it reports that it never evicts");
     let store = bench.store();
     // The token is raised even though no writer uses the newest token meanwhile.
     let mut number = 10;
@@ -187,7 +187,7 @@ async fn a_move_decided_without_the_store_is_written_later(bench: &mut impl Stor
     let moved = PlaceRequest { replace: Some(name("two")), ..place_request(1, "three", token) };
     place(store, moved).await;
     let kept = store.keep(vec![elsewhere], token, ROOM_TTL).await.unwrap();
-    assert_eq!(kept[0].upstream, name("three"), "what was agreed since stays");
+    assert_eq!(kept[0].upstream, name("three"), "later pins stay");
 }
 
 async fn a_scan_finds_every_room(bench: &mut impl StoreUnderTest) {

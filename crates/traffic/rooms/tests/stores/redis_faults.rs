@@ -52,7 +52,7 @@ async fn a_restarted_store_reconnects_with_a_new_incarnation() {
     assert!(matches!(store.place(place_request(2, "one", TOKEN)).await, Err(StoreError::Away(_))));
     assert!(
         begun.elapsed() < time_limit(Duration::from_secs(1)),
-        "nobody waits for it: {:?}",
+        "no request waits for it: {:?}",
         begun.elapsed()
     );
 
@@ -108,7 +108,7 @@ async fn a_demoted_store_is_down_until_promoted_again() {
             Ok(Placement::At { pin, .. }) => Some(pin),
             _ => None,
         });
-    assert_eq!(placed.await.upstream, name("two"), "nothing was written while it was a replica");
+    assert_eq!(placed.await.upstream, name("two"), "no key was written while it was a replica");
 }
 
 #[tokio::test]

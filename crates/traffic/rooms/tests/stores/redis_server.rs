@@ -58,7 +58,7 @@ impl RedisServer {
     async fn begin(file: Option<String>, arguments: &[&str]) -> Option<Self> {
         require("redis-server")?;
         let folder = Arc::new(tempfile::tempdir().unwrap());
-        // Redis enters the file's `dir` at once, and only an installed package has that folder.
+        // Redis enters the file's `dir` immediately, and only an installed package has that folder.
         let file = file.map(|file| {
             let copy = folder.path().join("redis.conf");
             std::fs::write(&copy, std::fs::read_to_string(file).unwrap().replace("\ndir ", "\n# dir "))

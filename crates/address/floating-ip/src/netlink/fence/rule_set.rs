@@ -1,4 +1,4 @@
-//! Tells this process's changes of the kernel's rule set from those of other programs.
+//! Distinguishes this process's changes of the kernel's rule set from those of other programs.
 //!
 //! The kernel has one generation number for all rules of a network namespace, and every transaction advances
 //! it. The addresses therefore share the expected number. Otherwise each transaction would make all other

@@ -285,6 +285,6 @@ mod tests {
             tickling.send_due(Duration::from_millis(millis), &may).unwrap();
         }
         assert_eq!(fetches.load(std::sync::atomic::Ordering::Relaxed), ROUNDS.len());
-        assert_eq!(send_checks.get(), 0, "nothing was to be sent");
+        assert_eq!(send_checks.get(), 0, "no packet was due");
     }
 }

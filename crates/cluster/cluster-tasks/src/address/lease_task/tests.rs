@@ -138,7 +138,7 @@ async fn a_new_driver_starts_after_the_old_one_has_released() {
     let first = alone.assign().await;
     wait_until("held", || old.holds(first)).await;
     alone.assigned_driver.send_replace(Some(Arc::clone(&new) as Arc<dyn FloatingIpDriver>));
-    wait_until("told to stop", || old.stopped() == [(first, LeaseStopReason::Planned)]).await;
+    wait_until("ordered to stop", || old.stopped() == [(first, LeaseStopReason::Planned)]).await;
     old.gone.send_replace(true);
 
     // A token assigned during the driver change is given up; a later one is held.
@@ -165,5 +165,5 @@ async fn a_token_that_cannot_be_held_is_released() {
     let token = alone.assign().await;
     wait_until("held", || ip_driver.holds(token)).await;
     ip_driver.failed.send_replace(Some(token));
-    wait_until("told to stop", || ip_driver.stopped() == [(token, LeaseStopReason::Planned)]).await;
+    wait_until("ordered to stop", || ip_driver.stopped() == [(token, LeaseStopReason::Planned)]).await;
 }

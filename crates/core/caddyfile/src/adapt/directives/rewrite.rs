@@ -76,7 +76,7 @@ pub(crate) fn uri(directive: &Directive, arguments: &[Word], notes: &mut Diagnos
 pub(crate) fn strip_prefix(prefix: &str, word: &Word, notes: &mut Diagnostics) -> Option<RewriteSpec> {
     if prefix.contains('*') {
         let what =
-            format!("Caddy takes the `*` in the prefix `{}` literally, and strips nothing", shown(prefix));
+            format!("Caddy takes the `*` in the prefix `{}` literally, and strips no prefix", shown(prefix));
         let remedy = "write the prefix without `*`, or use `handle` with `uri path_regexp ^/a/[^/]+ \"\"`";
         return notes.error(&word.place, what, remedy);
     }

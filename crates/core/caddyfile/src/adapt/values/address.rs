@@ -16,7 +16,7 @@ pub(crate) struct Address {
 }
 
 /// Parses a site address such as `example.com`, `http://example.com`, `*.example.com` or `:80`.
-/// `has_tls` tells whether the site has the directive `tls`.
+/// `has_tls` is true if the site has the directive `tls`.
 pub(crate) fn read(word: &Word, has_tls: bool, notes: &mut Diagnostics) -> Option<Address> {
     let wrong = |what: &str, remedy: &str, notes: &mut Diagnostics| {
         notes.error(&word.place, format!("`{}`: {what}", shown(&word.text)), remedy)

@@ -151,7 +151,7 @@ fn a_renamed_address_waits_for_the_fence() {
         spec.floating_ips.push(new);
     }));
     assert!(in_force(&cluster, &ip()).is_some() && in_force(&cluster, &renamed).is_none());
-    assert!(in_force(&cluster, &other).is_some(), "an address that is free comes at once");
+    assert!(in_force(&cluster, &other).is_some(), "a free address is added immediately");
     cluster.done(move_for(&cluster, Reason::Reconfigured, 1));
     let operation = cluster.running().unwrap().id;
     cluster.done(fence(operation));

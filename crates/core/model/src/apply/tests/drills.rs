@@ -106,7 +106,7 @@ fn moves_block_drills_but_drills_do_not_block_moves() {
     let operation = cluster.begin(OperationKind::Switchover, 1);
     cluster.done(finish(operation, Step::Drain));
     cluster.done(end(drill));
-    assert!(cluster.state.floating_ips[&ip()].operation.is_some(), "its end calls nothing off");
+    assert!(cluster.state.floating_ips[&ip()].operation.is_some(), "its end cancels no move");
 }
 
 #[test]

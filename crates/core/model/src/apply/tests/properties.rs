@@ -229,7 +229,7 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
     }
     // A running drill affects only other drills.
     if let (None, Some(drill)) = (&before.drill, &after.drill) {
-        assert!(before.floating_ips.values().all(|ip| ip.operation.is_none()), "begun while something moves");
+        assert!(before.floating_ips.values().all(|ip| ip.operation.is_none()), "begun during a move");
         assert!(drill.until > after.wall && drill.until <= after.wall.plus(DRILL_LENGTH_MAX));
         assert_eq!((drill.id.0, drill.since), (after.revision.0, after.wall));
     }
@@ -278,7 +278,7 @@ fn check_state(state: &State) {
         if let Some(owner) = &entry.owner {
             assert_eq!(owner.token.epoch, entry.epoch, "the owner holds the newest token");
             assert!(owner.token.generation <= state.generation);
-            assert!(!owner.revoked || entry.operation.is_some(), "revoked for nothing");
+            assert!(!owner.revoked || entry.operation.is_some(), "revoked without a cause");
         }
         if let Some(operation) = &entry.operation {
             assert!(operation.ended.is_none());

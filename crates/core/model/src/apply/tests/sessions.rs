@@ -29,7 +29,7 @@ fn the_first_placement_of_a_room_wins() {
     let before = cluster.state.clone();
     let second = place(&mut cluster, pin(ROOM, "sbg-meet-1", None, token));
     assert_eq!(second.upstream, upstream("gra-meet-1"));
-    assert_eq!(cluster.state.revision, before.revision, "asking changes nothing");
+    assert_eq!(cluster.state.revision, before.revision, "a query has no effect");
     assert_eq!(cluster.state.sessions, before.sessions);
 }
 
@@ -52,7 +52,7 @@ fn a_room_remembers_the_revision_that_placed_it_there() {
     let mut cluster = Cluster::new();
     let token = cluster.state.session_token();
     let early = place(&mut cluster, pin(ROOM, "gra-meet-1", None, token));
-    assert_eq!(early.placed, None, "an older program could not say so");
+    assert_eq!(early.placed, None, "an older program could not report it");
     cluster.state.format = Format::PLACES;
     let same = place(&mut cluster, pin(ROOM, "gra-meet-2", None, token));
     assert_eq!(same.placed, None);

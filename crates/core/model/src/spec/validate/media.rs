@@ -113,7 +113,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             findings.add(
                 key("site", index, &site.name, "announce"),
                 "media reaches only instances on the host that holds the floating IP",
-                "write `forward = true` under [media], unless something else forwards it",
+                "write `forward = true` under [media], unless another device forwards it",
             );
         }
         if site.announced_name.is_some() {

@@ -176,7 +176,7 @@ fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: 
         }
     }
     if route.hash_key.is_some() && route.balance != Balance::IpHash {
-        findings.add(key("hash_key"), "this `balance` hashes nothing", "remove one of the two keys");
+        findings.add(key("hash_key"), "this `balance` uses no hash", "remove one of the two keys");
     }
     findings.count(&key("eject_status"), route.eject_status.len(), 0..=EDITS_MAX);
     if let Some(latency) = route.eject_latency {

@@ -547,7 +547,7 @@ fn only_newly_introduced_findings_count() {
     former.floating_ips[0].on_quorum_unknown = Some(OnQuorumUnknown::Drain);
     let mut new = former.clone();
     new.nodes.remove(1);
-    assert_eq!(introduced(&former, &new), [], "what was wrong before is no news");
+    assert_eq!(introduced(&former, &new), [], "an existing finding is not new");
     new.nodes[3].site = site("gra");
     let [finding] = &introduced(&former, &new)[..] else { panic!("{:?}", introduced(&former, &new)) };
     assert_eq!(finding.key, "node[4] (wit-1).kind");

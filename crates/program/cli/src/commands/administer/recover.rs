@@ -87,7 +87,7 @@ async fn refuse_if_a_quorum_answers(
         answers.iter().filter(|(_, answers)| *answers).map(|(name, _)| name.as_str()).collect();
     if alive.len() + 1 > voters.len() / 2 {
         let problem = format!(
-            "{} answer: together with this node they are a quorum, and nothing is lost; start this node as usual, or \
+            "{} answer: together with this node they are a quorum, and no data is lost; start this node as usual, or \
              stop them first",
             alive.join(", ")
         );

@@ -60,7 +60,7 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
         output::json(&json!({ "revision": specs.spec_revision, "earlier": earlier }))?;
         return Ok(exit);
     }
-    let mut table = output::table(&["REVISION", "REPLACED", "BY", "WHAT WAS CHANGED THEN"]);
+    let mut table = output::table(&["REVISION", "REPLACED", "BY", "CHANGES"]);
     let mut next = specs.spec_json.clone();
     let mut rows = Vec::new();
     for earlier in specs.earlier.iter().rev() {

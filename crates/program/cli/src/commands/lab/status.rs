@@ -50,7 +50,7 @@ fn print_leftovers(found: &RegisteredLab, json: bool) -> Result<Exit, CliError> 
         }))?;
     } else {
         output::line(&format!(
-            "lab {}: NOBODY KEEPS IT; its supervisor is gone, so its links carry no traffic",
+            "lab {}: NO SUPERVISOR; its supervisor is gone, so its links carry no traffic",
             found.name
         ))?;
         let numbers = processes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");

@@ -137,7 +137,7 @@ fn show_plan(plan: &v1::Plan, json: bool) -> Result<Exit, CliError> {
     Ok(if refused { Exit::Refused } else { Exit::Done })
 }
 
-/// What a reconnect costs the participants of a meeting.
+/// The cost of a reconnect for the participants of a meeting.
 const CALL_EFFECTS: [&str; 3] = [
     "  calls     sound and picture stop for about 2 s, and screen sharing ends",
     "            edumeet 3 also mutes people in larger rooms, and forgets granted roles and raised hands",

@@ -20,7 +20,7 @@ fn an_instance_gets_its_own_ports_and_node_settings() {
             let text = config_js::render(&known, upstream).unwrap().text;
             let is_open =
                 |line: &&str| line.split('%').nth(1).is_some_and(|word| word.chars().all(char::is_uppercase));
-            assert_eq!(text.lines().find(is_open), None, "something was not filled in");
+            assert_eq!(text.lines().find(is_open), None, "a placeholder was not filled in");
             assert!(text.contains(&format!("\"/run/twinsite/announced/{}\"", upstream.name)), "{text}");
             assert!(text.contains("{\"host\":\"127.0.0.1\",\"port\":7103}"), "{text}");
             assert!(text.contains("{\"host\":\"10.3.0.9\",\"port\":6379}"), "{text}");

@@ -8,7 +8,7 @@ use twinsite_model::spec::FloatingIpSpec;
 use twinsite_proxy::Proxy;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A client that acknowledges nothing for this long is gone or does not read. It delays no move.
+/// A client that acknowledges no data for this long is gone or does not read. It delays no move.
 const STALL_TIME: Duration = Duration::from_secs(3);
 
 /// Starts a drain. The result completes when the running requests have ended, and their clients have all data.

@@ -240,7 +240,7 @@ mod tests {
         way.retarget(to(), make);
         let first = way.api().unwrap();
         way.retarget(to(), make);
-        assert!(Arc::ptr_eq(&first, &way.api().unwrap()), "what it knows is kept");
+        assert!(Arc::ptr_eq(&first, &way.api().unwrap()), "the known state is kept");
         let mut other = to();
         other.as_mut().unwrap().1.servers.pop();
         way.retarget(other, make);

@@ -195,6 +195,6 @@ mod tests {
         assert_eq!(held.len(), OF_ALL_MAX);
         assert!(places.is_full());
         held.clear();
-        assert!(places.counts().is_empty(), "who has gone takes no memory");
+        assert!(places.counts().is_empty(), "a closed connection takes no memory");
     }
 }

@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(best, PeersAnswer { pin: Some(pin_at("two", 7)), complete: false });
         assert_eq!(gathered(vec![Ok(None), Ok(None)]), PeersAnswer { pin: None, complete: true });
         assert_eq!(gathered(vec![Ok(None), Err("silent")]), PeersAnswer { pin: None, complete: false });
-        assert_eq!(gathered(vec![]), PeersAnswer { pin: None, complete: true }, "there is nobody else");
+        assert_eq!(gathered(vec![]), PeersAnswer { pin: None, complete: true }, "there is no other node");
     }
 
     #[test]
@@ -248,7 +248,7 @@ mod tests {
         assert_eq!(held.len(), SPREADING_MAX, "bounded for each");
         assert!(
             acquire_slots(&mut room_for, &[healthy]).len() == 1 && room_for.len() == 1,
-            "who left is forgotten"
+            "a removed node is forgotten"
         );
     }
 }

@@ -262,7 +262,7 @@ impl LiveCluster for FakeLiveCluster {
             let rule = RuleEvaluation {
                 name: "target-healthy".to_owned(),
                 holds: world.refuses.is_none(),
-                detail: "as told by the test".to_owned(),
+                detail: "injected by the test".to_owned(),
             };
             Ok(PlannedMove {
                 target: Some(name(&format!("{to}-1"))),

@@ -111,7 +111,7 @@ fn a_period_without_probes_proves_no_overlap() {
     let found = find(&probing, whole(start));
     assert_eq!(found.two_hosts, DurationSummary::default());
     assert_eq!(found.apart, 100 * MS);
-    assert_eq!(found.hosts[0].periods.len(), 1, "no probe says that it was dark");
+    assert_eq!(found.hosts[0].periods.len(), 1, "no probe shows an outage");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn frames_of_a_blocked_host_count_unless_merely_delayed() {
         find(&probing, whole(start))
     };
     let every_4_ms = |from, to| (from..to).step_by(4).collect::<Vec<u32>>();
-    assert_eq!(with(Frame::Packet, &every_4_ms(0, 120)).dark_frames, 0, "what it had said before");
+    assert_eq!(with(Frame::Packet, &every_4_ms(0, 120)).dark_frames, 0, "its earlier report");
     assert_eq!(with(Frame::Packet, &every_4_ms(296, 400)).dark_frames, 0, "when it becomes light again");
     assert_eq!(with(Frame::Packet, &every_4_ms(0, 400)).dark_frames, 1);
     assert_eq!(with(Frame::Packet, &every_4_ms(0, 130)).dark_frames, 1);

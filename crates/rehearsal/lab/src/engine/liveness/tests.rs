@@ -181,7 +181,7 @@ fn a_running_but_unreachable_owner_extends_the_bound() {
     assert_eq!(drill.excess(5_000..14_900), None, "and one was tried in vain");
     let mut drill = Drill::new();
     drill.until(5_000).set(NodeCondition::Unfit, &["gra-1", "gra-2", "sbg-1", "sbg-2"]);
-    assert_eq!(drill.excess(5_000..30_000), None, "nobody can serve");
+    assert_eq!(drill.excess(5_000..30_000), None, "no node can serve");
 }
 
 /// Proxies relay to the other site.
@@ -247,7 +247,7 @@ fn a_fault_without_a_visible_difference_needs_no_move() {
     assert_eq!(
         excess(NetworkFault::GatewayDrops, &["gra-1", "wit-1"]),
         None,
-        "nobody probes beyond the router"
+        "no node probes beyond the router"
     );
     assert!(excess(NetworkFault::NoDefaultRoute, &["gra-1", "wit-1"]).is_some());
 }

@@ -42,7 +42,7 @@ impl OwnershipChecker {
             }
             *known = answering;
             let Some((node, token)) = answering else {
-                trace.note(now, || format!("nobody answers for {ip}"));
+                trace.note(now, || format!("no node answers for {ip}"));
                 continue;
             };
             trace.mix(&[now, node.0, token.epoch.0]);

@@ -44,7 +44,7 @@ pub(crate) fn check(
             is_there,
         ) {
             let detail =
-                format!("{upstream} is told {} by {by}, but that address was not routed to {site}", ip.name);
+                format!("{upstream} is given {} by {by}, but that address was not routed to {site}", ip.name);
             oracle.report(Rule::AnnouncedFollows, now, detail);
         }
         return;
@@ -52,7 +52,7 @@ pub(crate) fn check(
     let agreed = oracle.agreed.at(wanted.token, &ip.name);
     if answered.is_none() || *answered < agreed {
         let detail = format!(
-            "{upstream} is told {} by {by} under {}; the address was owned under {agreed:?}, but last served at {site} under {answered:?}",
+            "{upstream} is given {} by {by} under {}; the address was owned under {agreed:?}, but last served at {site} under {answered:?}",
             ip.name, wanted.token
         );
         oracle.report(Rule::AnnouncedFollows, now, detail);

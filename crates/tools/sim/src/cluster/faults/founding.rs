@@ -30,7 +30,7 @@ enum FoundingNetwork {
     Whole,
     /// The founder reaches no node at first.
     FounderIsolated,
-    /// The founder reaches only the nodes that never ran. It cannot tell this from the first founding.
+    /// The founder reaches only the nodes that never ran. It cannot distinguish this from the first founding.
     HistoryIsolated,
 }
 

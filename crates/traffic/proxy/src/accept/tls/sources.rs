@@ -1,4 +1,4 @@
-//! The certificates that the replicated state tells a node to present.
+//! The certificates that a node must present, according to the replicated state.
 
 use twinsite_model::acme::{HostNames, IssuedCertificate};
 use twinsite_model::spec::CertificateSpec;

@@ -22,7 +22,7 @@ pub(super) struct Head {
     pub(super) framing: Framing,
     /// Whether another request may follow on the connection.
     pub(super) keeps_alive: bool,
-    /// How long the connection is safe to reuse, if the upstream tells.
+    /// How long the connection is safe to reuse, if the upstream states it.
     pub(super) idle_max: Option<Duration>,
 }
 

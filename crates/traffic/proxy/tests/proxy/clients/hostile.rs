@@ -153,11 +153,11 @@ async fn ambiguous_requests_are_rejected_and_the_connection_closed() {
         ("a signed length", request("Content-Length: +5\r\n", "hello")),
         ("a negative length", request("Content-Length: -5\r\n", "hello")),
         ("a hexadecimal length", request("Content-Length: 0x5\r\n", "hello")),
-        ("a length of nothing", request("Content-Length: \r\n", "hello")),
+        ("an empty length", request("Content-Length: \r\n", "hello")),
         ("a length beyond all numbers", request("Content-Length: 99999999999999999999999\r\n", "hello")),
         ("an unknown coding", request("Transfer-Encoding: xchunked\r\n", "5\r\nhello\r\n0\r\n\r\n")),
         (
-            "chunked, and then something",
+            "chunked, and then another coding",
             request("Transfer-Encoding: chunked, identity\r\n", "5\r\nhello\r\n0\r\n\r\n"),
         ),
         ("a space before the colon", request("Content-Length : 5\r\n", "hello")),
@@ -193,10 +193,10 @@ async fn malformed_bodies_never_become_requests() {
     let chunked = |body: &str| request("Transfer-Encoding: chunked\r\n", body);
     for (what, raw) in [
         ("a signed chunk size", chunked("+5\r\nhello\r\n0\r\n\r\n")),
-        ("a chunk size of nothing", chunked("\r\nhello\r\n0\r\n\r\n")),
+        ("an empty chunk size", chunked("\r\nhello\r\n0\r\n\r\n")),
         ("a chunk size in another base", chunked("0x5\r\nhello\r\n0\r\n\r\n")),
         ("a chunk size beyond all numbers", chunked("fffffffffffffffff\r\nhello\r\n0\r\n\r\n")),
-        ("a chunk longer than it says", chunked("2\r\nhello\r\n0\r\n\r\n")),
+        ("a chunk longer than its size", chunked("2\r\nhello\r\n0\r\n\r\n")),
         ("a chunk that ends with LF", chunked("5\r\nhello\n0\r\n\r\n")),
         ("an endless extension", chunked(&format!("5;{}\r\nhello\r\n0\r\n\r\n", "x".repeat(100_000)))),
     ] {
@@ -333,7 +333,7 @@ async fn a_slowly_sent_head_times_out() {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("it may drip for ever");
+        panic!("it may drip without a limit");
     };
     timeout(SOON, drip).await.unwrap();
     assert_eq!(*got.lock(), ReceivedRequests::default());

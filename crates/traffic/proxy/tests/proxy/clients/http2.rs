@@ -137,7 +137,7 @@ async fn a_drain_shuts_a_connection_down_gracefully() {
     go.send_replace(true);
     let response = timeout(SOON, under_way).await.unwrap().unwrap().unwrap();
     assert_eq!(whole(response).await, "late");
-    until("nothing is open any more", || bench.proxy.load().connections == 0).await;
+    until("no connection is open any more", || bench.proxy.load().connections == 0).await;
 }
 
 pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {

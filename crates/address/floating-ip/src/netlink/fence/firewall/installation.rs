@@ -40,7 +40,7 @@ impl Firewall {
             Ok(())
         } else {
             Err(io::Error::other(
-                "the rules are missing right after their creation: check whether something else removes them",
+                "the rules are missing right after their creation: check whether another program removes them",
             ))
         }
     }

@@ -47,7 +47,7 @@ pub fn installed_rules() -> Vec<(FloatingIpName, IpAddr)> {
 
 /// Removes the rules of a floating IP from its own and from shared tables, so that other programs can use the address.
 ///
-/// Returns false, and changes nothing, while a holder has the address on an interface.
+/// Returns false, without a change, while a holder has the address on an interface.
 pub fn remove_rules(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
     match remove(name, address) {
         Err(error) if NO_ACCESS.iter().any(|errno| is_errno(&error, *errno)) => Ok(true),

@@ -73,7 +73,7 @@ fn the_deadline_blocks_a_late_unblock() {
                 // The element must not expire before the test has sent its packet.
                 Some(UnblockWindow { timeout: Some(LONG), ..moment })
             });
-            assert!(unblocked.unwrap(), "the kernel was told");
+            assert!(unblocked.unwrap(), "the kernel has the deadline");
             let passes = (passes(), lease.holds());
             firewall.block().unwrap();
             passes
@@ -81,7 +81,7 @@ fn the_deadline_blocks_a_late_unblock() {
         assert_eq!(unblock(Layers::ALL, false), (true, true), "in time");
         assert_eq!(unblock(Layers::ALL, true), (false, false), "too late");
         let without_deadline = Layers::only(&[Layer::Element, Layer::Lifetime]);
-        assert_eq!(unblock(without_deadline, true), (true, false), "and what would be without the deadline");
+        assert_eq!(unblock(without_deadline, true), (true, false), "the same without the deadline");
         assert!(!passes(), "it ends dark");
     });
 }

@@ -64,7 +64,7 @@ impl PathProbes {
     fn start(&self, target: ProbeTarget) -> (watch::Receiver<PathQuality>, AbortOnDropHandle<()>) {
         let (publish, quality) = watch::channel(PathQuality::Unknown);
         let (connector, shared_interval) = (Arc::clone(&self.connector), self.interval.subscribe());
-        // A probe target decides moves by itself, so it keeps the full pace.
+        // A probe target decides moves alone, so it keeps the full pace.
         let interval = move || {
             if matches!(target, ProbeTarget::Handshake(_)) {
                 PATH_PROBE_INTERVAL

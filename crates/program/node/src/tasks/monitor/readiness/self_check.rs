@@ -13,7 +13,7 @@ use std::time::Duration;
 use twinsite_controller::FaultKind;
 use twinsite_node_config::config::NodeConfig;
 
-/// Interval between the checks that cost almost nothing.
+/// Interval between the checks that are very cheap.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Number of recent checks that count. A fault ends when all of them pass.
 const WINDOW: u32 = 5;

@@ -14,7 +14,7 @@ const OFFSET_MAX: Duration = Duration::from_secs(30);
 /// Result of the comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClockVerdict {
-    /// No majority contradicts this clock, whatever the silent voters' clocks show.
+    /// No majority contradicts this clock, regardless of the silent voters' clocks.
     Right,
     /// A majority has reached this later time.
     Behind(WallTime),

@@ -1,4 +1,4 @@
-//! Checks that the data directory completes a small write. An idle node writes nothing else.
+//! Checks that the data directory completes a small write. An idle node makes no other writes.
 
 use super::descriptors::is_exhaustion;
 use parking_lot::Mutex;
