@@ -7,6 +7,7 @@
 use crate::ids::{DrillId, Incarnation, NodeId};
 use crate::time::WallTime;
 use std::time::Duration;
+use strum::IntoStaticStr;
 
 /// Maximum number of finished drills that the state retains.
 pub const DRILLS_MAX: usize = 32;
@@ -47,7 +48,8 @@ pub struct DrillStop {
 }
 
 /// How a drill ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum DrillOutcome {
     /// Every limit and expectation held.
     Passed,
@@ -64,12 +66,7 @@ impl DrillOutcome {
 
     /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Passed => "passed",
-            Self::Failed => "failed",
-            Self::Aborted => "aborted",
-            Self::Abandoned => "abandoned",
-        }
+        self.into_str()
     }
 }
 

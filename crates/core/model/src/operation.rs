@@ -5,6 +5,7 @@ use crate::ids::{FloatingIpName, Incarnation, NodeId, OperationId, Token};
 use crate::state::owner::Owner;
 use crate::time::WallTime;
 use std::fmt;
+use strum::IntoStaticStr;
 
 /// The kind of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,7 +41,8 @@ impl OperationKind {
 }
 
 /// The reason why the controller or an operator started a move.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Reason {
     /// There was no owner.
     NoOwner,
@@ -71,20 +73,7 @@ pub enum Reason {
 impl Reason {
     /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::NoOwner => "no-owner",
-            Self::OwnerReleased => "owner-released",
-            Self::OwnerSilent => "owner-silent",
-            Self::OwnerRestarted => "owner-restarted",
-            Self::SiteUnhealthy => "site-unhealthy",
-            Self::OwnerIneligible => "owner-ineligible",
-            Self::Operator => "operator",
-            Self::Preference => "preference",
-            Self::Recovery => "recovery",
-            Self::OwnerStopped => "owner-stopped",
-            Self::Reconfigured => "reconfigured",
-            Self::Unreachable => "unreachable",
-        }
+        self.into_str()
     }
 
     /// Whether the owner is alive, holds the address and is reachable. Such a move is precautionary, so an
@@ -100,7 +89,8 @@ impl Reason {
 }
 
 /// The steps of a move, in their order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Step {
     /// The controller evaluates the evidence, chooses the target and checks the rules.
     Decide,
@@ -125,15 +115,7 @@ impl Step {
 
     /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Decide => "decide",
-            Self::Drain => "drain",
-            Self::Fence => "fence",
-            Self::Move => "move",
-            Self::Observe => "observe",
-            Self::Announce => "announce",
-            Self::Verify => "verify",
-        }
+        self.into_str()
     }
 }
 
@@ -144,7 +126,8 @@ impl fmt::Display for Step {
 }
 
 /// How a step ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum StepResult {
     /// The step succeeded.
     Done,
@@ -166,7 +149,8 @@ impl StepResult {
 }
 
 /// How the old owner was kept from acting. A fence is complete for exactly one token.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Fence {
     /// There was no owner to fence.
     NoOwner,
@@ -182,17 +166,13 @@ pub enum Fence {
 impl Fence {
     /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::NoOwner => "no-owner",
-            Self::Released => "released",
-            Self::LeaseEnded => "lease-ended",
-            Self::Attested => "attested",
-        }
+        self.into_str()
     }
 }
 
 /// A rule that guards moves. A person may override one by naming it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum SafetyRule {
     /// The target's site has enough healthy upstreams.
     TargetHealthy,
@@ -219,14 +199,7 @@ impl SafetyRule {
 
     /// Returns the name used in output, logs and `--override`.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::TargetHealthy => "target-healthy",
-            Self::TargetReachesStore => "target-reaches-store",
-            Self::TargetReady => "target-ready",
-            Self::NotPaused => "not-paused",
-            Self::BreakerClosed => "breaker-closed",
-            Self::ProviderReady => "provider-ready",
-        }
+        self.into_str()
     }
 
     pub fn named(name: &str) -> Option<Self> {

@@ -31,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use strum::IntoStaticStr;
 use ticket_keys::TicketKey;
 use upstream_index::UpstreamIndex;
 
@@ -158,7 +159,8 @@ pub struct NodeIncarnation {
 }
 
 /// The cluster's agreed health of an upstream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Verdict {
     /// Too few observers have reported. The upstream gets no new rooms while others are healthy.
     #[default]
@@ -174,12 +176,7 @@ pub enum Verdict {
 impl Verdict {
     /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Unknown => "unknown",
-            Self::Healthy => "healthy",
-            Self::Unhealthy => "unhealthy",
-            Self::Draining => "draining",
-        }
+        self.into_str()
     }
 }
 

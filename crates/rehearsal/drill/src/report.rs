@@ -14,6 +14,7 @@ use spans::Spans;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strum::IntoStaticStr;
 use twinsite_model::{Profile, Timing};
 use twinsite_scheduling::DISTURBS;
 
@@ -21,7 +22,8 @@ use twinsite_scheduling::DISTURBS;
 pub const REPORT_VERSION: u32 = 1;
 
 /// How a drill ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 #[serde(rename_all = "lowercase")]
 pub enum DrillVerdict {
     /// Every invariant, limit and expectation held.
@@ -37,12 +39,7 @@ pub enum DrillVerdict {
 impl DrillVerdict {
     /// Returns the display name.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pass => "pass",
-            Self::Fail => "fail",
-            Self::Aborted => "aborted",
-            Self::Disturbed => "disturbed",
-        }
+        self.into_str()
     }
 
     /// Returns the reason why limits are not enforced, or `None` if they are.
@@ -56,7 +53,8 @@ impl DrillVerdict {
 }
 
 /// The environment in which a report was measured.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 #[serde(rename_all = "kebab-case")]
 pub enum Origin {
     /// A drill on processes of its own, on the loopback addresses of one machine.
@@ -72,12 +70,7 @@ pub enum Origin {
 impl Origin {
     /// Returns the display name.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Loopback => "loopback",
-            Self::Lab => "lab",
-            Self::Live => "live",
-            Self::Real => "real",
-        }
+        self.into_str()
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::moves::rule_result::RuleResult;
 use crate::report::FaultKind;
 use std::time::Duration;
+use strum::IntoStaticStr;
 use twinsite_model::acme::HostNames;
 use twinsite_model::{
     FloatingIpName, HardwareAddress, NodeId, OperationId, OperationKind, Reason, Revision, SiteName, Token,
@@ -66,7 +67,8 @@ pub enum Notice {
 }
 
 /// A condition that needs an operator.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Alarm {
     /// No further failure of a voter is tolerated, or a voter is missing.
     RedundancyLost {
@@ -204,27 +206,7 @@ impl Alarm {
 
     /// Returns the alarm's name for metrics, logs and messages.
     pub const fn as_str(&self) -> &'static str {
-        match self {
-            Self::RedundancyLost { .. } => "redundancy-lost",
-            Self::NoStandby { .. } => "no-standby",
-            Self::NotServed { .. } => "not-served",
-            Self::BreakerOpen { .. } => "breaker-open",
-            Self::NotVerified { .. } => "not-verified",
-            Self::Drift { .. } => "drift",
-            Self::AddressConflict { .. } => "address-conflict",
-            Self::FailoverPending { .. } => "failover-pending",
-            Self::ProviderUnable { .. } => "provider-unable",
-            Self::NodeUnable { .. } => "node-unable",
-            Self::NodeDegraded { .. } => "node-degraded",
-            Self::RequestsFail { .. } => "requests-fail",
-            Self::MediaLost { .. } => "media-lost",
-            Self::SiteUnhealthy { .. } => "site-unhealthy",
-            Self::RedisMissing => "redis-missing",
-            Self::RedisAlone { .. } => "redis-alone",
-            Self::RedisImpaired { .. } => "redis-impaired",
-            Self::CertificateEnds { .. } => "certificate-ends",
-            Self::CertificateNotRenewed { .. } => "certificate-not-renewed",
-        }
+        self.into_str()
     }
 }
 

@@ -1,12 +1,14 @@
 //! Lesser faults of a node. They raise an alarm and order the candidates. Only missing files lower a grade.
 
 use std::collections::BTreeMap;
+use strum::IntoStaticStr;
 
 /// A node's lesser faults, each with one line that has the cause and the remedy. The line stays the same while the fault lasts.
 pub type NodeFaults = BTreeMap<FaultKind, String>;
 
 /// The subject of a lesser fault.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum FaultKind {
     /// A write to the data directory blocks or fails.
     Disk,
@@ -49,18 +51,6 @@ impl FaultKind {
 
     /// Returns the name in messages between nodes, and in logs.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Disk => "disk",
-            Self::Clock => "clock",
-            Self::Descriptors => "descriptors",
-            Self::Ports => "ports",
-            Self::Files => "files",
-            Self::PeerLink => "peer-link",
-            Self::Requests => "requests",
-            Self::Overload => "overload",
-            Self::ProbeTarget => "probe-target",
-            Self::History => "history",
-            Self::Probes => "probes",
-        }
+        self.into_str()
     }
 }

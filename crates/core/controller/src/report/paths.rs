@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strum::IntoStaticStr;
 use twinsite_model::NodeId;
 
 /// A candidate's own view of its path to clients.
@@ -22,7 +23,8 @@ pub enum PathView {
 }
 
 /// A fault on a host's path to clients.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum PathFault {
     /// The address's interface has no carrier. For a routed address, that is the interface of the route.
     NoCarrier,
@@ -47,13 +49,7 @@ impl PathFault {
 
     /// Returns the name in messages between nodes.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::NoCarrier => "no-carrier",
-            Self::LostRoute => "lost-route",
-            Self::NoRoute => "no-route",
-            Self::GatewaySilent => "gateway-silent",
-            Self::TargetSilent => "target-silent",
-        }
+        self.into_str()
     }
 }
 
@@ -77,7 +73,8 @@ pub struct ObserverView {
 }
 
 /// Result of the recent probes of one address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum PathQuality {
     /// Too few probes have failed to judge the path.
     #[default]
@@ -120,14 +117,6 @@ impl PathQuality {
 
     /// Returns the name in messages between nodes.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Unknown => "unknown",
-            Self::Good => "good",
-            Self::Lossy => "lossy",
-            Self::Silent => "silent",
-            Self::Unreached => "unreached",
-            Self::Unsteady => "unsteady",
-            Self::BlackHole => "black-hole",
-        }
+        self.into_str()
     }
 }

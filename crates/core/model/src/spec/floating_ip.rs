@@ -6,9 +6,11 @@ use crate::ids::{FloatingIpName, InterfaceName, SiteName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
+use strum::IntoStaticStr;
 
 /// How a floating IP is moved.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProviderKind {
     /// An address in one machine's loopback range, for the demo and for tests.
@@ -35,13 +37,7 @@ impl ProviderKind {
 
     /// Returns the name used in output, logs and files.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Loopback => "loopback",
-            Self::Netlink => "netlink",
-            Self::Ovh => "ovh",
-            Self::HetznerRobot => "hetzner-robot",
-            Self::Exec => "exec",
-        }
+        self.into_str()
     }
 }
 

@@ -9,12 +9,14 @@ use crate::operation::{Fence, Operation, OperationKind, Step};
 use crate::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strum::IntoStaticStr;
 
 /// Minimum number of moves with one trigger before they are used for predictions.
 pub const MOVES_MIN: usize = 3;
 
 /// The trigger of a move: how the address left its owner. Moves with the same trigger take similar times.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum MoveTrigger {
     /// Planned, and the owner released the address.
     Planned,
@@ -32,12 +34,7 @@ impl MoveTrigger {
 
     /// Returns the name used in output.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Planned => "planned",
-            Self::Released => "released",
-            Self::Silent => "silent",
-            Self::Attested => "attested",
-        }
+        self.into_str()
     }
 
     /// Returns the trigger of a move; `None` if there was no previous owner, or the move was aborted.

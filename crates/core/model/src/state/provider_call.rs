@@ -11,6 +11,7 @@
 use crate::ids::{Incarnation, NodeId, ProviderCallId, Token};
 use crate::time::WallTime;
 use std::time::Duration;
+use strum::IntoStaticStr;
 
 /// A provider call that one node has been ordered to make, or is making.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +34,8 @@ pub struct ProviderCall {
     pub recalled: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum ProviderCallOutcome {
     /// The provider accepted the call. The route changes later, and is observed separately.
     Accepted,
@@ -50,12 +52,6 @@ pub enum ProviderCallOutcome {
 impl ProviderCallOutcome {
     /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Accepted => "accepted",
-            Self::Refused => "refused",
-            Self::Unanswered => "unanswered",
-            Self::NotMade => "not-made",
-            Self::WaitedOut => "waited-out",
-        }
+        self.into_str()
     }
 }

@@ -3,9 +3,13 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
+use strum::IntoStaticStr;
 
 /// A fault at one place of a host's network. All other paths of the host keep working.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr, strum::Display,
+)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 #[serde(rename_all = "kebab-case")]
 pub enum NetworkFault {
     /// The public interface has no carrier.
@@ -46,18 +50,7 @@ impl NetworkFault {
 
     /// Returns the name in scenarios and on the command line.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::NoCarrier => "no-carrier",
-            Self::DeadUplink => "dead-uplink",
-            Self::NoDefaultRoute => "no-default-route",
-            Self::GatewayDrops => "gateway-drops",
-            Self::PublicBlackHole => "public-black-hole",
-            Self::PeerBlackHole => "peer-black-hole",
-            Self::LightLoss => "light-loss",
-            Self::HeavyLoss => "heavy-loss",
-            Self::NoUpstreams => "no-upstreams",
-            Self::SilentResolver => "silent-resolver",
-        }
+        self.into_str()
     }
 
     /// Whether a host with this fault cannot serve clients.
@@ -73,12 +66,6 @@ impl NetworkFault {
     /// Whether only an observer beyond the router can detect the fault.
     pub const fn needs_routed_observer(self) -> bool {
         matches!(self, Self::GatewayDrops)
-    }
-}
-
-impl fmt::Display for NetworkFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

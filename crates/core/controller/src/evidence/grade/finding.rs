@@ -1,10 +1,12 @@
 //! A grade, with its evidence and its impact on clients.
 
 use crate::report::PathFault;
+use strum::IntoStaticStr;
 use twinsite_model::{DisabledRule, DisabledRules};
 
 /// How well a candidate serves an address, or would. The worst comes first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Grade {
     /// It can serve no client.
     Dead,
@@ -19,12 +21,7 @@ pub enum Grade {
 impl Grade {
     /// Returns the name in the API.
     pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Dead => "dead",
-            Self::Impaired => "impaired",
-            Self::Unknown => "unknown",
-            Self::Good => "good",
-        }
+        self.into_str()
     }
 }
 
