@@ -136,7 +136,7 @@ impl Drop for DebianContainer {
     }
 }
 
-/// Returns the init process of the container that `keeper` runs. Never returns a process that is still in the
+/// Returns the init process of the container that `supervisor` runs. Never returns a process that is still in the
 /// host's namespaces, because commands run there would change the host.
 fn first_process(supervisor: u32) -> Option<u32> {
     let children = fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children")).ok()?;

@@ -166,7 +166,9 @@ fn an_address_conflict_is_reported() {
     // A conflict is detected at the next probe, or when a node acquires the address, as here.
     let to = if owner.starts_with("gra") { "sbg" } else { "gra" };
     let moved = running.lab.ask(&["switchover", "--to", to]);
-    running.lab.wait("the stranger is found", |status| status["floating_ips"][0]["stranger"] == *hardware);
+    running
+        .lab
+        .wait("the foreign host is found", |status| status["floating_ips"][0]["stranger"] == *hardware);
     let output = running.lab.ask(&["status"]).out;
     assert!(output.contains("CONFLICT") && output.contains(&hardware), "{output}; {moved:?}");
 }

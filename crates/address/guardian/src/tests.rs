@@ -231,7 +231,7 @@ async fn a_restarted_guardian_kills_a_hung_holder() {
     let mut status = None;
     let deadline = Instant::now() + SOON;
     while status.is_none() {
-        assert!(Instant::now() < deadline, "a hung holder lives on");
+        assert!(Instant::now() < deadline, "a hung holder still runs");
         status = holder.child.try_wait().unwrap();
         tokio::time::sleep(Duration::from_millis(2)).await;
     }

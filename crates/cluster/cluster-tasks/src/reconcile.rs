@@ -261,6 +261,6 @@ mod tests {
         assert_eq!(of(me, Some(moving(OperationKind::Failover, &[Step::Decide, Step::Drain]))), None);
         let drains = || planned(&[Step::Decide, Step::Drain]);
         assert_eq!(of((NodeId(2), Incarnation(7)), drains()), None, "somebody else's");
-        assert_eq!(of((NodeId(1), Incarnation(6)), drains()), None, "an earlier life's");
+        assert_eq!(of((NodeId(1), Incarnation(6)), drains()), None, "an earlier incarnation's");
     }
 }

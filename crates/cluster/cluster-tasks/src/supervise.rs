@@ -104,11 +104,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_first_exit_or_panic_is_reported() {
         for (task, expected) in [
-            (async { panic!("the sky fell") }.boxed(), "the brain panicked (the sky fell)"),
-            (async {}.boxed(), "the brain ended"),
+            (async { panic!("the sky fell") }.boxed(), "the controller panicked (the sky fell)"),
+            (async {}.boxed(), "the controller ended"),
         ] {
             let supervisor = Supervisor::new(CancellationToken::new());
-            tokio::spawn(supervisor.permanent("the brain", task)).await.unwrap();
+            tokio::spawn(supervisor.permanent("the controller", task)).await.unwrap();
             supervisor.permanent("another", async {}).await;
             let failure = next_failure(&supervisor).await.unwrap();
             assert!(failure.starts_with(expected), "{failure}");
@@ -121,7 +121,7 @@ mod tests {
         let supervisor = Supervisor::new(stop.clone());
         supervisor.transient("a drain", async {}).await;
         stop.cancel();
-        supervisor.permanent("the brain", async {}).await;
+        supervisor.permanent("the controller", async {}).await;
         assert_eq!(*supervisor.ended.borrow(), None);
         supervisor.transient("a drain", async { panic!("{}", "never") }).await;
         assert!(next_failure(&supervisor).await.unwrap().starts_with("a drain panicked (never)"));

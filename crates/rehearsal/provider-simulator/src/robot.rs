@@ -154,9 +154,9 @@ pub(crate) fn answer_after(task: &Task, world: &ProviderState, config: &Config) 
 pub(crate) fn simulated(status: u16) -> ApiResponse {
     match status {
         403 | 429 => limited(READS_MAX, HOUR),
-        409 => error(409, "CONFLICT", "Simulated trouble"),
+        409 => error(409, "CONFLICT", "Simulated fault"),
         503 => ApiResponse::html(StatusCode::SERVICE_UNAVAILABLE, "Service unavailable due to maintenance"),
-        status => error(status, "INTERNAL_ERROR", "Simulated trouble"),
+        status => error(status, "INTERNAL_ERROR", "Simulated fault"),
     }
 }
 

@@ -296,7 +296,7 @@ impl ProviderState {
                     return EngineAction::Route(RouteOrder { block, from, to, task: Some(id) });
                 }
                 TaskOutcome::Nothing(status) => {
-                    let comment = (status != Status::Done).then(|| "Simulated trouble".to_owned());
+                    let comment = (status != Status::Done).then(|| "Simulated fault".to_owned());
                     self.finish(id, status, comment, now);
                 }
                 TaskOutcome::RoutedAfter(later) => {
@@ -367,7 +367,7 @@ pub(crate) fn seeded_rng(seed: u64, number: u64) -> Rng {
     Rng::with_seed(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
-/// Draws a task's duration and outcome. A later fault in `troubles` overrides the duration. With several
+/// Draws a task's duration and outcome. A later fault in `faults` overrides the duration. With several
 /// ending faults, each gets its own percentage.
 fn draw_outcome<'a>(
     usual: Delay,

@@ -322,7 +322,7 @@ impl Model for ProviderCallModel {
             Property::sometimes("a new leader waits one out", |_, world: &ModelState| {
                 world.waited_out && world.term == 2
             }),
-            Property::sometimes("all errands end in a call", |_, world: &ModelState| {
+            Property::sometimes("all orders end in a call", |_, world: &ModelState| {
                 world.newest_call == CALLS
             }),
         ]

@@ -72,7 +72,7 @@ const CODE_DISTURBED: i32 = 5;
 /// Selects the end-to-end tests.
 const E2E: &str = "binary(e2e)";
 /// Selects the tests of the package, the image and the playbooks.
-const PACKAGES: &str = "(binary(e2e) & test(/^(package|playbooks)::/))";
+const PACKAGES: &str = "(binary(e2e) & test(/^(operation::package|operation::playbooks)::/))";
 
 /// Time that the part `simulation` gives to new seeds.
 const SIMULATION_TIME: Duration = Duration::from_hours(1);
@@ -285,7 +285,7 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
             all.extend(scenarios(HETZNER_RUNS, |name| name.starts_with("provider-hetzner"))?);
             all
         }
-        "rooms" => vec![tests("rooms, 20", E2E, "rooms::", ("TWINSITE_ROUNDS", "20"), 10)],
+        "rooms" => vec![tests("rooms, 20", E2E, "traffic::rooms::", ("TWINSITE_ROUNDS", "20"), 10)],
         "logins" => {
             let rounds = ("TWINSITE_ROUNDS", "50");
             vec![

@@ -385,7 +385,7 @@ struct Direction {
 impl Direction {
     /// `first` was read ahead during the handshake.
     fn new(first: Bytes) -> Self {
-        // Even an empty slice of the handshake buffer would keep that buffer alive for the life of the tunnel.
+        // Even an empty slice of the handshake buffer would keep that buffer alive as long as the tunnel.
         let rest = if first.is_empty() { Bytes::new() } else { first };
         Self { rest, read_ended: false, unflushed: false, done: false }
     }

@@ -199,7 +199,8 @@ async fn outdated_gossip_is_corrected_even_for_an_unused_room() {
         |pin| Gossip { from: NodeId(2), pins: vec![PinUpdate { room: room(1), pin }], connections: None };
     bench.sessions.receive(make_gossip(pin("two", 9)));
     let broadcasts_before = bench.peers.broadcasts();
-    eventually("two turns of the keeper", || bench.peers.broadcasts() >= broadcasts_before + 2).await;
+    eventually("two turns of the background task", || bench.peers.broadcasts() >= broadcasts_before + 2)
+        .await;
     assert_eq!(bench.store.kept().len(), 0, "the deciding node writes the pin");
     bench.sessions.receive(make_gossip(pin("one", 8)));
     eventually("the store gets it", || !bench.store.kept().is_empty()).await;

@@ -120,7 +120,7 @@ impl HolderProcess {
 
     /// Returns the conflicting host, if any.
     pub(crate) fn conflicting_host(&mut self) -> String {
-        writeln!(self.orders.as_mut().unwrap(), "stranger").unwrap();
+        writeln!(self.orders.as_mut().unwrap(), "conflict").unwrap();
         self.answer()
     }
 
@@ -232,7 +232,7 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
                     stream.write_all(b"!").unwrap();
                 }
             }
-            ["stranger"] => {
+            ["conflict"] => {
                 let foreign_host = netlink.observe().foreign_host;
                 println!("{WORD}{}", foreign_host.map_or_else(|| "nobody".to_owned(), |one| one.to_string()));
                 continue;

@@ -310,7 +310,7 @@ async fn a_rejected_timestamp_refetches_the_server_time() {
         matches!(&refused, Err(RoutedError::Refused(why)) if why.contains("QUERY_TIME_OUT")),
         "{refused:?}"
     );
-    assert_eq!(set.api.route(&provider_call(2), soon()).await, Ok(()), "the next errand");
+    assert_eq!(set.api.route(&provider_call(2), soon()).await, Ok(()), "the next call");
 }
 
 #[tokio::test]

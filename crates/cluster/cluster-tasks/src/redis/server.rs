@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(wanted(3, &seen(3, LEADS, None)), Some(RedisRoleChange::Follow(at(1))));
         assert_eq!(wanted(3, &seen(3, FOLLOWS, Some(at(9)))), Some(RedisRoleChange::Follow(at(1))));
         assert_eq!(wanted(3, &seen(3, FOLLOWS, Some(at(1)))), None);
-        assert_eq!(wanted(1, &seen(2, FOLLOWS, None)), None, "another life has other data");
+        assert_eq!(wanted(1, &seen(2, FOLLOWS, None)), None, "another incarnation has other data");
     }
 
     #[test]

@@ -398,7 +398,7 @@ async fn a_node_restarts_from_its_disk_through_many_snapshots() {
         let index = until_ok(async || node.read_index().await).await;
         node.wait_applied(index, DEADLINE).await.unwrap();
         for request in 0..start * 50 {
-            assert!(super::harness::has_applied(&node, &format!("r{request}")), "life {start}: r{request}");
+            assert!(super::harness::has_applied(&node, &format!("r{request}")), "start {start}: r{request}");
         }
         for request in start * 50..(start + 1) * 50 {
             until_ok(async || node.propose(&proposal(&format!("r{request}"))).await).await;

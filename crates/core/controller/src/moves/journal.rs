@@ -199,7 +199,7 @@ impl Journal<'_> {
         };
         let recorded = self.view.state.nodes.get(&node.id).map(|recorded| recorded.incarnation);
         if recorded != Some(self.operation.target_incarnation) {
-            return Fitness::Gone(format!("{} lives another life", node.name));
+            return Fitness::Gone(format!("{} has restarted", node.name));
         }
         let ended = self.view.leader_term.has_ended(node.id, self.operation.target_incarnation);
         let draining = self.operation.current() == Some(Step::Drain);

@@ -173,7 +173,7 @@ fn after_crash(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, cause: Cause
     }
     let recorded = view.state.nodes.get(&owner.node).map(|recorded| recorded.incarnation);
     if recorded.is_some_and(|recorded| recorded > owner.incarnation) {
-        let line = format!("{} lives again after a crash", view.name(owner.node));
+        let line = format!("{} runs again after a crash", view.name(owner.node));
         return Ok(Cause::unserved(Reason::OwnerRestarted, line));
     }
     let until = view.leader_term.lease_manager.last_grant(&ip.name, owner.token).map(|seen| seen + RESTART);
@@ -229,7 +229,7 @@ pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) ->
     }
     let recorded = view.state.nodes.get(&owner.node).map(|recorded| recorded.incarnation);
     if recorded.is_some_and(|recorded| recorded > owner.incarnation) {
-        return Ok(Cause::unserved(Reason::OwnerRestarted, format!("{name} lives a later life")));
+        return Ok(Cause::unserved(Reason::OwnerRestarted, format!("{name} runs as a later incarnation")));
     }
     let silent_at = view.silent_at(&ip.name, owner);
     if view.now >= silent_at {

@@ -169,7 +169,7 @@ fn expired_lease_stops_at_the_first_input() -> bool {
 
 fn release_waits_for_the_last_stop() -> bool {
     let (mut holder, token) = holder();
-    // Stop 1 follows from the expiry, and stop 2 from `LetGo`.
+    // Stop 1 follows from the expiry, and stop 2 from `Release`.
     let stopped = |number| LeaseClientInput::Stopped { token, number };
     let releases = [LeaseClientInput::Tick, LeaseClientInput::Release, stopped(1), stopped(2)].map(|input| {
         holder.step(at(400), input).iter().any(|output| matches!(output, LeaseClientAction::SendReleased(_)))

@@ -53,7 +53,7 @@ fn move_to(cluster: &mut Cluster, node: NodeId) {
 #[test]
 fn an_address_is_routed_to_its_owner_by_one_call_and_then_left_alone() {
     let mut cluster = routed();
-    assert_eq!(cluster.core.state.format, Format::NEWEST, "no errand before every member knows them");
+    assert_eq!(cluster.core.state.format, Format::NEWEST, "no provider call before every member knows them");
     let [(_, to)] = sent(&cluster)[..] else { panic!("{:?}", sent(&cluster)) };
     assert_eq!(to, GRA_1);
     move_to(&mut cluster, SBG_1);
@@ -122,7 +122,7 @@ fn an_unfinished_call_is_cancelled_and_waited_out() {
     let mut cluster = routed();
     cluster.provider.serves = false;
     cluster.provider.to = None;
-    cluster.run_until("an errand", |cluster| pending_call(cluster).is_some());
+    cluster.run_until("a provider call", |cluster| pending_call(cluster).is_some());
     let by = pending_call(&cluster).unwrap().by;
     cluster.silent.insert(by);
     cluster.provider.unseen_by.insert(by);
@@ -140,7 +140,7 @@ fn a_new_leader_restarts_the_wait_for_a_cancelled_call() {
     let mut cluster = routed();
     cluster.provider.serves = false;
     cluster.provider.to = None;
-    cluster.run_until("an errand", |cluster| pending_call(cluster).is_some());
+    cluster.run_until("a provider call", |cluster| pending_call(cluster).is_some());
     move_to(&mut cluster, GRA_2);
     cluster.run_until("the recall", |cluster| pending_call(cluster).is_some_and(|call| call.recalled));
     let timeout = pending_call(&cluster).unwrap().timeout;
@@ -156,7 +156,7 @@ fn a_call_under_an_older_token_is_cancelled() {
     let mut cluster = routed();
     cluster.provider.serves = false;
     cluster.provider.to = None;
-    cluster.run_until("an errand", |cluster| pending_call(cluster).is_some());
+    cluster.run_until("a provider call", |cluster| pending_call(cluster).is_some());
     move_to(&mut cluster, SBG_1);
     cluster.run_until("the new owner", |cluster| cluster.owner_node() == Some(SBG_1));
     assert!(pending_call(&cluster).is_some_and(|call| call.recalled));

@@ -46,7 +46,11 @@ fn a_name_is_taken_once_and_given_back() {
 
     let taken = register.claim(&name("one"), &layout()).unwrap_err().to_string();
     assert!(taken.contains("up already") && taken.contains(&std::process::id().to_string()), "{taken}");
-    assert_eq!(found.remove().unwrap(), LabCleanupResult::default(), "whose process lives is not removed");
+    assert_eq!(
+        found.remove().unwrap(),
+        LabCleanupResult::default(),
+        "a lab with a running process is not removed"
+    );
     let other = register.claim(&name("two"), &layout()).unwrap();
     let unknown = register.find(&name("three")).unwrap_err().to_string();
     assert!(unknown.ends_with("there are: one, two"), "{unknown}");

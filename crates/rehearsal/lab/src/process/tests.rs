@@ -55,7 +55,7 @@ async fn processes_are_frozen_thawed_and_killed() {
     assert_eq!(nice.unwrap().parse(), Ok((own + 7).min(19)), "{stat}");
     children.signal(&name, Signal::STOP).unwrap();
     until("stopped", || state(pid) == Some('T')).await;
-    assert!(children.runs(&name), "a frozen process still lives");
+    assert!(children.runs(&name), "a frozen process still exists");
     children.signal(&name, Signal::CONT).unwrap();
     until("going on", || state(pid) == Some('S')).await;
     children.kill(&name).await.unwrap();

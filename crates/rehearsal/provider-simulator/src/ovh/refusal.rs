@@ -87,13 +87,11 @@ impl Refusal {
             Self::IllegalDestination => (400, bad, "", "This IP cannot be moved to this service".into()),
             Self::Busy => (409, "Client::Conflict", "", "A move of this IP is already in progress".into()),
             Self::TooMany(_) => (429, "Client::TooManyRequests", "", "Too many requests".into()),
-            Self::Simulated(403) => (403, forbidden, "FORBIDDEN", "Simulated trouble".into()),
-            Self::Simulated(409) => (409, "Client::Conflict", "", "Simulated trouble".into()),
-            Self::Simulated(429) => (429, "Client::TooManyRequests", "", "Simulated trouble".into()),
+            Self::Simulated(403) => (403, forbidden, "FORBIDDEN", "Simulated fault".into()),
+            Self::Simulated(409) => (409, "Client::Conflict", "", "Simulated fault".into()),
+            Self::Simulated(429) => (429, "Client::TooManyRequests", "", "Simulated fault".into()),
             Self::Simulated(460) => (460, "Client::Expired", "", "This service is expired".into()),
-            Self::Simulated(status) => {
-                (*status, "Server::InternalServerError", "", "Simulated trouble".into())
-            }
+            Self::Simulated(status) => (*status, "Server::InternalServerError", "", "Simulated fault".into()),
         };
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let http_code = format!("{} {}", status.as_u16(), status.canonical_reason().unwrap_or("Expired"));

@@ -74,7 +74,7 @@ async fn serve_http(
     let mut phases = group.phases();
     phases.mark_changed(); // also see a phase that was set before subscribing
     let tls = (scheme == Scheme::Https).then_some(&*core.tls);
-    // Boxed, so that the handshake state is not kept for the life of the connection.
+    // Boxed, so that the handshake state is not kept for the whole connection.
     let greeting = Box::pin(handshake(io, peer, &limits.proxy_protocol_from, tls, &core.outcomes));
     let negotiated = tokio::select! {
         biased;

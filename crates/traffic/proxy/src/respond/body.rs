@@ -138,7 +138,7 @@ pub(crate) enum UpstreamBody {
     /// A connection that this request holds until the body ends; `None` once it is back in the pool.
     Http1(Option<(Box<Http1Connection>, PoolReturn)>),
     /// An HTTP/2 body, and the guard that counts its stream on the connection.
-    Http2(Incoming, #[allow(dead_code, reason = "it counts while it lives")] StreamGuard),
+    Http2(Incoming, #[allow(dead_code, reason = "it counts until it is dropped")] StreamGuard),
     File(Box<FileBody>),
 }
 

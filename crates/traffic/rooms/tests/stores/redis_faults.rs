@@ -76,7 +76,7 @@ async fn an_emptied_store_is_noticed_and_takes_live_pins_back_unchanged() {
     let live = place(store, place_request(1, "one", TOKEN)).await;
     let before = incarnation(store);
     let _: String = server.ask(&["FLUSHALL"]).await;
-    eventually("a new life", async || (incarnation(store) > before).then_some(())).await;
+    eventually("a new incarnation", async || (incarnation(store) > before).then_some(())).await;
     eventually("the token", async || stored_token(&server).await).await;
 
     let unasked = PlaceRequest { peers_asked: false, ..place_request(1, "two", TOKEN) };

@@ -479,13 +479,13 @@ mod tests {
 
     #[test]
     fn provider_lines_show_routing_and_errors() {
-        let sight = |asked_by: &str, node: Option<u64>, trouble: &str| ProviderSight {
+        let sight = |asked_by: &str, node: Option<u64>, failure: &str| ProviderSight {
             asked_by: asked_by.to_owned(),
             node,
             node_name: node.map(|node| format!("gra-{node}")).unwrap_or_default(),
-            answered: trouble.is_empty(),
+            answered: failure.is_empty(),
             busy: false,
-            trouble: trouble.to_owned(),
+            trouble: failure.to_owned(),
             read_by: "wit-1".to_owned(),
             age_ms: node.map(|_| 12_345),
         };

@@ -44,7 +44,7 @@ fn schema_and_parser_reject_the_same_errors() {
         "[load]\nhttp_clients = 501\n",
         "[load]\nhttp_pause = \"3\"\n",
         "[load]\nhttp_pause = 3\n",
-        "[load]\nentry = \"door\"\n",
+        "[load]\nentry = \"side\"\n",
         "[guards]\nleader = \"nowhere\"\n",
         "[limits]\nhttp_gap = \"lease - 1ms\"\n",
         "[limits]\nhttp_gap = \"leases\"\n",

@@ -177,7 +177,7 @@ impl LivenessChecker {
         self.limits.takeover
     }
 
-    /// Returns the longest downtime that the rule allows. `lives` means that the owner runs but clients cannot reach it.
+    /// Returns the longest downtime that the rule allows. `is_running` means that the owner runs but clients cannot reach it.
     pub(crate) fn longest(&self, incarnations: bool) -> TrueTime {
         let Limits { takeover, detection, routed_detection, attempt, provider } = self.limits;
         let routed = self.addresses.values().any(|address| address.is_routed);
