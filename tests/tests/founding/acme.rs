@@ -304,8 +304,16 @@ fn changes_between_files_import_and_acme_fail_no_request() {
         String::from_utf8_lossy(&mismatch.stderr).contains("belongs to another certificate"),
         "{mismatch:?}"
     );
+    let skipped = imported.clone() + &own.replace("CERTIFICATE", "TRUSTED CERTIFICATE");
+    fs::write(folder.join("skipped.pem"), skipped).unwrap();
+    let import = format!("twinsite certificate import --chain skipped.pem --key imported.key {CLIENT}");
+    let refused = lab.hosts.shell(DESK, &import);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("TRUSTED CERTIFICATE"), "{refused:?}");
+    // Two files from Windows, joined: the first has no final line feed, and the second has a byte order mark.
+    let key = fs::read_to_string(folder.join("imported.key")).unwrap();
+    fs::write(folder.join("joined.pem"), format!("{}\u{feff}{key}", imported.trim_end())).unwrap();
     lab.run("members lead wit-1");
-    assert!(lab.run("certificate import --chain imported.pem --key imported.key").contains("import"));
+    assert!(lab.run("certificate import --chain joined.pem --key joined.pem").contains("import"));
     wait_for(&imported);
     assert!(!lab.hosts.of(host_of("wit-1")).join("var/lib/twinsite/keys").exists());
     lab.run("certificate renew");

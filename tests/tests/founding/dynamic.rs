@@ -4,7 +4,7 @@ use super::hosts::{self, DESK, HOSTS, Hosts};
 use super::{SOON, commands};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use twinsite_tests::retry;
+use twinsite_tests::{retry, wait_until};
 
 #[test]
 fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
@@ -36,7 +36,7 @@ fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
     };
     resolve(&["10.1.0.1", "10.1.0.2", "10.1.0.3"]);
     hosts.run(HOSTS[1], "setsid twinsite meeting-instance --listen 10.1.0.2:3443 --name second --announced-file /run/twinsite/second >/dev/null 2>&1 &");
-    hosts.start_all(&start, &ask);
+    hosts.start_all(&format!("export RUST_LOG=warn\n{start}"), &ask);
     wait_for_verdicts(&[
         "gra-meet-1-10-1-0-1 healthy",
         "gra-meet-1-10-1-0-2 healthy",
@@ -56,4 +56,11 @@ fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
 
     resolve(&["10.1.0.2"]);
     wait_for_verdicts(&["gra-meet-1-10-1-0-2 healthy"]);
+
+    let many: Vec<_> = (1..=65).map(|last| format!("127.0.1.{last}")).collect();
+    resolve(&many.iter().map(String::as_str).collect::<Vec<_>>());
+    wait_until("a warning that names the host", SOON, || {
+        let logs = HOSTS[..2].iter().map(|host| hosts.run(host, "cat /var/lib/twinsite/twinsite-node.log"));
+        logs.collect::<String>().lines().any(|it| it.contains("only 64 addresses") && it.contains("app:3443"))
+    });
 }
