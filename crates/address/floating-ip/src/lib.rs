@@ -1,11 +1,4 @@
-//! Holds and releases floating IPs on a host, and fences a holder that hangs.
-//!
-//! * [`AddressProvider`] is the interface for holding an address. [`Loopback`] implements it for one machine,
-//!   [`Netlink`] for hosts that share a network.
-//! * [`RoutedAddress`] holds an address that a hosting provider routes.
-//! * [`Lease`] is the deadline that the data path checks before it sends.
-//!
-//! See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod bound_address;
 mod clock;

@@ -1,11 +1,4 @@
-//! The guardian: a process that outlives the node.
-//!
-//! *A crash is released, silence is waited out.* When the node process exits, the guardian verifies that the
-//! floating IP is free and notifies the cluster. The cluster then need not wait for the lease to expire. When
-//! the node hangs, the guardian kills it in time, so that a frozen holder cannot resume later.
-//!
-//! Both communicate over a Unix socket in the node's data directory. [`run`] is the guardian's side,
-//! [`GuardianClient`] the node's.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod client;
 mod error;

@@ -1,9 +1,4 @@
-//! Addresses that a hosting provider routes.
-//!
-//! Such a provider (OVH, Hetzner) routes an address to one server at a time. A call to change the route
-//! starts a task of about a minute. The provider does not know tokens: the last call wins. The cluster
-//! therefore journals which node calls, and when (see `twinsite_model::state::provider_call`). This module has the client
-//! for each provider ([`RoutedApi`]), and the host's side of a routed address ([`RoutedAddress`]).
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod budget;
 mod exec;

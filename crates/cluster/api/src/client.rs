@@ -67,6 +67,32 @@ impl ClientOptions {
 }
 
 /// A client of one cluster. Clones share the connections and the last known leader.
+///
+/// A call tries every node until its timeout. No node runs in this example, so the call fails:
+///
+/// ```
+/// use std::time::Duration;
+/// use twinsite_api::{Client, ClientOptions, ClientTls};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let authority = twinsite_pki::CertificateAuthority::new(&"meet".parse()?)?;
+/// # let person = authority.person(twinsite_model::Role::Viewer, &"ada".parse()?)?;
+/// # let (ca, cert, key) = (authority.pem().into(), person.certificate.into(), person.key.into());
+/// # let (endpoints, domain) = (vec!["127.0.0.1:1".parse()?], "meet.example".to_owned());
+/// // A person's `client.toml` names the endpoints and the three PEM files.
+/// let options = ClientOptions::new(endpoints, ClientTls { ca, cert, key }, domain);
+/// let client = Client::new(ClientOptions { timeout: Duration::from_millis(100), ..options })?;
+///
+/// let result = client.state().await;
+/// match &result {
+///     Ok(response) => println!("{:?}", response.state),
+///     Err(error) => println!("{error}"),
+/// }
+/// assert!(result.is_err_and(|error| error.retryable()));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,

@@ -1,6 +1,4 @@
-//! The public API: generated types, the services over a [`ApiBackend`], and the client that commands use.
-//!
-//! See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod admission;
 mod backend;
@@ -23,7 +21,7 @@ mod unread;
 
 /// The generated types of `proto/twinsite/v1`.
 pub mod v1 {
-    #![allow(unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
+    #![allow(unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic, rustdoc::all)]
     include!("../generated/twinsite.v1.rs");
 }
 

@@ -1,11 +1,4 @@
-//! The tasks that a node runs on top of Raft: controller, leases, reports and membership. This crate opens no
-//! socket or file and reads no clock. It gets the runtime and clocks from [`NodeRuntime`], other nodes from
-//! [`PeerRpc`], address drivers from [`FloatingIpDeps`] and probe results from [`ProbeSource`]. The same code therefore
-//! runs in the simulation. See `OVERVIEW.md`.
-//!
-//! Rules: use clocks and spawn tasks only through [`NodeRuntime`]; use no unordered maps; make every `select!`
-//! `biased`, so that it is deterministic.
-
+#![doc = include_str!("../OVERVIEW.md")]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests live by the real clock"))]
 
 mod address;

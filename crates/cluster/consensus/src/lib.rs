@@ -1,12 +1,4 @@
-//! Consensus: a replicated log of [`model`](twinsite_model) commands, built on openraft.
-//!
-//! This is the only crate that uses openraft directly. It is generic over the runtime (openraft's
-//! [`AsyncRuntime`]), the [`Disk`] and the [`Transport`], so that the same code runs in the simulation. See
-//! `OVERVIEW.md`.
-//!
-//! All code outside the production-only `grpc` and `disk::redb` must be deterministic. It uses clocks,
-//! randomness and tasks only through the runtime parameter. It uses no unordered maps and no randomised
-//! `select!`. Its channels come from `tokio::sync`, which uses neither a clock nor randomness.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod changes;
 mod consensus;

@@ -1,5 +1,4 @@
-//! Parses a Caddyfile, with snippets, imports and source locations, and translates it into twinsite's
-//! settings. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod adapt;
 mod adapt_options;

@@ -94,6 +94,24 @@ impl Controller {
 
     /// Processes one input and returns its effects. `now` must be monotonic, and `state` is the latest
     /// locally applied state.
+    ///
+    /// The controller performs no effect itself. Here a node that does not lead refuses to renew a lease:
+    ///
+    /// ```
+    /// use twinsite_controller::{CallId, Controller, ControllerEffect, Input, Renewal, RenewalAnswer, RenewalRefusal};
+    /// use twinsite_model::{BootTime, Incarnation, NodeId, State, Token, WallTime};
+    ///
+    /// let mut controller = Controller::new(NodeId(1));
+    /// let (ip, token) = ("public".parse()?, Token::new(1, 1));
+    /// let renewal = Renewal { ip, node: NodeId(2), incarnation: Incarnation(1), token, seq: 7, holding: true };
+    /// let input = Input::Renew { call: CallId(1), renewal };
+    ///
+    /// let effects = controller.step(BootTime::default(), WallTime(0), &State::default(), input);
+    ///
+    /// let answer = RenewalAnswer::Refused { seq: 7, why: RenewalRefusal::NotLeader };
+    /// assert_eq!(effects, [ControllerEffect::AnswerRenewal { call: CallId(1), answer }]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn step(
         &mut self,
         now: BootTime,

@@ -1,7 +1,4 @@
-//! The leader's decision logic, and the owner's side of the lease protocol.
-//!
-//! The crate is pure: it takes the state, observations and the time, and returns commands and effects. It
-//! uses no I/O, clock, async, randomness or unordered map. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod controller;
 mod decide;

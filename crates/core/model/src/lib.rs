@@ -1,8 +1,4 @@
-//! The replicated data model of the cluster.
-//!
-//! All other crates build on this one. It defines the domain types, the specification that operators write,
-//! the replicated [`State`] and the [`Command`]s that change it. It has no I/O, no clock and no async code;
-//! callers pass in the time. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 pub mod acme;
 pub mod apply;

@@ -1,4 +1,4 @@
-//! The command line. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod bootstrap;
 pub mod client_file;

@@ -1,4 +1,4 @@
-//! The live view of a cluster, in a browser and in a terminal. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod guard;
 mod monitor;

@@ -1,4 +1,4 @@
-//! The files and services of a host that all twinsite processes use. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 pub mod certificate_status;
 pub mod checksum_file;

@@ -1,4 +1,4 @@
-//! The daemons of a host: node, guardian and Redis endpoint. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod error;
 pub mod exit;

@@ -6,33 +6,14 @@
 //! | `shared` | state that all tasks share |
 //! | `urgent` | tasks that a lease depends on, on dedicated threads |
 //! | `reconcile` | applies the replicated state to the local components |
-//! | `observe`, `passive` | this node's observations |
-//! | `faults` | this node's lesser faults |
-//! | `traffic_faults`, `file_roots` | lesser faults: failing requests, used-up ports, unusable directories of static files |
-//! | `floating_ip_deps`, `guardian_handle` | dependencies for holding a floating IP; the connection to the guardian |
-//! | `host_network` | keeps the routes of `netlink` addresses; removes the rules of former ones |
-//! | `providers`, `provider_clients` | API clients for the providers of routed addresses, and their preflight checks |
-//! | `announcing`, `restarting` | delivers `announcedIp`; restarts instances that read it only at start-up |
-//! | `media` | forwards media to its instance; reconnects rooms when the announced address changes |
-//! | `rooms` | session placement: store, other nodes, proxy |
-//! | `redis` | the local server of the managed Redis, and the connection to this host's endpoint |
-//! | `connections` | replicates the connections of floating IPs to the next owner |
-//! | `servers`, `incoming`, `api`, `api_convert`, `metrics`, `metric_help`, `gauges` | all listeners except the proxy's |
-//! | `callers`, `tls_acceptor`, `renewal`, `certificates` | authorises callers; loads new certificates without a restart |
-//! | `members`, `removed` | removes a member; detects this node's own removal |
-//! | `acme` | automatic HTTPS: appoints the issuer, runs it, and copies private keys |
-//! | `dynamic_upstreams` | resolves the host names of dynamic upstreams |
+//! | `incarnation`, `founding`, `removed` | this node's incarnation; the start of a founder; this node's own removal |
 //! | `proposer` | commits a command through the leader |
-//! | `ticket_keys` | rotates the keys of TLS session tickets |
-//! | `drill_coordinator`, `drill_runner` | admits and runs drills |
-//! | `notifications` | sends notifications while this node leads |
-//! | `preflight` | whether this node could serve each address: certificates, ports, interfaces |
-//! | `paths` | the network path to clients: carrier, route, gateway, and large probes from outside |
-//! | `peer_diagnosis`, `tls_probe` | why no other node accepts this one |
-//! | `headline` | the most important fact about the cluster, in words |
-//! | `readiness` | status for `/ready`, systemd and the journal |
-//! | `voters` | whether the reachable voters can form a quorum |
-//! | `incarnation` | incarnations |
+//! | `address` | holds floating IPs: the guardian, the kernel, the providers, and the path to the clients |
+//! | `traffic` | connects the proxy with upstreams, rooms, media, Redis and certificates |
+//! | `monitor` | this node's reports, faults, readiness, metrics and notifications |
+//! | `servers` | all listeners except the proxy's |
+//! | `api` | the backend of the public API |
+//! | `drills` | admits and runs drills |
 //!
 //! The controller task, lease tasks, reporter and membership reconciler are in `twinsite-cluster-tasks`.
 

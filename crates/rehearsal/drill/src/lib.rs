@@ -1,4 +1,4 @@
-//! Drills: a fault, on purpose, with guards, clients, measurements and a report. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 pub mod archive;
 pub mod audit;

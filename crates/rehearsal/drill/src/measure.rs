@@ -1,6 +1,6 @@
 //! The observations of a drill's clients, and their analysis.
 //!
-//! [`Recorder`] records every response with its node and token. [`kernel`] samples the kernel's tables. The
+//! `Recorder` records every response with its node and token. The
 //! other modules are pure functions over such records:
 //!
 //! * [`gap`]: time without responses

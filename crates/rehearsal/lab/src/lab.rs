@@ -1,5 +1,5 @@
 //! A private network on this machine. It has a namespace for every host and one for the clients, a bridge for
-//! every site, and a user-space WAN between the sites ([`links`]).
+//! every site, and a user-space WAN between the sites (`links`).
 //!
 //! Addresses behave as they do between machines: a floating IP is added to an interface, resolved by ARP and
 //! taken over. Resources are named `twinsite-lab-PID-HOST`, so that the next lab can find and remove the
@@ -71,7 +71,7 @@ pub struct LabNetwork {
 }
 
 impl LabNetwork {
-    /// Creates the network for a layout whose network mode is [`crate::layout::NetworkMode::LabNetwork`].
+    /// Creates the network for a layout whose network mode is `NetworkMode::Lab`.
     pub fn up(layout: &Layout) -> Result<Arc<Self>, LabError> {
         require()?;
         remove_leftovers();

@@ -1,4 +1,4 @@
-//! A cluster on one machine: processes, network, clients and measurements. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 pub mod engine;
 pub mod lab;

@@ -1,7 +1,7 @@
 //! The clients of a drill. They use the floating address from many source addresses and record all observations.
 //!
 //! * **New connections** (every 2 ms by default) send one request each, to see which node responds.
-//! * **Keep-alive clients** are patient. They wait up to [`REQUEST_TIMEOUT`] for a listener, and retry on a
+//! * **Keep-alive clients** are patient. They wait up to `REQUEST_TIMEOUT` for a listener, and retry on a
 //!   new connection if a used one breaks before the response. A request that still fails is a failed request.
 //!   Every attempt that a retry hides is counted too.
 //! * **Participants** join rooms over WebSocket and reconnect as Socket.IO does.

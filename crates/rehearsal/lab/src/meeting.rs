@@ -15,7 +15,7 @@
 //! * `GET /large`: 32 KiB, which need many full packets.
 //! * any other path: one static page that needs no session, also at `/socket.io/socket.io.js`.
 //!
-//! A file can make the instance respond as broken servers do ([`ResponseMode`]). `/announced` and `/rooms` are never broken.
+//! A file can make the instance respond as broken servers do (`ResponseMode`). `/announced` and `/rooms` are never broken.
 //!
 //! Rooms exist only in the instance's memory, which is why room affinity is necessary.
 

@@ -1,4 +1,4 @@
-//! Simulator of the address-routing APIs of OVH and Hetzner's Robot. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod call;
 mod certificate;

@@ -1,4 +1,4 @@
-//! Scheduling on this machine: thread priorities and stall detection. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod cpu_idle;
 mod priority;

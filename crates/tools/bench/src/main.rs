@@ -1,4 +1,4 @@
-//! `twinsite-bench`: compares the proxy with other proxies, and measures clusters over size and time. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod accounting;
 mod cases;

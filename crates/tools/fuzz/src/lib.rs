@@ -1,4 +1,4 @@
-//! Mutated input for fuzzing decoders. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 use proptest::prelude::*;
 use proptest::sample::Index;

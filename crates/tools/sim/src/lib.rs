@@ -1,4 +1,4 @@
-//! The seeded simulation of whole clusters. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 #[cfg(not(tokio_unstable))]
 compile_error!("the simulation seeds tokio's channels: add `--cfg tokio_unstable` to RUSTFLAGS");

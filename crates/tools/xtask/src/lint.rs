@@ -23,6 +23,8 @@ pub fn run_all() -> Result<(), TaskError> {
         clippy.envs(flags.map(|flags| ("RUSTFLAGS", flags)));
         run(clippy.arg("--target-dir").arg(target()).args(["--", "--deny", "warnings"]))?;
     }
+    let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--lib"]);
+    run(doc.env("RUSTDOCFLAGS", "--cfg tokio_unstable --deny warnings"))?;
     check_scripts()?;
     tools::ensure_cargo_tool(CARGO_DENY)?;
     run(&mut cargo(&["deny", "--log-level", "error", "check", "licenses", "bans", "sources"]))?;

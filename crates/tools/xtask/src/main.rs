@@ -3,6 +3,8 @@
 #![allow(unreachable_pub, reason = "a binary has no exports; `pub` marks a module's interface")]
 
 mod accept;
+#[cfg(test)]
+mod architecture;
 mod bench;
 mod child;
 mod dist;

@@ -33,7 +33,12 @@ pub fn run_all(arguments: &TestArguments) -> Result<(), TaskError> {
     for line in take_skipped() {
         anstream::println!("skipped {line}");
     }
-    result.map(drop)
+    result?;
+    if arguments.nextest.is_empty() {
+        // nextest does not run the examples in the documentation.
+        run(&mut cargo(&["test", "--profile=quick", "--workspace", "--doc"]))?;
+    }
+    Ok(())
 }
 
 /// Builds the command that runs the tests of all targets, also those that `cargo test` leaves out.

@@ -1,4 +1,4 @@
-//! Orders and renews certificates for the whole cluster. See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod authority;
 mod chain;

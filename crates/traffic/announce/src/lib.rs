@@ -1,8 +1,4 @@
-//! `announcedIp`: the media address that meeting servers give to their clients. It is chosen from *observed*
-//! state, never from intended state. It is delivered as a file that each server reads at every join, and
-//! through a local HTTP endpoint.
-//!
-//! See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod compare;
 mod decide;

@@ -1,10 +1,4 @@
-//! This node's probes: upstream health, external reachability of floating IPs, the addresses that meeting
-//! instances announce, and media reachability.
-//!
-//! A probe is a periodic request with a deadline, and its result is published when it changes. The result is
-//! only this node's view. The cluster decides the verdict (`controller`).
-//!
-//! See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod announced;
 mod check;

@@ -1,10 +1,4 @@
-//! The data plane: proxies HTTP and WebSocket traffic from clients to meeting instances.
-//!
-//! Each core has a single-threaded runtime and its own pool of upstream connections. The routing table is
-//! immutable and is replaced as a whole. The request path therefore takes no lock and never waits for
-//! consensus.
-//!
-//! See `OVERVIEW.md`.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod accept;
 mod balance;

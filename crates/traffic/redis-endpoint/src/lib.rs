@@ -1,4 +1,4 @@
-//! The local Redis endpoint: a proxy that meeting servers use instead of Redis. `OVERVIEW.md` explains why.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod client;
 mod commands;

@@ -1,8 +1,4 @@
-//! Room placement: pins held in every node's memory, gossiped between nodes, and persisted in a shared store.
-//!
-//! A meeting room lives in the memory of one upstream, so every participant must reach the same upstream. The
-//! handle is [`Sessions`]. It depends on two traits: a [`PinStore`] ([`RedisStore`] or [`EmbeddedStore`]) and a
-//! [`PeerGossip`] to the other nodes. `OVERVIEW.md` has the rules that keep a room from splitting.
+#![doc = include_str!("../OVERVIEW.md")]
 
 mod background;
 mod embedded;

@@ -49,7 +49,7 @@ pub struct SessionsOptions {
     pub pins_max: usize,
     /// Maximum number of concurrent placements. Beyond it, the node decides from memory and hash alone.
     pub placements_max: usize,
-    /// Maximum number of events that a subscriber of [`Sessions::subscribe`] may lag behind.
+    /// Maximum number of events that a subscriber of `Sessions::subscribe` may lag behind.
     pub events_max: usize,
 }
 

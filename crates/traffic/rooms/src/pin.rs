@@ -73,7 +73,7 @@ pub struct PinUpdate {
 /// A node's connection counts. They are sent in full and often, and expire if the node goes silent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeConnections {
-    /// Open tunnels of each room, at most [`CONNECTION_ROOMS_MAX`] rooms.
+    /// Open tunnels of each room, at most `CONNECTION_ROOMS_MAX` rooms.
     pub rooms: BTreeMap<RoomKey, u32>,
     /// Open connections to each upstream.
     pub upstreams: BTreeMap<UpstreamName, u32>,

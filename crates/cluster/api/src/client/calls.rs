@@ -186,7 +186,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ErrorReason::RevisionMismatch`](crate::ErrorReason::RevisionMismatch) if `expected` is set and differs from
+    /// [`ErrorReason::RevisionMismatch`] if `expected` is set and differs from
     /// the state's revision.
     pub async fn apply_spec(
         &self,

@@ -68,10 +68,10 @@ fn track_call(
         );
     }
     let owned = view.owner(ip).is_some_and(|owner| owner.token == call.token && !owner.revoked);
-    let incarnations =
+    let still_runs =
         view.state.nodes.get(&call.by).is_some_and(|recorded| recorded.incarnation == call.incarnation);
     let silent = view.settled() && view.fresh_report(call.by).is_none();
-    if !owned || !incarnations || silent || view.now >= over {
+    if !owned || !still_runs || silent || view.now >= over {
         return NextAction::propose([Command::RecallProviderCall { ip: ip.clone(), call: call.id }]);
     }
     NextAction::wait(Some(over), format!("{} to call the provider", view.name(call.by)))

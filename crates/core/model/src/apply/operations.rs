@@ -81,10 +81,10 @@ impl State {
     }
 
     fn live(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
-        let incarnations = self.nodes.get(&node).is_some_and(|recorded| recorded.incarnation == incarnation);
+        let is_current = self.nodes.get(&node).is_some_and(|recorded| recorded.incarnation == incarnation);
         let may_own =
             self.spec.as_ref().and_then(|spec| spec.node(node)).is_some_and(|node| node.kind.may_own());
-        if incarnations && may_own { Ok(()) } else { Err(Refusal::UnknownNode(node)) }
+        if is_current && may_own { Ok(()) } else { Err(Refusal::UnknownNode(node)) }
     }
 
     fn begin_operation(

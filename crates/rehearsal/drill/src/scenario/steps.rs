@@ -48,7 +48,7 @@ pub enum Action {
     /// Set how meeting instances respond from now on.
     Upstream(Upstream),
     /// Inject a fault at the provider of the floating address, in the syntax of `twinsite simulate-provider
-    /// trouble`. Needs `topology.provider`.
+    /// fault add`. Needs `topology.provider`.
     Provider(ProviderFaultSpec),
     /// Clear the provider faults that the drill has injected.
     HealProvider,

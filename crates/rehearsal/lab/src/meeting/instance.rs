@@ -18,7 +18,7 @@ pub struct MeetingConfig {
     pub name: UpstreamName,
     /// The file with the address to announce. It is read at every join.
     pub announced_file: PathBuf,
-    /// The file with the response mode ([`ResponseMode`]). It is read at every request. Without a file the
+    /// The file with the response mode (`ResponseMode`). It is read at every request. Without a file the
     /// instance responds normally.
     pub answers_file: Option<PathBuf>,
     /// The Redis that stores login sessions. Without one, login is not available.

@@ -215,7 +215,7 @@ impl CoreListener {
         }
         match stream.into_std() {
             Ok(stream) => {
-                core.give(AcceptedConnection { stream, scheme, group, counted, permit, open: None })
+                core.give(AcceptedConnection { stream, scheme, group, counted, permit, open: None });
             }
             Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
         }

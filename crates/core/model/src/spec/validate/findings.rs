@@ -27,7 +27,7 @@ pub const ROUTES_MAX: usize = 1_000;
 /// How many host names a route may have.
 pub const ROUTE_HOSTS_MAX: usize = 100;
 
-/// An error ([`check`]) or a warning ([`warnings`]) about a specification.
+/// An error (`check`) or a warning (`warnings`) about a specification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// Path of the key, with indexes from 1: `node[2] (gra-2).site`.

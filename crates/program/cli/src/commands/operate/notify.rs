@@ -10,7 +10,7 @@ use twinsite_notify::{NotificationTarget, send_heartbeat};
 /// `notify`.
 #[derive(Debug, Subcommand)]
 pub enum NotifyCommand {
-    /// Send a test notification to every target in [notify]
+    /// Send a test notification to every target in `[notify]`
     #[command(after_help = "Examples:
   twinsite notify test
   twinsite notify test --config node.toml

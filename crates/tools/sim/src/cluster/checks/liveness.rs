@@ -178,11 +178,11 @@ impl LivenessChecker {
     }
 
     /// Returns the longest downtime that the rule allows. `is_running` means that the owner runs but clients cannot reach it.
-    pub(crate) fn longest(&self, incarnations: bool) -> TrueTime {
+    pub(crate) fn longest(&self, is_running: bool) -> TrueTime {
         let Limits { takeover, detection, routed_detection, attempt, provider } = self.limits;
         let routed = self.addresses.values().any(|address| address.is_routed);
         let detection = if routed { routed_detection } else { detection };
-        let more = if incarnations { detection + 3 * attempt } else { 0 };
+        let more = if is_running { detection + 3 * attempt } else { 0 };
         takeover + more + if routed { provider } else { 0 }
     }
 
