@@ -157,7 +157,9 @@ impl Lease {
         // A deposed leader decides from the newest state that it knows.
         let agreed = &world.agreed;
         let in_time = this.knows == token.epoch && (token.epoch == 1) == (node == 0);
-        let same_incarnation = agreed.incarnation == incarnation || agreed.token != token || !self.rule(OmittedRule::Incarnation);
+        let same_incarnation = agreed.incarnation == incarnation
+            || agreed.token != token
+            || !self.rule(OmittedRule::Incarnation);
         let not_revoked = !was_revoked || !self.rule(OmittedRule::CommittedRevoke);
         let not_proposed = !this.proposed_revoke || !self.rule(OmittedRule::ProposedRevoke);
         let not_released = !this.heard_released || !self.rule(OmittedRule::ReleasedIsFinal);
@@ -297,8 +299,9 @@ impl Model for Lease {
                     None => Token { generation: 1, epoch: 1 },
                 };
                 let given = node == 0 || token.epoch > 1 && world.agreed.owner == node;
-                let its_incarnation =
-                    this.incarnation == 0 || world.agreed.incarnation == this.incarnation || !self.rule(OmittedRule::Incarnation);
+                let its_incarnation = this.incarnation == 0
+                    || world.agreed.incarnation == this.incarnation
+                    || !self.rule(OmittedRule::Incarnation);
                 if !given || !its_incarnation || self.has_ended(this, token) {
                     return None;
                 }
