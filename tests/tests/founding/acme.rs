@@ -308,7 +308,7 @@ fn changes_between_files_import_and_acme_fail_no_request() {
     fs::write(folder.join("skipped.pem"), skipped).unwrap();
     let import = format!("twinsite certificate import --chain skipped.pem --key imported.key {CLIENT}");
     let refused = lab.hosts.shell(DESK, &import);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("TRUSTED CERTIFICATE"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("convert each part"), "{refused:?}");
     // Two files from Windows, joined: the first has no final line feed, and the second has a byte order mark.
     let key = fs::read_to_string(folder.join("imported.key")).unwrap();
     fs::write(folder.join("joined.pem"), format!("{}\u{feff}{key}", imported.trim_end())).unwrap();
