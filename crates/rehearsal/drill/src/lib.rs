@@ -6,6 +6,7 @@ pub mod check;
 pub mod client;
 pub mod cluster_api;
 pub mod http_client;
+pub mod interpreter;
 pub mod live;
 pub mod measure;
 pub mod process_identity;

@@ -4,7 +4,8 @@ use super::abort_monitor::Abort;
 use super::limits::{ASK_MAX, LEAD_MAX};
 use super::run::Run;
 use crate::cluster_api::ClusterApiError;
-use crate::scenario::{Action, Condition, NodeTarget, ScenarioStep, WaitStep};
+use crate::interpreter::{Interruption, StepExecutor, run_steps};
+use crate::scenario::{Action, Condition, NodeTarget, WaitStep};
 use crate::time::now;
 use futures_util::future::BoxFuture;
 use std::time::{Duration, Instant};
@@ -19,35 +20,27 @@ const BACK_POLL: Duration = Duration::from_millis(50);
 /// The result of a step. After an error the drill continues with its return phase.
 type StepOutcome = Result<(), String>;
 
+impl StepExecutor for Run<'_> {
+    type Abort = Abort;
+
+    async fn delay(&mut self, duration: Duration) -> Result<(), Abort> {
+        self.pass(duration).await
+    }
+
+    async fn execute(&mut self, action: &Action) -> Result<(), Interruption<Abort>> {
+        self.perform_action(action).await.map_err(Interruption::Aborted)?.map_err(Interruption::Failed)
+    }
+}
+
 impl Run<'_> {
     /// Executes the steps until one fails.
     pub(super) async fn perform_steps(&mut self) -> Result<StepOutcome, Abort> {
-        let scenario = self.scenario;
-        for (number, step) in scenario.steps().enumerate() {
-            if let Err(why) = self.perform_step(step).await? {
-                return Ok(Err(format!("step {}: {why}", number + 1)));
-            }
+        let timing = self.timing;
+        match run_steps(self.scenario, &timing, self).await {
+            Ok(()) => Ok(Ok(())),
+            Err(Interruption::Failed(why)) => Ok(Err(why)),
+            Err(Interruption::Aborted(abort)) => Err(abort),
         }
-        Ok(Ok(()))
-    }
-
-    async fn perform_step(&mut self, step: &ScenarioStep) -> Result<StepOutcome, Abort> {
-        self.pass(step.after.in_timing(&self.timing)).await?;
-        let Action::Repeat(repeat) = &step.action else { return self.perform_action(&step.action).await };
-        let every = repeat.every.in_timing(&self.timing);
-        for number in 1..=repeat.times {
-            let began = now();
-            for step in &repeat.steps {
-                self.pass(step.after.in_timing(&self.timing)).await?;
-                if let Err(why) = self.perform_action(&step.action).await? {
-                    return Ok(Err(format!("repetition {number} of {}: {why}", repeat.times)));
-                }
-            }
-            if number < repeat.times {
-                self.pass(every.saturating_sub(now().duration_since(began))).await?;
-            }
-        }
-        Ok(Ok(()))
     }
 
     async fn perform_action(&mut self, action: &Action) -> Result<StepOutcome, Abort> {

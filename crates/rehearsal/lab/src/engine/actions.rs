@@ -8,10 +8,10 @@ use std::fmt::{self, Write as _};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use twinsite_drill::cluster_api::{ClusterApi, ClusterApiError};
+use twinsite_drill::interpreter::{Interruption, StepExecutor, run_steps};
 use twinsite_drill::process_name::ProcessName;
 use twinsite_drill::scenario::{
-    Action, Condition, MoveDestination, NodeTarget, Processes, RecoveryStep, RepeatStep, ScenarioStep,
-    SiteTarget, SpecChange,
+    Action, Condition, MoveDestination, NodeTarget, Processes, RecoveryStep, SiteTarget, SpecChange,
 };
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{NodeName, SiteName};
@@ -38,6 +38,26 @@ impl From<super::BackendError> for StepError {
     }
 }
 
+impl StepExecutor for Run<'_> {
+    type Abort = ();
+
+    fn begin_step(&mut self, number: usize) {
+        self.step = Some((number, self.scenario.steps().count()));
+    }
+
+    async fn delay(&mut self, duration: Duration) -> Result<(), ()> {
+        self.pause(duration).await;
+        if self.is_aborted() { Err(()) } else { Ok(()) }
+    }
+
+    async fn execute(&mut self, action: &Action) -> Result<(), Interruption<()>> {
+        self.record_conditions();
+        let done = self.perform_action(action).await;
+        self.record_conditions_after(action);
+        done.map_err(|StepError(why)| Interruption::Failed(why))
+    }
+}
+
 impl<'a> Run<'a> {
     /// Sends a request and retries it, as an operator would, while the leader changes or another operation
     /// comes first. Supervision continues meanwhile, because the response may depend on a restarted process.
@@ -61,64 +81,18 @@ impl<'a> Run<'a> {
 
     /// Executes the steps until one fails.
     pub(super) async fn perform_steps(&mut self) {
-        let scenario = self.scenario;
-        let of = scenario.steps().count();
-        for (number, step) in scenario.steps().enumerate() {
-            self.step = Some((number + 1, of));
-            let done = self.perform_step(step).await;
-            if self.is_aborted() {
-                break;
-            }
-            if let Err(StepError(why)) = done {
-                self.broken.push(format!("step {}: {why}", number + 1));
-                break;
-            }
+        let timing = self.timing;
+        if let Err(Interruption::Failed(why)) = run_steps(self.scenario, &timing, self).await
+            && !self.is_aborted()
+        {
+            self.broken.push(why);
         }
         self.step = None;
-    }
-
-    async fn perform_step(&mut self, step: &ScenarioStep) -> Result<(), StepError> {
-        self.pause(step.after.in_timing(&self.timing)).await;
-        if self.is_aborted() {
-            return Ok(());
-        }
-        match &step.action {
-            Action::Repeat(repeat) => self.repeat(repeat).await,
-            action => self.perform_and_look(action).await,
-        }
-    }
-
-    async fn repeat(&mut self, repeat: &RepeatStep) -> Result<(), StepError> {
-        let every = repeat.every.in_timing(&self.timing);
-        for number in 1..=repeat.times {
-            let began = Instant::now();
-            for step in &repeat.steps {
-                self.pause(step.after.in_timing(&self.timing)).await;
-                if self.is_aborted() {
-                    return Ok(());
-                }
-                let done = self.perform_and_look(&step.action).await;
-                done.map_err(|StepError(why)| {
-                    StepError(format!("repetition {number} of {}: {why}", repeat.times))
-                })?;
-            }
-            if number < repeat.times {
-                self.pause((began + every).saturating_duration_since(Instant::now())).await;
-            }
-        }
-        Ok(())
     }
 
     pub(super) fn record_action(&mut self, what: String) {
         self.report_progress(&what);
         self.actions.push((Instant::now(), what));
-    }
-
-    async fn perform_and_look(&mut self, action: &Action) -> Result<(), StepError> {
-        self.record_conditions();
-        let done = self.perform_action(action).await;
-        self.record_conditions_after(action);
-        done
     }
 
     async fn perform_action(&mut self, action: &Action) -> Result<(), StepError> {
