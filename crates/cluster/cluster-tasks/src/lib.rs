@@ -11,6 +11,7 @@ mod runtime;
 mod single_node;
 mod supervise;
 mod timing;
+mod wiring;
 
 pub use address::announcing::{AnnouncementTask, ExternalProbes, InstanceClient};
 pub use address::connections::{
@@ -46,3 +47,4 @@ pub use redis::{
 pub use runtime::{NodeRuntime, set_urgent_runtime, urgent_runtime};
 pub use supervise::{Supervisor, TaskFailure};
 pub use timing::timing;
+pub use wiring::{TaskInputs, stop_node};

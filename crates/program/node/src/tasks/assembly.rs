@@ -6,19 +6,19 @@ use super::address::host_network::NetworkReconciler;
 use super::address::paths::PathMonitor;
 use super::address::preflight::Preflight;
 use super::address::providers::ProviderCallRunners;
+use super::founding;
 use super::monitor::health_votes::VoteSource;
 use super::monitor::notifications;
 use super::monitor::observe::ObservationSources;
 use super::monitor::readiness::{Readiness, ReadinessMonitor};
 use super::reconcile::NodeComponents;
-use super::servers::NodeListeners;
+use super::servers::{self, NodeListeners};
 use super::shared::NodeShared;
 use super::shutdown::shut_down;
 use super::traffic::announcing::{AnnouncementHandle, ExternalProbeReceiver};
 use super::traffic::media::{MediaForwarder, RoomReconnector};
 use super::traffic::redis::{HostRedisStatus, LocalRedisDriver, publish_settings, serve_endpoint};
 use super::traffic::restarting::InstanceRestarter;
-use super::{founding, servers};
 use crate::error::NodeError;
 use crate::incident::{IncidentSender, LocalIncarnation};
 use futures_util::FutureExt;
@@ -31,8 +31,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_announce::Announcer;
 use twinsite_api::WatchHub;
 use twinsite_cluster_tasks::{
-    AnnouncementTask, BootstrapInput, MembershipReconciler, PermitIssuer, RecoveryNote, RedisRoleReconciler,
-    Reporter, Routes, ping_peers, urgent_runtime,
+    BootstrapInput, PermitIssuer, RecoveryNote, StateReconciler, TaskInputs, urgent_runtime,
 };
 use twinsite_consensus::{RaftStopReason, TokioRuntime};
 use twinsite_health::{AnnouncementPoller, ExternalProber, MediaProbes};
@@ -100,24 +99,10 @@ pub(super) async fn run_until_stopped(
         providers: ProviderCallRunners::new(shared.provider_clients.clone()),
         stop: stop.clone(),
     };
-    let follower = here.follow(shared.quorum.clone());
+    let follower = StateReconciler::new(shared.context(), shared.quorum.clone(), here);
     let mut following =
         tokio::spawn(supervisor.transient("the state reconciler", follower.run(follow_stop.clone())));
     let redis = start_redis(&loaded, &shared, &mut tasks, &stop);
-    let routes = Routes::default();
-    let announcing = AnnouncementTask {
-        me: shared.me,
-        raft: shared.raft.clone(),
-        quorum: shared.quorum.clone(),
-        ip_driver: shared.ip_driver.clone(),
-        provider_statuses: shared.provider_statuses.clone(),
-        routes: routes.clone(),
-        instances: announced.files(Announcer::new(instances)),
-        outside: ExternalProbeReceiver(outside.answers()),
-        under: Arc::clone(&announced_token),
-        again: Arc::clone(&announced.again),
-    };
-    tasks.spawn(supervisor.permanent("the delivery of announced addresses", announcing.run(stop.clone())));
     tasks.spawn(
         supervisor.permanent("the task that writes the rules for media", media.clone().run(stop.clone())),
     );
@@ -135,54 +120,48 @@ pub(super) async fn run_until_stopped(
         supervisor.permanent("the task for the restart of meeting instances", restarting.run(stop.clone())),
     );
     notifications::start(&loaded.node.notify, &shared, &mut tasks, &stop);
-    let reporter = Reporter {
+    let observations = ObservationSources {
         me: shared.me,
-        raft: shared.raft.clone(),
-        controller_task: shared.controller_task.clone(),
-        peers: shared.peers.clone(),
-        quorum: shared.quorum.clone(),
-        routes,
+        incarnation: shared.incarnation,
+        upstreams: VoteSource::new(shared.me, shared.probes.opinions()),
+        outside: outside.answers(),
+        traffic,
+        prober: Arc::clone(&outside),
+        announced: announced.view(),
+        media: media.answers(),
+        announced_token: Arc::clone(&announced_token),
+        ip_driver: shared.ip_driver.clone(),
         provider_statuses: shared.provider_statuses.clone(),
-        observations: ObservationSources {
-            me: shared.me,
-            incarnation: shared.incarnation,
-            upstreams: VoteSource::new(shared.me, shared.probes.opinions()),
-            outside: outside.answers(),
-            traffic,
-            prober: Arc::clone(&outside),
-            announced: announced.view(),
-            media: media.answers(),
-            announced_token,
-            ip_driver: shared.ip_driver.clone(),
-            provider_statuses: shared.provider_statuses.clone(),
-            sessions: shared.sessions.clone(),
-            proxy: shared.proxy.clone(),
-            obstacles: obstacles.clone(),
-            paths: paths.clone(),
-            faults: shared.faults.clone(),
-            peers_heard: Arc::clone(&peers_heard),
-            draining: Arc::clone(&draining),
-            redis,
-            changed: Arc::clone(&shared.report_soon),
-            credentials: shared.credentials.clone(),
-        },
+        sessions: shared.sessions.clone(),
+        proxy: shared.proxy.clone(),
+        obstacles: obstacles.clone(),
+        paths: paths.clone(),
+        faults: shared.faults.clone(),
+        peers_heard: Arc::clone(&peers_heard),
+        draining: Arc::clone(&draining),
+        redis,
+        changed: Arc::clone(&shared.report_soon),
+        credentials: shared.credentials.clone(),
     };
-    tasks.spawn(supervisor.permanent("the reporter", reporter.run(stop.clone())));
+    let inputs = TaskInputs {
+        name: shared.name.clone(),
+        bootstrap_input: BootstrapInput { spec: loaded.spec.clone(), recovery },
+        quorum: shared.quorum.clone(),
+        provider_statuses: shared.provider_statuses.clone(),
+        peers_heard,
+        instances: announced.files(Announcer::new(instances)),
+        external_probes: ExternalProbeReceiver(outside.answers()),
+        announced_token,
+        announce_again: Arc::clone(&announced.again),
+        observations,
+    };
+    for task in shared.context().tasks(inputs, &stop) {
+        tasks.spawn(task);
+    }
     // Not supervised, because its failure only loses its findings.
     tasks.spawn(preflight.run(stop.clone()).boxed());
     // Supervised, because a stale finding could move an address.
     tasks.spawn(supervisor.permanent("the monitor of the paths", path_monitor.run(stop.clone())));
-    let listening =
-        ping_peers(shared.raft.clone(), shared.peers.clone(), Arc::clone(&peers_heard), stop.clone());
-    tasks.spawn(supervisor.permanent("listening to the other nodes", listening));
-    let reconciler = MembershipReconciler {
-        me: shared.me,
-        name: shared.name.clone(),
-        raft: shared.raft.clone(),
-        controller_task: shared.controller_task.clone(),
-        bootstrap_input: BootstrapInput { spec: loaded.spec.clone(), recovery },
-    };
-    tasks.spawn(supervisor.permanent("the membership reconciler", reconciler.run(stop.clone())));
     let rotating = super::traffic::ticket_keys::rotate(
         shared.raft.clone(),
         shared.controller_task.clone(),
@@ -269,32 +248,19 @@ fn start_redis(
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
 ) -> (Option<PermitIssuer>, HostRedisStatus) {
-    let supervisor = &shared.supervisor;
+    let context = shared.context();
     tasks.spawn(
         publish_settings(loaded.node.data.clone(), shared.raft.clone(), shared.quorum.clone()).boxed(),
     );
     if loaded.me.kind.serves() {
-        let reconciler = RedisRoleReconciler {
-            me: shared.me,
-            incarnation: shared.incarnation,
-            raft: shared.raft.clone(),
-            control: LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone()),
-            beside: shared.redis.beside.clone(),
-            changed: Arc::clone(&shared.report_soon),
-        };
-        tasks.spawn(supervisor.permanent("the Redis beside this node", reconciler.run(stop.clone())));
+        let control = LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone());
+        tasks.spawn(context.redis_task(control, shared.redis.beside.clone(), stop));
     }
     if loaded.node.redis.is_none() {
         return (None, shared.redis.clone());
     }
-    let permits = PermitIssuer::new(Arc::clone(&shared.report_soon));
-    let asking = permits.clone().run(
-        (shared.me, shared.incarnation),
-        shared.raft.clone(),
-        shared.peers.clone(),
-        stop.clone(),
-    );
-    tasks.spawn(supervisor.permanent("permits for the primary Redis", asking));
+    let (permits, renewals) = context.permit_task(stop);
+    tasks.spawn(renewals);
     let (data, guided, stop) = (loaded.node.data.clone(), permits.clone(), stop.clone());
     let here = shared.redis.clone();
     tasks.spawn(

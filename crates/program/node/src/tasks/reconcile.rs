@@ -17,8 +17,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use twinsite_api::WatchHub;
-use twinsite_cluster_tasks::{FloatingIpDeps, NodeContext, NodeHooks, QuorumWatch, StateReconciler};
-use twinsite_consensus::{StateChange, TokioRuntime};
+use twinsite_cluster_tasks::{FloatingIpDeps, NodeHooks};
+use twinsite_consensus::StateChange;
 use twinsite_floating_ip::{abort_connections, tickle_clients};
 use twinsite_health::{ExternalProber, ProbePace, UpstreamTarget};
 use twinsite_model::spec::FloatingIpSpec;
@@ -53,27 +53,6 @@ pub(super) struct NodeComponents {
     pub providers: ProviderCallRunners,
     /// Stops the provider tasks.
     pub stop: CancellationToken,
-}
-
-impl NodeComponents {
-    /// Creates the state reconciler for these components.
-    pub(super) fn follow(
-        self,
-        quorum: QuorumWatch,
-    ) -> StateReconciler<TokioRuntime, crate::peer::PeerClient, Self> {
-        let shared = &self.shared;
-        let node_context = NodeContext {
-            me: shared.me,
-            incarnation: shared.incarnation,
-            raft: shared.raft.clone(),
-            controller_task: shared.controller_task.clone(),
-            peers: shared.peers.clone(),
-            supervisor: shared.supervisor.clone(),
-            ip_driver: shared.ip_driver.clone(),
-            report_soon: Arc::clone(&shared.report_soon),
-        };
-        StateReconciler::new(node_context, quorum, self)
-    }
 }
 
 impl NodeComponents {

@@ -6,7 +6,7 @@ use super::address::provider_clients::ProviderClients;
 use super::monitor::faults::Faults;
 use super::monitor::notifications::SharedAlarmTracker;
 use super::traffic::redis::HostRedisStatus;
-use crate::peer::CertificateDeps;
+use crate::peer::{CertificateDeps, PeerClient};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,8 +15,9 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_acme::KeyStore;
 use twinsite_cluster_tasks::{
-    Connections, ControllerHandle, FloatingIpHandles, ProviderStatusMap, QuorumWatch, Supervisor,
+    Connections, ControllerHandle, FloatingIpHandles, NodeContext, ProviderStatusMap, QuorumWatch, Supervisor,
 };
+use twinsite_consensus::TokioRuntime;
 use twinsite_health::UpstreamProbes;
 use twinsite_model::{Incarnation, NodeId, NodeName};
 use twinsite_node_config::live_credentials::LiveCredentials;
@@ -32,7 +33,7 @@ pub(super) struct NodeShared {
     pub raft: Raft,
     pub controller_task: ControllerHandle,
     /// The other nodes.
-    pub peers: crate::peer::PeerClient,
+    pub peers: PeerClient,
     /// Room placements.
     pub sessions: Sessions,
     /// The connections of floating IPs, here and on the other nodes.
@@ -74,6 +75,20 @@ pub(super) struct NodeShared {
 }
 
 impl NodeShared {
+    /// Returns the handles that the tasks of `twinsite-cluster-tasks` need.
+    pub(crate) fn context(&self) -> NodeContext<TokioRuntime, PeerClient> {
+        NodeContext {
+            me: self.me,
+            incarnation: self.incarnation,
+            raft: self.raft.clone(),
+            controller_task: self.controller_task.clone(),
+            peers: self.peers.clone(),
+            supervisor: self.supervisor.clone(),
+            ip_driver: self.ip_driver.clone(),
+            report_soon: Arc::clone(&self.report_soon),
+        }
+    }
+
     /// Returns this node and the nodes that respond to it.
     pub(super) fn reachable_nodes(&self) -> BTreeSet<NodeId> {
         let mut nodes = self.peers_heard.lock().clone();

@@ -4,8 +4,7 @@ use super::address::drain::drain_address;
 use super::shared::NodeShared;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::transfer_leadership;
-use twinsite_cluster_tasks::wait_for_redis_handover;
+use twinsite_cluster_tasks::stop_node;
 use twinsite_proxy::CloseMode;
 
 /// Grace period for requests in flight at shutdown.
@@ -24,24 +23,24 @@ pub(super) async fn shut_down(
     if let Some(proxy) = &shared.proxy {
         proxy.set_draining(true);
     }
-    transfer_leadership(shared.me, &shared.raft, &shared.controller_task).await;
-    if !is_broken {
-        drain(shared).await;
-    }
-    follow_stop.cancel();
-    if !following.is_finished() {
-        drop(following.await);
-    }
-    if let Some(proxy) = &shared.proxy {
-        // Traffic that a provider routes here still arrives, and was served until now.
-        shared.closing.cancel();
-        for (ip, _) in proxy.served() {
-            proxy.close_floating(&ip, CloseMode::Planned, GRACE).await;
+    let release = async {
+        if !is_broken {
+            drain(shared).await;
         }
-        proxy.shutdown(GRACE).await;
-    }
-    wait_for_redis_handover(shared.me, &shared.raft).await;
-    shared.raft.shutdown().await;
+        follow_stop.cancel();
+        if !following.is_finished() {
+            drop(following.await);
+        }
+        if let Some(proxy) = &shared.proxy {
+            // Traffic that a provider routes here still arrives, and was served until now.
+            shared.closing.cancel();
+            for (ip, _) in proxy.served() {
+                proxy.close_floating(&ip, CloseMode::Planned, GRACE).await;
+            }
+            proxy.shutdown(GRACE).await;
+        }
+    };
+    stop_node(shared.me, &shared.raft, &shared.controller_task, release).await;
 }
 
 /// Lets the running requests finish under the lease, as a switchover does.

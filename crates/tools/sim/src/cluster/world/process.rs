@@ -1,4 +1,4 @@
-//! One incarnation of a node: the real consensus, controller and agents, wired as in production, on a simulated machine.
+//! One incarnation of a node: the real consensus, controller and tasks, wired as in production, on a simulated machine.
 
 use super::driver::{KernelLatency, tools};
 use super::external_probes::{SimExternalProbes, probe};
@@ -23,12 +23,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::transfer_leadership;
 use twinsite_cluster_tasks::{
-    AnnouncementTask, BootstrapInput, ControllerHandle, FloatingIpDeps, FloatingIpHandles, LocalRedisStatus,
-    MembershipReconciler, NodeContext, NodeHooks, PeerRequestHandler, PermitIssuer, ProviderCallRunner,
-    ProviderStatusMap, QuorumWatch, RecoveryNote, RedisRoleReconciler, Reporter, Routes, StateReconciler,
-    Supervisor, ping_peers, wait_for_redis_handover,
+    BootstrapInput, ControllerHandle, FloatingIpDeps, FloatingIpHandles, LocalRedisStatus, NodeContext,
+    NodeHooks, PeerRequestHandler, PermitIssuer, ProviderCallRunner, ProviderStatusMap, QuorumWatch,
+    RecoveryNote, StateReconciler, Supervisor, TaskInputs, stop_node,
 };
 use twinsite_consensus::{AsyncRuntime, Disk, RaftOptions, RaftStartError, StateChange};
 use twinsite_model::spec::FloatingIpSpec;
@@ -92,9 +90,9 @@ pub(crate) async fn begin(
         (QuorumWatch::default(), Arc::new(Notify::new()), CancellationToken::new());
     let (draining, heard) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BTreeSet::new())));
     let ip_driver = FloatingIpHandles::default();
-    let (provider_statuses, routes) = (ProviderStatusMap::default(), Routes::default());
+    let provider_statuses = ProviderStatusMap::default();
     let rooms = process_start.meetings.open(process_start.process, &process_start.end, &raft, quorum.view());
-    let node_context = NodeContext {
+    let context = || NodeContext {
         me,
         incarnation: process_start.incarnation,
         raft: raft.clone(),
@@ -112,7 +110,7 @@ pub(crate) async fn begin(
         announce_again: Arc::clone(&announce_again),
         random: Executor::random(),
     };
-    let follower = StateReconciler::new(node_context, quorum.clone(), here);
+    let follower = StateReconciler::new(context(), quorum.clone(), here);
     let follow = supervisor.transient("the state reconciler", follower.run(letting_go.clone()));
     let following = SimRuntime::spawn(follow);
     let (sight, site) = (process_start.sight.clone(), process_start.site.clone());
@@ -127,7 +125,7 @@ pub(crate) async fn begin(
     };
     let announced = process_start.files.read_back(site.clone(), raft.clone(), Arc::clone(&read_soon));
     let under = Arc::default();
-    let redis = start_redis_tasks(&process_start, &raft, &changed, &supervisor, &stop);
+    let redis = start_redis_tasks(&process_start, &context(), &stop);
     let observations = SimProbes {
         incarnation: process_start.incarnation,
         kernel: process_start.kernel.clone(),
@@ -150,44 +148,22 @@ pub(crate) async fn begin(
     };
     start_provider_call_runners(&process_start, &raft, &provider_statuses, &changed, &supervisor, &stop);
     let files = process_start.files.clone();
-    let announcing = AnnouncementTask {
-        me,
-        raft: raft.clone(),
-        quorum: quorum.clone(),
-        ip_driver,
-        provider_statuses: provider_statuses.clone(),
-        routes: routes.clone(),
-        instances: Writer { me, site, files, sight, soon: read_soon, random: Executor::random() },
-        outside: SimExternalProbes(outside),
-        under,
-        again: announce_again,
-    };
-    let announcing = announcing.run(stop.clone());
-    drop(SimRuntime::spawn(supervisor.permanent("the delivery of announced addresses", announcing)));
-    let reporter = Reporter {
-        me,
-        raft: raft.clone(),
-        controller_task: controller_task.clone(),
-        peers: process_start.end.clone(),
+    let spec = ClusterSpec::clone(&process_start.spec);
+    let inputs = TaskInputs {
+        name: name(me),
+        bootstrap_input: BootstrapInput { spec, recovery: process_start.recovery.clone() },
         quorum,
-        routes,
         provider_statuses,
+        peers_heard: heard,
+        instances: Writer { me, site, files, sight, soon: read_soon, random: Executor::random() },
+        external_probes: SimExternalProbes(outside),
+        announced_token: under,
+        announce_again,
         observations,
     };
-    drop(SimRuntime::spawn(supervisor.permanent("the reporter", reporter.run(stop.clone()))));
-    let listening = ping_peers(raft.clone(), process_start.end.clone(), heard, stop.clone());
-    drop(SimRuntime::spawn(supervisor.permanent("listening to the other nodes", listening)));
-    let reconciler = MembershipReconciler {
-        me,
-        name: name(me),
-        raft: raft.clone(),
-        controller_task: controller_task.clone(),
-        bootstrap_input: BootstrapInput {
-            spec: ClusterSpec::clone(&process_start.spec),
-            recovery: process_start.recovery.clone(),
-        },
-    };
-    drop(SimRuntime::spawn(supervisor.permanent("the membership reconciler", reconciler.run(stop))));
+    for task in context().tasks(inputs, &stop) {
+        drop(SimRuntime::spawn(task));
+    }
     let request_handler = PeerRequestHandler {
         me,
         peers: process_start.end.clone(),
@@ -208,30 +184,15 @@ pub(crate) async fn begin(
 /// Starts the role reconciler for the local Redis server and the permit issuer for the local endpoint.
 fn start_redis_tasks(
     process_start: &ProcessStart,
-    raft: &Raft,
-    changed: &Arc<Notify>,
-    supervisor: &Supervisor,
+    context: &NodeContext<SimRuntime, NetHandle>,
     stop: &CancellationToken,
 ) -> (Option<PermitIssuer>, LocalRedisStatus) {
-    let (me, beside) = (process_start.end.node, LocalRedisStatus::default());
+    let beside = LocalRedisStatus::default();
     let Some(HostRedis { servers, line }) = process_start.redis.clone() else { return (None, beside) };
-    let reconciler = RedisRoleReconciler {
-        me,
-        incarnation: process_start.incarnation,
-        raft: raft.clone(),
-        control: LocalRedisControl { servers, node: me },
-        beside: beside.clone(),
-        changed: Arc::clone(changed),
-    };
-    drop(SimRuntime::spawn(supervisor.permanent("the Redis beside a node", reconciler.run(stop.clone()))));
-    let permits = PermitIssuer::new(Arc::clone(changed));
-    let asking = permits.clone().run(
-        (me, process_start.incarnation),
-        raft.clone(),
-        process_start.end.clone(),
-        stop.clone(),
-    );
-    drop(SimRuntime::spawn(supervisor.permanent("permits for the primary Redis", asking)));
+    let control = LocalRedisControl { servers, node: context.me };
+    drop(SimRuntime::spawn(context.redis_task(control, beside.clone(), stop)));
+    let (permits, renewals) = context.permit_task(stop);
+    drop(SimRuntime::spawn(renewals));
     line.send_replace(Some(permits.clone()));
     (Some(permits), beside)
 }
@@ -275,14 +236,14 @@ impl NodeHandles {
     pub(crate) async fn end(self, me: NodeId) {
         self.draining.store(true, Ordering::Relaxed);
         self.changed.notify_one();
-        transfer_leadership(me, &self.raft, &self.controller_task).await;
-        self.letting_go.cancel();
-        let following = self.following.lock().take();
-        if let Some(following) = following {
-            let _killed = following.await;
-        }
-        wait_for_redis_handover(me, &self.raft).await;
-        self.raft.shutdown().await;
+        let release = async {
+            self.letting_go.cancel();
+            let following = self.following.lock().take();
+            if let Some(following) = following {
+                let _killed = following.await;
+            }
+        };
+        stop_node(me, &self.raft, &self.controller_task, release).await;
     }
 }
 
