@@ -8,9 +8,6 @@ use http::header::{CONTENT_SECURITY_POLICY, REFERRER_POLICY};
 use http::{HeaderValue, Request, Response};
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
 use std::convert::Infallible;
 use std::io;
@@ -18,10 +15,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 use tonic::body::Body;
 use twinsite_api::json::{JsonCall, error_response, with_headers};
 use twinsite_api::{ApiError, Client, ErrorReason};
+use twinsite_http_server::Limits;
 use twinsite_model::{DrillId, Principal};
 
 /// Maximum number of connections. A browser tab uses up to six.
@@ -72,29 +69,14 @@ impl ConsoleServer {
     pub async fn serve(self, client: Client, user: Principal) -> io::Result<Infallible> {
         let listener = TcpListener::from_std(self.listener)?;
         let session = Arc::new(Session { secret: self.secret, client, user, monitor: OnceLock::new() });
-        let mut connections = JoinSet::new();
-        loop {
-            let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors
-                continue;
-            };
-            while connections.try_join_next().is_some() {}
-            if connections.len() >= CONNECTIONS_MAX {
-                continue;
-            }
-            stream.set_nodelay(true).ok(); // only an optimisation
+        let respond = move |request: Request<_>| {
             let session = Arc::clone(&session);
-            let service = service_fn(move |request: Request<_>| {
-                let session = Arc::clone(&session);
-                async move {
-                    let response = session.respond(request.map(Body::new)).await;
-                    Ok::<_, Infallible>(response.unwrap_or_else(|error| error_response(&error)))
-                }
-            });
-            let mut builder = http1::Builder::new();
-            builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-            connections.spawn(builder.serve_connection(TokioIo::new(stream), service));
-        }
+            async move {
+                let response = session.respond(request.map(Body::new)).await;
+                response.unwrap_or_else(|error| error_response(&error))
+            }
+        };
+        Ok(twinsite_http_server::serve(listener, Limits::new(CONNECTIONS_MAX, IDLE_TIMEOUT), respond).await)
     }
 }
 

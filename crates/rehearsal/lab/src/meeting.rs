@@ -31,9 +31,6 @@ pub use rooms::{PEERS_PER_ROOM_MAX, ROOMS_MAX};
 pub(crate) use routes::LARGE_PATH;
 
 use futures_util::future::BoxFuture;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use instance::Instance;
 use logins::Logins;
 use rooms::Rooms;
@@ -42,7 +39,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use twinsite_http_server::Limits;
 
 /// Maximum number of concurrent connections per instance. Further ones wait in the kernel's queue.
 pub const CONNECTIONS_MAX: usize = 4_096;
@@ -99,36 +96,10 @@ impl Meeting {
 
     /// Serves connections indefinitely.
     pub async fn serve(self) {
-        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            // The semaphore is never closed, so the only outcome is a permit.
-            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
-            let stream = match self.listener.accept().await {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    // Out of descriptors, or a connection that died in the queue: neither is a reason to stop.
-                    tracing::warn!(%error, "accept failed");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                    continue;
-                }
-            };
-            stream.set_nodelay(true).ok();
-            let instance = Arc::clone(&self.instance);
-            tokio::spawn(async move {
-                let service = service_fn(move |request| routes::answer(Arc::clone(&instance), request));
-                let served = http1::Builder::new()
-                    .timer(TokioTimer::new())
-                    .header_read_timeout(HEAD_TIMEOUT)
-                    .max_buf_size(32 * 1024)
-                    .serve_connection(TokioIo::new(stream), service)
-                    .with_upgrades()
-                    .await;
-                if let Err(error) = served {
-                    tracing::debug!(%error, "connection ended");
-                }
-                drop(permit);
-            });
-        }
+        let Self { listener, instance } = self;
+        let limits = Limits { connections: CONNECTIONS_MAX, idle: HEAD_TIMEOUT, head_bytes: 32 * 1024 };
+        let respond = move |request| routes::answer(Arc::clone(&instance), request);
+        twinsite_http_server::serve(listener, limits, respond).await;
     }
 }
 

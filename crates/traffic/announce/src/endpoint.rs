@@ -11,20 +11,15 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use query::AnnounceQuery;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
+use twinsite_http_server::Limits;
 use twinsite_model::UpstreamName;
 
 pub use query::WAIT_MAX;
@@ -111,43 +106,12 @@ impl AnnounceEndpoint {
 
     /// Serves requests until cancelled.
     pub fn serve(self, listener: TcpListener, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(self.accept(listener, stop))
-    }
-
-    async fn accept(self, listener: TcpListener, stop: CancellationToken) {
-        let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                accepted = listener.accept() => accepted,
-            };
-            let Ok((stream, _)) = accepted else {
-                sleep(Duration::from_millis(100)).await; // out of descriptors: the connection stays in the backlog
-                continue;
-            };
-            let Ok(place) = Arc::clone(&room).try_acquire_owned() else { continue };
-            let (endpoint, stop) = (self.clone(), stop.clone());
-            tokio::spawn(async move {
-                stop.run_until_cancelled(endpoint.serve_connection(stream)).await;
-                drop(place);
-            });
-        }
-    }
-
-    async fn serve_connection(self, stream: TcpStream) {
-        let service = service_fn(move |request: Request<Incoming>| {
-            let answer = self.clone().answer(read(&request));
-            async move { Ok::<_, Infallible>(answer.await) }
-        });
-        let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_MAX)
-            .max_buf_size(16 * 1024)
-            .serve_connection(TokioIo::new(stream), service);
-        if let Err(error) = connection.await {
-            tracing::debug!(%error, "meeting instance connection failed");
-        }
+        let limits = Limits { connections: CONNECTIONS_MAX, idle: IDLE_MAX, head_bytes: 16 * 1024 };
+        let server =
+            twinsite_http_server::serve(listener, limits, move |request| self.clone().answer(read(&request)));
+        Box::pin(async move {
+            stop.run_until_cancelled(server).await;
+        })
     }
 
     async fn answer(

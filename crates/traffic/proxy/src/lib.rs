@@ -23,6 +23,7 @@ pub use balance::rooms::{RoomDirectory, RoomPlacementError};
 pub use error::ProxyError;
 #[cfg(any(test, fuzzing))]
 pub use exchange::http1::fuzz;
+pub use observe::metrics_page::MetricsPage;
 pub use options::ProxyOptions;
 pub use proxy::Proxy;
 pub use runtime::descriptors::Descriptors;

@@ -154,11 +154,8 @@ pub(super) fn start(
     }
     if let Some((listener, handle)) = listeners.metrics {
         let (shared, readiness, stop) = (Arc::clone(shared), readiness.clone(), stop.clone());
-        tasks.spawn(supervisor.permanent("the metrics listener", async move {
-            if let Err(error) = metrics::serve(listener, handle, shared, readiness, stop).await {
-                tracing::error!(%error, "metrics listener failed");
-            }
-        }));
+        let server = metrics::serve(listener, handle, shared, readiness, stop);
+        tasks.spawn(supervisor.permanent("the metrics listener", server));
     }
     Ok(())
 }

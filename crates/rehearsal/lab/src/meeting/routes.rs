@@ -13,7 +13,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full as FullBody};
 use hyper::body::Incoming;
 use serde_json::json;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::SystemTime;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -32,10 +31,7 @@ const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto")
 const PAGE: &str = "<!doctype html><title>Meeting</title><h1>Meeting</h1><p>A sample meeting instance. \
                     Rooms are at /socket.io/?roomId=ROOM&amp;peerId=YOU over WebSocket.</p>\n";
 
-pub(super) async fn answer(
-    instance: Arc<Instance>,
-    request: Request<Incoming>,
-) -> Result<Response<Body>, Infallible> {
+pub(super) async fn answer(instance: Arc<Instance>, request: Request<Incoming>) -> Response<Body> {
     let session = Session::of(request.headers());
     // Drills take their measurements from these paths, so they are never broken.
     let answers = match request.uri().path() {
@@ -52,7 +48,7 @@ pub(super) async fn answer(
     if let Some(cookie) = session.cookie {
         answer.headers_mut().insert(SET_COOKIE, cookie);
     }
-    Ok(response_mode::put_on_wire(answers, answer).await)
+    response_mode::put_on_wire(answers, answer).await
 }
 
 async fn route(

@@ -5,29 +5,22 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use twinsite_http_server::Limits;
 
 /// The longest notification, in bytes.
 const BODY_MAX: usize = 64 * 1024;
 /// Maximum number of different alarms.
 const ALARMS_MAX: usize = 256;
-/// Timeout of a connection.
-const CONNECTION_MAX: Duration = Duration::from_secs(10);
-/// Pause after a failed accept.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+const LIMITS: Limits = Limits::new(256, Duration::from_secs(10));
 
 /// Number of alarms of each name that no later message has ended.
 #[derive(Debug, Default)]
@@ -85,27 +78,14 @@ impl Drop for Webhook {
 }
 
 async fn serve(listener: TcpListener, alarms: Arc<Mutex<OpenAlarms>>) {
-    loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(ACCEPT_AGAIN).await;
-            continue;
-        };
-        let alarms = Arc::clone(&alarms);
-        let service = service_fn(move |request| receive(request, Arc::clone(&alarms)));
-        let connection =
-            http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
-        tokio::spawn(timeout(CONNECTION_MAX, connection));
-    }
+    twinsite_http_server::serve(listener, LIMITS, move |request| receive(request, Arc::clone(&alarms))).await;
 }
 
-async fn receive(
-    request: Request<Incoming>,
-    alarms: Arc<Mutex<OpenAlarms>>,
-) -> Result<Response<Empty<Bytes>>, Infallible> {
+async fn receive(request: Request<Incoming>, alarms: Arc<Mutex<OpenAlarms>>) -> Response<Empty<Bytes>> {
     if let Ok(body) = Limited::new(request.into_body(), BODY_MAX).collect().await {
         alarms.lock().receive(&body.to_bytes());
     }
-    Ok(Response::default())
+    Response::default()
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use super::*;
 use std::io::{Read, Write};
 use std::net::SocketAddr;
+use tokio::net::TcpStream;
 
 const SOON: Duration = Duration::from_secs(10);
 

@@ -2,6 +2,7 @@
 //!
 //! A core writes only its own counters, so counting is a plain addition and no cache line moves between cores.
 
+use super::metrics_page::MetricsPage;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -111,43 +112,35 @@ impl StatsRegistry {
     }
 
     /// Renders the Prometheus text format, version 0.0.4. `kind` is `route` or `upstream`.
-    pub(crate) fn render(&self, kind: &str, text: &mut String) {
+    pub(crate) fn render(&self, kind: &str, page: &mut MetricsPage) {
         let all = self.all().clone();
-        let mut family = |name: &str, what: &str, lines: &dyn Fn(&str, &RequestStats, &mut String)| {
-            *text += &format!("# TYPE twinsite_{kind}_{name} {what}\n");
-            for (label, tally) in &all {
-                lines(label, tally, text);
-            }
-        };
-        family("answers_total", "counter", &|label, tally, text| {
+        let name = format!("twinsite_{kind}_answers_total");
+        page.begin(&name, "counter");
+        for (label, tally) in &all {
             for (class, count) in CLASSES.iter().zip(tally.answers()) {
-                *text += &format!(
-                    "twinsite_{kind}_answers_total{{{kind}=\"{label}\",class=\"{class}\"}} {count}\n"
-                );
+                page.line(&name, &[(kind, label), ("class", class)], count);
             }
-        });
-        family("seconds", "histogram", &|label, tally, text| {
+        }
+        let name = format!("twinsite_{kind}_seconds");
+        page.begin(&name, "histogram");
+        for (label, tally) in &all {
             let counts = tally.durations();
             for (end, count) in BUCKET_NAMES.iter().zip(counts) {
-                *text +=
-                    &format!("twinsite_{kind}_seconds_bucket{{{kind}=\"{label}\",le=\"{end}\"}} {count}\n");
+                page.line(&format!("{name}_bucket"), &[(kind, label), ("le", end)], count);
             }
             let sum = Duration::from_micros(tally.sum(|slot| &slot.microseconds)).as_secs_f64();
-            let count = counts[BUCKETS.len()];
-            *text += &format!("twinsite_{kind}_seconds_sum{{{kind}=\"{label}\"}} {sum}\n");
-            *text += &format!("twinsite_{kind}_seconds_count{{{kind}=\"{label}\"}} {count}\n");
-        });
+            page.line(&format!("{name}_sum"), &[(kind, label)], sum);
+            page.line(&format!("{name}_count"), &[(kind, label)], counts[BUCKETS.len()]);
+        }
         if kind == "upstream" {
             return; // bodies are counted once, with their route
         }
-        family("bytes_total", "counter", &|label, tally, text| {
-            let of = [("in", tally.sum(|slot| &slot.bytes_in)), ("out", tally.sum(|slot| &slot.bytes_out))];
-            for (direction, bytes) in of {
-                *text += &format!(
-                    "twinsite_{kind}_bytes_total{{{kind}=\"{label}\",direction=\"{direction}\"}} {bytes}\n"
-                );
-            }
-        });
+        let name = format!("twinsite_{kind}_bytes_total");
+        page.begin(&name, "counter");
+        for (label, tally) in &all {
+            page.line(&name, &[(kind, label), ("direction", &"in")], tally.sum(|slot| &slot.bytes_in));
+            page.line(&name, &[(kind, label), ("direction", &"out")], tally.sum(|slot| &slot.bytes_out));
+        }
     }
 }
 
@@ -171,8 +164,9 @@ mod tests {
         assert!(Arc::ptr_eq(&tally, &tallies.of("web", 2)));
         tallies.of("gone", 2);
         tallies.keep(|name| name == "web");
-        let mut text = String::new();
-        tallies.render("route", &mut text);
+        let mut page = MetricsPage::default();
+        tallies.render("route", &mut page);
+        let text = page.text();
         for line in [
             "# TYPE twinsite_route_seconds histogram",
             "twinsite_route_answers_total{route=\"web\",class=\"1xx\"} 1",

@@ -2,6 +2,7 @@
 
 use super::Proxy;
 use crate::accept::group::ConnectionCounts;
+use crate::observe::metrics_page::MetricsPage;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use twinsite_model::UpstreamName;
@@ -29,25 +30,21 @@ impl Proxy {
         counts.filter(|(_, count)| *count > 0).map(|(name, count)| (name.clone(), count)).collect()
     }
 
-    /// Renders the route and upstream statistics and the open counts in Prometheus text format.
-    pub fn metrics(&self) -> String {
-        let mut text = String::new();
-        self.inner.stats.routes.render("route", &mut text);
-        self.inner.stats.upstreams.render("upstream", &mut text);
+    /// Adds the statistics of routes and upstreams, and the open counts.
+    pub fn write_metrics(&self, page: &mut MetricsPage) {
+        self.inner.stats.routes.render("route", page);
+        self.inner.stats.upstreams.render("upstream", page);
         let load = self.load();
-        for (name, value) in
-            [("connections", load.connections), ("requests", load.requests), ("tunnels", load.tunnels)]
-        {
-            text += &format!("# TYPE twinsite_proxy_open_{name} gauge\ntwinsite_proxy_open_{name} {value}\n");
-        }
-        text += "# TYPE twinsite_upstream_open gauge\n";
+        page.gauge("twinsite_proxy_open_connections", load.connections);
+        page.gauge("twinsite_proxy_open_requests", load.requests);
+        page.gauge("twinsite_proxy_open_tunnels", load.tunnels);
+        page.begin("twinsite_upstream_open", "gauge");
         for upstream in self.inner.table.load().upstreams.iter() {
             let (name, tunnels) = (&upstream.name, upstream.load.tunnels.load(Ordering::Relaxed));
             let requests = upstream.load.open.load(Ordering::Relaxed).saturating_sub(tunnels);
             for (kind, count) in [("requests", requests), ("tunnels", tunnels)] {
-                text += &format!("twinsite_upstream_open{{upstream=\"{name}\",kind=\"{kind}\"}} {count}\n");
+                page.line("twinsite_upstream_open", &[("upstream", name), ("kind", &kind)], count);
             }
         }
-        text
     }
 }

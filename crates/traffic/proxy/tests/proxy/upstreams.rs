@@ -234,7 +234,9 @@ async fn retries_are_bounded() {
     for _ in 0..200 {
         assert!(ask(bench.own, &get("/web/")).await.starts_with("HTTP/1.1 502 "));
     }
-    let text = bench.proxy.metrics();
+    let mut page = twinsite_proxy::MetricsPage::default();
+    bench.proxy.write_metrics(&mut page);
+    let text = page.text();
     let failed = text
         .lines()
         .find(|line| line.starts_with("twinsite_route_answers_total{route=\"web\",class=\"5xx\"}"));

@@ -6,22 +6,16 @@ use super::readiness::Readiness;
 use crate::tasks::api::headline;
 use crate::tasks::shared::NodeShared;
 use bytes::Bytes;
-use futures_util::FutureExt;
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use futures_util::future::join;
+use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::Full;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use std::convert::Infallible;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use twinsite_proxy::{Descriptors, Proxy};
+use twinsite_http_server::Limits;
+use twinsite_proxy::MetricsPage;
 
 /// Maximum number of concurrent connections. Further ones are accepted and closed.
 const CONNECTIONS_MAX: usize = 16;
@@ -48,66 +42,21 @@ pub(crate) async fn serve(
     shared: Arc<NodeShared>,
     readiness: Readiness,
     stop: CancellationToken,
-) -> io::Result<()> {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let mut upkeep = tokio::time::interval(UPKEEP_INTERVAL);
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = stop.cancelled() => return Ok(()),
-            _ = upkeep.tick() => {
-                handle.run_upkeep();
-                continue;
-            }
-            accepted = listener.accept() => accepted,
-        };
-        let Ok((stream, _)) = accepted else {
-            // Out of descriptors. The connection stays in the kernel's queue, and an immediate retry would only waste CPU.
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
-        let Ok(place) = Arc::clone(&room).try_acquire_owned() else { continue };
-        let (handle, shared, readiness) = (handle.clone(), Arc::clone(&shared), readiness.clone());
-        tokio::spawn(
-            async move {
-                serve_connection(stream, handle, shared, readiness).await;
-                drop(place);
-            }
-            .boxed(),
-        );
-    }
-}
-
-async fn serve_connection(
-    stream: TcpStream,
-    handle: PrometheusHandle,
-    shared: Arc<NodeShared>,
-    readiness: Readiness,
 ) {
-    let service = service_fn(move |request: Request<Incoming>| {
+    let recorder = handle.clone();
+    let upkeep = async {
+        loop {
+            tokio::time::sleep(UPKEEP_INTERVAL).await;
+            recorder.run_upkeep();
+        }
+    };
+    let limits = Limits::new(CONNECTIONS_MAX, IDLE_MAX);
+    let server = twinsite_http_server::serve(listener, limits, move |request| {
         let (handle, shared, readiness) = (handle.clone(), Arc::clone(&shared), readiness.clone());
         let path = request.uri().path().to_owned();
-        async move { Ok::<_, Infallible>(respond(&path, &handle, &shared, &readiness).await) }
+        async move { respond(&path, &handle, &shared, &readiness).await }
     });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(IDLE_MAX)
-        .serve_connection(TokioIo::new(stream), service);
-    if let Err(error) = connection.await {
-        tracing::debug!(%error, "metrics connection ended early");
-    }
-}
-
-/// Renders this process's descriptor metrics under their standard Prometheus names. Before Linux 6.2 the
-/// kernel does not report the open count, and counting here would be too slow.
-fn descriptors() -> String {
-    let max = Descriptors::now().max();
-    let open = std::fs::metadata("/proc/self/fd").map_or(0, |folder| folder.len());
-    let mut text = format!("# TYPE process_max_fds gauge\nprocess_max_fds {max}\n");
-    if open > 0 {
-        text += &format!("# TYPE process_open_fds gauge\nprocess_open_fds {open}\n");
-    }
-    text
+    stop.run_until_cancelled(join(server, upkeep)).await;
 }
 
 async fn respond(
@@ -119,16 +68,12 @@ async fn respond(
     let (status, body) = match path {
         "/metrics" => {
             let headline = headline::of_leader(shared).await;
-            let of_proxy = shared.proxy.as_ref().map(Proxy::metrics).unwrap_or_default();
-            (
-                StatusCode::OK,
-                with_help(
-                    &(handle.render()
-                        + &of_proxy
-                        + &gauges::text(shared, headline.as_ref())
-                        + &descriptors()),
-                ),
-            )
+            let mut page = MetricsPage::default();
+            if let Some(proxy) = &shared.proxy {
+                proxy.write_metrics(&mut page);
+            }
+            gauges::write(&mut page, shared, headline.as_ref());
+            (StatusCode::OK, with_help(&(handle.render() + page.text())))
         }
         "/live" => (StatusCode::OK, "live\n".to_owned()),
         "/ready" => match readiness.get() {
