@@ -18,6 +18,7 @@ mod revocation;
 mod server;
 mod services;
 mod unread;
+pub mod view;
 
 /// The generated types of `proto/twinsite/v1`.
 pub mod v1 {

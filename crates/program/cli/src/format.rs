@@ -34,11 +34,6 @@ pub(crate) fn trigger(wire: v1::MoveWay) -> &'static str {
     twinsite_api::convert::way(wire).map_or("?", twinsite_model::state::failover_stats::MoveTrigger::as_str)
 }
 
-/// Describes the basis of a prediction: the configured timings, or past moves.
-pub(crate) fn prediction_basis(moves: u32) -> String {
-    if moves == 0 { "by the timings".to_owned() } else { format!("based on {moves} moves") }
-}
-
 /// Returns the name of a step's result; empty while the step runs.
 pub(crate) fn result(wire: v1::StepResult) -> &'static str {
     twinsite_api::convert::result(wire).map_or("", twinsite_model::StepResult::as_str)

@@ -1,6 +1,6 @@
 //! Keeps the newest responses of all nodes. Each node has its own task, so that a dead one delays no update.
 
-use crate::overview::{EventLine, NodeView, Observations, Overview};
+use crate::overview::{EventLine, Observations, Overview};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -8,6 +8,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use twinsite_api::describe::{NodeNames, describe_event};
+use twinsite_api::view::NodeView;
 use twinsite_api::{Client, WatchMessage};
 use twinsite_model::Event;
 
@@ -122,9 +123,7 @@ async fn read_node(address: SocketAddr, node: Client, changed: Arc<Notify>, shar
     loop {
         for (_, response) in node.local_states().await {
             let view = match response {
-                Ok(response) => {
-                    Ok(with_leader_details(&node, NodeView { response, ..NodeView::default() }).await)
-                }
+                Ok(response) => Ok(with_leader_details(&node, response.into()).await),
                 Err(error) => Err(error.message),
             };
             shared.send_modify(|all| drop(all.nodes.insert(address, view)));

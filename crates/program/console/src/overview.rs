@@ -11,11 +11,11 @@ mod timeline;
 pub(crate) use addresses::AddressSummary;
 pub(crate) use problems::Problem;
 pub(crate) use sites::{Site, SiteLink};
-pub(crate) use sources::{EventLine, Fact, NodeView, Observations, Severity, counted, duration};
+pub(crate) use sources::{EventLine, Fact, Observations, Severity, counted, duration};
 pub(crate) use timeline::{DrillSummary, TimelineEntry};
 
 use serde::Serialize;
-use sources::Sources;
+use twinsite_api::view::ClusterView;
 
 /// The state of a cluster at one moment.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -46,39 +46,39 @@ pub struct Overview {
 impl Overview {
     pub(crate) fn of(observations: &Observations, now_ms: u64) -> Self {
         let events = observations.events.iter().cloned().collect();
-        let Some(sources) = Sources::of(observations, now_ms) else {
+        let Some(view) = ClusterView::of(observations.nodes.values().flatten()) else {
             let (headline, quorum) =
                 (Severity::Critical.of("No node responds"), Severity::Unknown.of("Quorum unknown"));
             let problems = vec![problems::unreachable(observations)];
             return Self { now_ms, headline, quorum, problems, events, ..Self::default() };
         };
-        let (addresses, problems) = (addresses::summaries(&sources), problems::all(&sources));
+        let (addresses, problems) = (addresses::summaries(&view, now_ms), problems::all(&view, now_ms));
         Self {
-            cluster: sources.state.cluster.clone(),
-            has_quorum: sources.newest.has_quorum,
+            cluster: view.state.cluster.clone(),
+            has_quorum: view.newest.has_quorum,
             is_reachable: true,
-            revision: sources.state.revision,
+            revision: view.state.revision,
             now_ms,
-            headline: headline(&sources),
-            quorum: sources.quorum(),
-            is_paused: sources.state.pause.is_some(),
+            headline: headline(&view),
+            quorum: sources::quorum(&view),
+            is_paused: view.state.pause.is_some(),
             addresses,
             problems,
-            sites: sites::sites(&sources),
-            links: sites::links(&sources),
-            redis: sites::redis(&sources),
+            sites: sites::sites(&view),
+            links: sites::links(&view),
+            redis: sites::redis(&view),
             certificates: sites::certificates(observations, now_ms),
-            timeline: timeline::entries(&sources),
-            drills: timeline::drills(sources.state),
+            timeline: timeline::entries(&view, now_ms),
+            drills: timeline::drills(view.state),
             events,
         }
     }
 }
 
 /// Returns the headline of the leader. Without one, any node knows whether there is a quorum.
-fn headline(sources: &Sources<'_>) -> Fact {
-    let of_follower = || sources.newest.health.as_ref().filter(|_| !sources.newest.has_quorum);
-    match sources.leader_health().or_else(of_follower).and_then(|health| health.headline.as_ref()) {
+fn headline(view: &ClusterView<'_>) -> Fact {
+    let of_follower = || view.newest.health.as_ref().filter(|_| !view.newest.has_quorum);
+    match view.leader_health().or_else(of_follower).and_then(|health| health.headline.as_ref()) {
         Some(headline) => Severity::from(headline.severity()).of(&headline.text),
         None => Severity::Unknown.of("No leader confirms the service now"),
     }

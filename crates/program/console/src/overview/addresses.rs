@@ -1,8 +1,9 @@
 //! Each floating IP: its owner, the external probes, and the forecast of a failover.
 
-use super::sources::{Fact, Severity, Sources, counted, duration};
+use super::sources::{Fact, Severity, counted, duration};
 use serde::Serialize;
 use twinsite_api::v1;
+use twinsite_api::view::ClusterView;
 
 /// The state of one floating IP.
 #[derive(Debug, Clone, Serialize)]
@@ -21,38 +22,38 @@ pub(crate) struct AddressSummary {
     pub moving: Option<String>,
 }
 
-pub(super) fn summaries(sources: &Sources<'_>) -> Vec<AddressSummary> {
+pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSummary> {
     let summary = |ip: &v1::FloatingIpState| AddressSummary {
         name: ip.name.clone(),
         address: ip.address.clone(),
         revision: ip.revision,
         owner_node: ip.owner.as_ref().map(|owner| owner.node_name.clone()),
         owner_site: ip.owner.as_ref().map(|owner| owner.site.clone()),
-        owner: owner(sources, ip),
-        served: served(sources, ip),
-        failover: failover(sources, ip),
+        owner: owner(view, ip, now_ms),
+        served: served(view, ip),
+        failover: failover(view, ip),
         moving: ip.operation.as_ref().map(|operation| operation.target_name.clone()),
     };
-    sources.state.floating_ips.iter().map(summary).collect()
+    view.state.floating_ips.iter().map(summary).collect()
 }
 
-fn owner(sources: &Sources<'_>, ip: &v1::FloatingIpState) -> Fact {
+fn owner(view: &ClusterView<'_>, ip: &v1::FloatingIpState, now_ms: u64) -> Fact {
     let Some(owner) = &ip.owner else { return Severity::Critical.of("No owner") };
     let place = format!("{} at {}", owner.node_name, owner.site);
-    if !sources.is_up(owner.node) {
+    if !view.is_up(owner.node) {
         Severity::Critical.of(format!("{place}, which does not respond"))
-    } else if sources.newest.has_quorum {
-        Severity::Good.of(format!("{place}, for {}", duration(sources.now_ms.saturating_sub(owner.since_ms))))
+    } else if view.newest.has_quorum {
+        Severity::Good.of(format!("{place}, for {}", duration(now_ms.saturating_sub(owner.since_ms))))
     } else {
         Severity::Unknown.of(format!("{place}, when there last was a quorum"))
     }
 }
 
-fn served(sources: &Sources<'_>, ip: &v1::FloatingIpState) -> Fact {
-    let Some(health) = sources.leader_health() else {
+fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
+    if view.leader.is_none() {
         return Severity::Unknown.of("Unknown without the leader");
-    };
-    let truth = health.truths.iter().find(|truth| truth.floating_ip == ip.name);
+    }
+    let truth = view.truth(&ip.name);
     let probes = truth.map_or(&[][..], |truth| &truth.outside);
     let owner = ip.owner.as_ref().map(|owner| owner.node);
     if let Some(unable) =
@@ -84,22 +85,19 @@ fn served(sources: &Sources<'_>, ip: &v1::FloatingIpState) -> Fact {
     }
 }
 
-fn failover(sources: &Sources<'_>, ip: &v1::FloatingIpState) -> Fact {
-    if !sources.newest.has_quorum {
+fn failover(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
+    if !view.newest.has_quorum {
         return Severity::Critical.of("Not possible without a quorum");
     }
     if ip.operation.is_some() {
         return Severity::Warning.of("A move is in progress");
     }
-    let explanation =
-        sources.leader.and_then(|leader| leader.explanations.iter().find(|it| it.floating_ip == ip.name));
-    let forecast = explanation.and_then(|explanation| explanation.failover.as_ref());
-    match forecast.and_then(|forecast| Some((forecast.possible?, forecast))) {
+    match view.leader.and(view.forecast(&ip.name)) {
         None => Severity::Unknown.of("Unknown without the leader"),
-        Some((false, forecast)) => {
+        Some(forecast) if !forecast.possible() => {
             Severity::Warning.of(format!("Not possible: {}", forecast.why_not.join("; ")))
         }
-        Some((true, forecast)) => Severity::Good.of(format!(
+        Some(forecast) => Severity::Good.of(format!(
             "Possible, to {}: about {} after a crash, {} after silence",
             forecast.target_name,
             duration(forecast.after_crash_ms),

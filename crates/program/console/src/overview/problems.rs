@@ -1,8 +1,9 @@
 //! Conditions that need an operator, each with its remedy.
 
-use super::sources::{Observations, Severity, Sources, duration};
+use super::sources::{Observations, Severity, duration};
 use serde::Serialize;
 use twinsite_api::v1;
+use twinsite_api::view::ClusterView;
 
 /// Maximum number of names in one line.
 const NAMES_MAX: usize = 5;
@@ -43,13 +44,13 @@ pub(super) fn unreachable(observations: &Observations) -> Problem {
 }
 
 /// Returns all problems, the most severe first.
-pub(super) fn all(sources: &Sources<'_>) -> Vec<Problem> {
-    let state = sources.state;
-    let alarms = sources.leader_health().map_or(&[][..], |health| &health.alarms);
+pub(super) fn all(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
+    let state = view.state;
+    let alarms = view.leader_health().map_or(&[][..], |health| &health.alarms);
     let mut found: Vec<_> = alarms.iter().map(|alarm| of_alarm(alarm, state)).collect();
     let missing =
-        list(state.nodes.iter().filter(|it| !sources.is_up(it.id)).map(|it| it.name.clone()).collect());
-    if !sources.newest.has_quorum {
+        list(state.nodes.iter().filter(|it| !view.is_up(it.id)).map(|it| it.name.clone()).collect());
+    if !view.newest.has_quorum {
         let title = if missing.is_empty() {
             "The nodes do not reach each other".to_owned()
         } else {
@@ -81,7 +82,7 @@ pub(super) fn all(sources: &Sources<'_>) -> Vec<Problem> {
     }
     if let Some(pause) = &state.pause {
         let reason = if pause.reason.is_empty() { String::new() } else { format!(": {}", pause.reason) };
-        let rest = duration(pause.until_ms.saturating_sub(sources.now_ms));
+        let rest = duration(pause.until_ms.saturating_sub(now_ms));
         let title = format!("Paused for another {rest} by {}{reason}", pause.by);
         let paused = problem(
             Severity::Warning,

@@ -1,9 +1,10 @@
 //! The parts of the cluster: sites with their nodes and upstreams, links, Redis and certificates.
 
-use super::sources::{Fact, Observations, Severity, Sources, counted, duration};
+use super::sources::{Fact, Observations, Severity, counted, duration};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use twinsite_api::v1;
+use twinsite_api::view::ClusterView;
 
 /// Maximum number of listed upstreams of one site. Those that are not healthy come first.
 const UPSTREAMS_MAX: usize = 24;
@@ -51,35 +52,35 @@ pub(crate) struct SiteLink {
     pub status: Fact,
 }
 
-pub(super) fn sites(sources: &Sources<'_>) -> Vec<Site> {
+pub(super) fn sites(view: &ClusterView<'_>) -> Vec<Site> {
     // The leader keeps the last counts of a dead node for a while, although its participants have reconnected.
-    let counts = sources.leader.iter().flat_map(|leader| &leader.connections);
-    let counts: Vec<_> = counts.filter(|counts| sources.is_up(counts.node)).collect();
+    let counts = view.leader.iter().flat_map(|leader| &leader.connections);
+    let counts: Vec<_> = counts.filter(|counts| view.is_up(counts.node)).collect();
     let mut connections = BTreeMap::<&str, u32>::new();
     for upstream in counts.iter().flat_map(|node| &node.upstreams) {
         *connections.entry(&upstream.upstream).or_default() += upstream.connections;
     }
     let site = |name: &str| {
-        let nodes = sources.state.nodes.iter().filter(|node| node.site == name);
-        let upstreams = sources.state.upstreams.iter().filter(|upstream| upstream.site == name);
+        let nodes = view.state.nodes.iter().filter(|node| node.site == name);
+        let upstreams = view.state.upstreams.iter().filter(|upstream| upstream.site == name);
         let upstream_count = upstreams.clone().count();
         // A short list keeps its order, so that no row jumps.
         let is_first =
             |it: &&v1::UpstreamState| upstream_count <= UPSTREAMS_MAX || it.verdict() != v1::Verdict::Healthy;
         let listed = upstreams.clone().filter(is_first).chain(upstreams.filter(|it| !is_first(it)));
         let summary = |it: &v1::UpstreamState| {
-            upstream(it, sources.leader.map(|_| connections.get(it.name.as_str()).copied().unwrap_or(0)))
+            upstream(it, view.leader.map(|_| connections.get(it.name.as_str()).copied().unwrap_or(0)))
         };
         Site {
             name: name.to_owned(),
             nodes: nodes
-                .map(|it| node(sources, it, counts.iter().copied().find(|count| count.node == it.id)))
+                .map(|it| node(view, it, counts.iter().copied().find(|count| count.node == it.id)))
                 .collect(),
             upstreams: listed.take(UPSTREAMS_MAX).map(summary).collect(),
             upstream_count,
         }
     };
-    site_names(sources.state).into_iter().map(site).collect()
+    site_names(view.state).into_iter().map(site).collect()
 }
 
 fn site_names(state: &v1::State) -> Vec<&str> {
@@ -92,10 +93,10 @@ fn site_names(state: &v1::State) -> Vec<&str> {
     names
 }
 
-fn node(sources: &Sources<'_>, node: &v1::NodeState, counts: Option<&v1::NodeConnections>) -> NodeSummary {
-    let status = if !sources.is_up(node.id) {
+fn node(view: &ClusterView<'_>, node: &v1::NodeState, counts: Option<&v1::NodeConnections>) -> NodeSummary {
+    let status = if !view.is_up(node.id) {
         Severity::Critical.of("down")
-    } else if sources.leader_health().is_some_and(|health| health.node == node.id) {
+    } else if view.leader_health().is_some_and(|health| health.node == node.id) {
         Severity::Good.of("leader")
     } else {
         Severity::Good.of("up")
@@ -125,13 +126,13 @@ fn upstream(upstream: &v1::UpstreamState, connections: Option<u32>) -> UpstreamS
     UpstreamSummary { name, revision, status, is_draining: upstream.drain.is_some(), connections }
 }
 
-pub(super) fn links(sources: &Sources<'_>) -> Vec<SiteLink> {
-    let nodes = &sources.state.nodes;
+pub(super) fn links(view: &ClusterView<'_>) -> Vec<SiteLink> {
+    let nodes = &view.state.nodes;
     let site_of = |node: u64| nodes.iter().find(|it| it.id == node).map(|it| it.site.as_str());
-    let mut names = site_names(sources.state);
+    let mut names = site_names(view.state);
     names.retain(|name| nodes.iter().any(|node| node.site == *name));
     let link = |one: &str, other: &str| {
-        let ends = sources.healths.iter().filter_map(|health| match site_of(health.node)? {
+        let ends = view.healths.iter().filter_map(|health| match site_of(health.node)? {
             site if site == one => Some((health, other)),
             site => (site == other).then_some((health, one)),
         });
@@ -153,8 +154,8 @@ pub(super) fn links(sources: &Sources<'_>) -> Vec<SiteLink> {
     pairs.map(|(one, other)| link(one, other)).collect()
 }
 
-pub(super) fn redis(sources: &Sources<'_>) -> Vec<Fact> {
-    let Some(redis) = &sources.state.redis else { return Vec::new() };
+pub(super) fn redis(view: &ClusterView<'_>) -> Vec<Fact> {
+    let Some(redis) = &view.state.redis else { return Vec::new() };
     let mut facts = vec![match (&redis.changing, &redis.primary) {
         (Some(why), _) => Severity::Warning.of(format!("The primary is changing: {why}")),
         (None, None) => Severity::Critical.of("No primary"),
@@ -165,7 +166,7 @@ pub(super) fn redis(sources: &Sources<'_>) -> Vec<Fact> {
             Severity::Warning.of(format!("Primary beside {}, without a replica", it.node_name))
         }
     }];
-    let Some(health) = sources.leader_health() else { return facts };
+    let Some(health) = view.leader_health() else { return facts };
     facts.extend(health.redis.iter().filter(|server| !server.primary).map(
         |server| match server.behind_bytes {
             Some(bytes) if server.linked => Severity::Good.of(format!(

@@ -4,6 +4,7 @@ use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use twinsite_api::v1;
+use twinsite_api::view::{ClusterView, NodeView};
 
 /// The newest responses of a cluster.
 #[derive(Debug, Default)]
@@ -14,20 +15,6 @@ pub(crate) struct Observations {
     pub server_certificates: Vec<v1::ServerCertificate>,
     /// The events since the monitor started, the newest first.
     pub events: VecDeque<EventLine>,
-}
-
-/// One node's view. Only the leader has explanations and connections.
-#[derive(Debug, Default)]
-pub(crate) struct NodeView {
-    pub response: v1::GetStateResponse,
-    pub explanations: Vec<v1::Explanation>,
-    pub connections: Vec<v1::NodeConnections>,
-}
-
-impl NodeView {
-    pub(crate) fn leads(&self) -> bool {
-        self.response.has_quorum && self.response.health.as_ref().is_some_and(|it| it.leader == Some(it.node))
-    }
 }
 
 /// An event as one line.
@@ -73,69 +60,21 @@ impl From<v1::Severity> for Severity {
     }
 }
 
-/// The responses that an overview uses.
-pub(super) struct Sources<'a> {
-    /// The newest state.
-    pub(super) state: &'a v1::State,
-    pub(super) newest: &'a v1::GetStateResponse,
-    /// The view of a leader that has a quorum.
-    pub(super) leader: Option<&'a NodeView>,
-    /// The health that each responding node reports.
-    pub(super) healths: Vec<&'a v1::ClusterHealth>,
-    pub(super) now_ms: u64,
-}
-
-impl<'a> Sources<'a> {
-    pub(super) fn of(observations: &'a Observations, now_ms: u64) -> Option<Self> {
-        let views = || observations.nodes.values().flatten();
-        let generation = |view: &NodeView| view.response.state.as_ref().map(|state| state.generation);
-        let newest = views().max_by_key(|view| {
-            (view.response.has_quorum, generation(view), view.response.revision, view.leads())
-        })?;
-        let term = |view: &NodeView| view.response.health.as_ref().map(|health| health.term);
-        Some(Self {
-            state: newest.response.state.as_ref()?,
-            newest: &newest.response,
-            // A leader that was just cut off still claims a quorum, but in an older term.
-            leader: views()
-                .filter(|view| view.leads() && term(view) >= term(newest))
-                .max_by_key(|view| term(view)),
-            healths: views().filter_map(|view| view.response.health.as_ref()).collect(),
-            now_ms,
-        })
+/// Describes the quorum, and the failures that it tolerates.
+pub(super) fn quorum(view: &ClusterView<'_>) -> Fact {
+    if !view.newest.has_quorum {
+        let age =
+            view.newest.quorum_age_ms.map_or_else(|| "of unknown age".to_owned(), |it| duration(it) + " old");
+        return Severity::Critical.of(format!("No quorum: this view is {age}"));
     }
-
-    pub(super) fn leader_health(&self) -> Option<&'a v1::ClusterHealth> {
-        self.leader?.response.health.as_ref()
-    }
-
-    /// Whether a node is up: according to the leader, or else to the nodes that respond.
-    pub(super) fn is_up(&self, node: u64) -> bool {
-        let member = self.leader_health().and_then(|health| health.members.iter().find(|it| it.id == node));
-        let responds =
-            || self.healths.iter().any(|health| health.node == node || health.hears.contains(&node));
-        member.and_then(|member| member.heard).unwrap_or_else(responds)
-    }
-
-    pub(super) fn quorum(&self) -> Fact {
-        if !self.newest.has_quorum {
-            let age = self
-                .newest
-                .quorum_age_ms
-                .map_or_else(|| "of unknown age".to_owned(), |it| duration(it) + " old");
-            return Severity::Critical.of(format!("No quorum: this view is {age}"));
-        }
-        let Some(health) = self.leader_health() else {
-            return Severity::Warning.of("The leader does not respond to this host");
-        };
-        let leader = &health.node_name;
-        match health.tolerated_failures {
-            None => Severity::Good.of(format!("{leader} leads")),
-            Some(0) => Severity::Warning.of(format!("{leader} leads; no further node may fail")),
-            Some(count) => {
-                Severity::Good.of(format!("{leader} leads; {} may fail", counted(count, "more node")))
-            }
-        }
+    let Some(health) = view.leader_health() else {
+        return Severity::Warning.of("The leader does not respond to this host");
+    };
+    let leader = &health.node_name;
+    match health.tolerated_failures {
+        None => Severity::Good.of(format!("{leader} leads")),
+        Some(0) => Severity::Warning.of(format!("{leader} leads; no further node may fail")),
+        Some(count) => Severity::Good.of(format!("{leader} leads; {} may fail", counted(count, "more node"))),
     }
 }
 

@@ -1,9 +1,10 @@
 use super::Overview;
 use super::problems::Repair;
-use super::sources::{NodeView, Observations, Severity};
+use super::sources::{Observations, Severity};
 use crate::terminal;
 use std::net::SocketAddr;
 use twinsite_api::v1;
+use twinsite_api::view::NodeView;
 
 const SITES: [&str; 3] = ["gra", "sbg", "wit"];
 

@@ -1,8 +1,9 @@
 //! The last moves, Redis switches and drills.
 
-use super::sources::{Fact, Severity, Sources};
+use super::sources::{Fact, Severity};
 use serde::Serialize;
 use std::cmp::Reverse;
+use twinsite_api::view::ClusterView;
 use twinsite_api::{convert, v1};
 use twinsite_model::{DrillOutcome, OperationKind, Reason, Step};
 
@@ -45,10 +46,10 @@ pub(crate) struct DrillSummary {
 }
 
 /// Returns the entries, the running ones first and then the newest.
-pub(super) fn entries(sources: &Sources<'_>) -> Vec<TimelineEntry> {
-    let state = sources.state;
+pub(super) fn entries(view: &ClusterView<'_>, now_ms: u64) -> Vec<TimelineEntry> {
+    let state = view.state;
     // This host's clock may be behind the leader's.
-    let now_ms = sources.now_ms.max(state.wall_ms);
+    let now_ms = now_ms.max(state.wall_ms);
     let running = state.floating_ips.iter().filter_map(|ip| ip.operation.as_ref());
     let moves = running.chain(state.history.iter().rev().take(ENTRIES_MAX)).map(|it| of_move(it, now_ms));
     let switches =

@@ -82,17 +82,9 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
     }
     if let Some(forecast) = &explained.failover {
         match forecast.possible {
-            Some(true) => say(
-                "on failure",
-                format!(
-                    "{} would take over: about {} ms after a crash ({}), {} ms after silence ({})",
-                    forecast.target_name,
-                    forecast.after_crash_ms,
-                    format::prediction_basis(forecast.after_crash_moves),
-                    forecast.after_silence_ms,
-                    format::prediction_basis(forecast.after_silence_moves)
-                ),
-            ),
+            Some(true) => {
+                say("on failure", format!("{} would take over: {}", forecast.target_name, forecast.outages()))
+            }
             Some(false) => {
                 say("on failure", format!("NO NODE would take over: {}", forecast.why_not.join("; ")));
             }

@@ -2,10 +2,10 @@
 
 use crate::commands::connect::is_out_of_reach;
 use crate::error::{CliError, Exit};
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::sleep;
+use twinsite_api::view::{ClusterView, NodeView};
 use twinsite_api::{ApiError, Client, ErrorReason, v1};
 
 /// Time after which a pending query triggers a survey of the nodes' local states.
@@ -13,12 +13,9 @@ const DOUBT_AFTER: Duration = Duration::from_secs(1);
 
 /// Local states of all nodes that answer.
 pub(crate) struct NodeSurvey {
-    /// The newest state, and the address of the node that has it.
-    pub best: (SocketAddr, v1::GetStateResponse),
-    /// Nodes known to be up, because they responded to this client or to another node.
-    present: BTreeSet<u64>,
-    /// The nodes' own diagnoses, each line with its node's name.
-    causes: Vec<String>,
+    /// The address of the node with the newest state.
+    newest: SocketAddr,
+    pub views: Vec<NodeView>,
 }
 
 impl NodeSurvey {
@@ -37,46 +34,33 @@ impl NodeSurvey {
     }
 
     fn of(answers: Vec<(SocketAddr, v1::GetStateResponse)>) -> Option<Self> {
-        let health = answers.iter().filter_map(|(_, answer)| answer.health.as_ref());
-        let causes = health
-            .clone()
-            .flat_map(|health| health.diagnosis.iter().map(|line| format!("{}: {line}", health.node_name)));
-        let causes = causes.collect();
-        let present = health.flat_map(|health| health.hears.iter().copied().chain([health.node])).collect();
-        let best = answers.into_iter().max_by_key(|(_, answer)| (answer.has_quorum, answer.revision))?;
-        Some(Self { best, present, causes })
+        let (addresses, views): (Vec<_>, Vec<NodeView>) =
+            answers.into_iter().map(|(at, it)| (at, it.into())).unzip();
+        let (newest, _) = addresses.into_iter().zip(&views).max_by_key(|(_, view)| view.recency())?;
+        Some(Self { newest, views })
     }
 
     /// Whether any node knows of a quorum.
     pub(crate) fn has_quorum(&self) -> bool {
-        self.best.1.has_quorum
-    }
-
-    /// Whether any surveyed node reports this node as up.
-    pub(crate) fn is_up(&self, node: u64) -> bool {
-        self.present.contains(&node)
-    }
-
-    /// Names of the voters that answer neither this client nor a surveyed node.
-    pub(crate) fn missing(&self) -> Vec<&str> {
-        self.voters().filter(|voter| !self.is_up(voter.id)).map(|voter| voter.name.as_str()).collect()
-    }
-
-    fn voters(&self) -> impl Iterator<Item = &v1::Member> {
-        self.best.1.health.iter().flat_map(|health| &health.members).filter(|member| member.votes)
+        self.views.iter().any(|view| view.response.has_quorum)
     }
 
     /// Returns a notice with the age of the data, the known causes, the missing voters and the remedy, one line each.
     pub(crate) fn notice(&self) -> String {
-        let answer = &self.best.1;
+        let Some(view) = ClusterView::of(&self.views) else { return "NO QUORUM".to_owned() };
+        let answer = view.newest;
         let node = answer.health.as_ref().map_or("", |health| &health.node_name);
         let age = answer
             .quorum_age_ms
             .map_or_else(|| "of unknown age".to_owned(), |age| format!("{:.1} s old", age as f64 / 1e3));
         let problem = if self.has_quorum() { "the leader is unreachable from here" } else { "NO QUORUM" };
         let mut lines = vec![format!("{problem}: showing the local state of {node}, {age}")];
-        lines.extend(self.causes.iter().map(|cause| format!("  cause      {cause}")));
-        let (all, missing) = (self.voters().count(), self.missing());
+        for health in &view.healths {
+            lines.extend(
+                health.diagnosis.iter().map(|line| format!("  cause      {}: {line}", health.node_name)),
+            );
+        }
+        let (all, missing) = (view.voters().count(), view.missing_voters());
         if !self.has_quorum() && !missing.is_empty() {
             let needed = all / 2 + 1;
             let there = all - missing.len();
@@ -105,7 +89,7 @@ pub(crate) async fn read<T>(
         Ok(Err(_)) => NodeSurvey::take(client).await?,
         Err(survey) => survey,
     };
-    let Some(local) = client.local(survey.best.0) else {
+    let Some(local) = client.local(survey.newest) else {
         return Err(ApiError::new(ErrorReason::NoQuorum, survey.notice()).into());
     };
     let answer = question(&local).await.map_err(|error| match error.reason {
@@ -167,6 +151,7 @@ mod tests {
             has_quorum,
             quorum_age_ms: Some(12_300),
             health: Some(health),
+            state: Some(v1::State::default()),
             ..v1::GetStateResponse::default()
         };
         (SocketAddr::from(([127, 0, 0, 1], 7_000 + node as u16)), response)
@@ -177,8 +162,9 @@ mod tests {
         // Node 3 does not answer here, but it answers node 2.
         let survey =
             NodeSurvey::of(vec![answer(1, &[2], 7, false), answer(2, &[1, 3, 6], 9, false)]).unwrap();
-        assert_eq!(survey.best.1.revision, 9);
-        assert_eq!(survey.missing(), ["node-4", "node-5"]);
+        let view = ClusterView::of(&survey.views).unwrap();
+        assert_eq!(view.newest.revision, 9);
+        assert_eq!(view.missing_voters(), ["node-4", "node-5"]);
         let survey = NodeSurvey::of(vec![answer(1, &[2], 7, false)]).unwrap();
         let notice = survey.notice();
         let lines: Vec<_> = notice.lines().collect();

@@ -2,14 +2,15 @@
 
 use super::quorum::{NodeSurvey, ask};
 use super::upstream_text::{announcement, upstream_json, upstreams_text};
+use crate::commands::administer::certificates::expiry_warnings;
 use crate::commands::arguments::StatusArguments;
 use crate::commands::connect::{connect, is_out_of_reach};
 use crate::commands::drill::live_text;
 use crate::error::{CliError, Exit};
 use crate::{format, output};
 use serde_json::{Value, json};
-use std::path::Path;
 use std::time::Duration;
+use twinsite_api::view::{ClusterView, NodeView};
 use twinsite_api::{Client, WatchMessage, v1};
 
 /// Debounce interval: changes within this time cause one redraw.
@@ -43,57 +44,58 @@ pub(crate) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
 }
 
 async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliError> {
-    let look = fetch_snapshot(client, arguments.local, arguments.client.client.as_deref()).await?;
-    if arguments.client.json {
-        output::json(&look.json())?;
-    } else {
-        output::line(&look.text())?;
+    let (mut views, notice) = fetch_views(client, arguments.local).await?;
+    let mut certificates = Vec::new();
+    if notice.is_none()
+        && let Some(view) = views.iter_mut().max_by_key(|view| (view.leads(), view.recency()))
+        && view.response.has_quorum
+    {
+        certificates = expiry_warnings(client, arguments.client.client.as_deref()).await;
+        for ip in view.response.state.iter().flat_map(|state| &state.floating_ips) {
+            // The explanation is optional, so it is omitted during a leader change.
+            view.explanations.extend(client.explain(Some(&ip.name)).await.ok());
+        }
     }
-    Ok(if look.answer.has_quorum { Exit::Done } else { Exit::NoQuorum })
+    let screen = StatusScreen::of(&views, notice, certificates)
+        .ok_or_else(|| CliError::Unreachable("no node has sent its state; try again".to_owned()))?;
+    if arguments.client.json {
+        output::json(&screen.json())?;
+    } else {
+        output::line(&screen.text())?;
+    }
+    Ok(if screen.view.newest.has_quorum { Exit::Done } else { Exit::NoQuorum })
 }
 
-/// The data that `status` prints, with its source.
-struct StatusSnapshot {
-    answer: v1::GetStateResponse,
-    state: v1::State,
-    health: v1::ClusterHealth,
-    explanations: Vec<v1::Explanation>,
-    /// Local states of all nodes, if the cluster did not answer.
-    survey: Option<NodeSurvey>,
+/// Returns the cluster's response. Without one, it returns the nodes' local states and a notice about them.
+async fn fetch_views(client: &Client, local: bool) -> Result<(Vec<NodeView>, Option<String>), CliError> {
+    let agreed = if local { None } else { Some(ask(client, async |client| client.state().await).await) };
+    let survey = match agreed {
+        Some(Ok(Ok(response))) => return Ok((vec![response.into()], None)),
+        Some(Ok(Err(error))) if !is_out_of_reach(&error) => return Err(error.into()),
+        Some(Err(survey)) => survey,
+        Some(Ok(Err(_))) | None => NodeSurvey::take(client).await?,
+    };
+    let notice = (!local || !survey.has_quorum()).then(|| survey.notice());
+    Ok((survey.views, notice))
+}
+
+/// The data that `status` prints.
+struct StatusScreen<'a> {
+    view: ClusterView<'a>,
+    state: &'a v1::State,
+    health: &'a v1::ClusterHealth,
+    /// The reason why the view is one node's local state.
+    notice: Option<String>,
     /// Warnings about certificates that expire soon.
     certificates: Vec<String>,
 }
 
-async fn fetch_snapshot(
-    client: &Client,
-    local: bool,
-    file: Option<&Path>,
-) -> Result<StatusSnapshot, CliError> {
-    let agreed = if local { None } else { Some(ask(client, async |client| client.state().await).await) };
-    let (answer, survey) = match agreed {
-        Some(Ok(Ok(answer))) => (answer, None),
-        Some(Ok(Err(error))) if !is_out_of_reach(&error) => return Err(error.into()),
-        Some(Err(survey)) => (survey.best.1.clone(), Some(survey)),
-        Some(Ok(Err(_))) | None => {
-            let survey = NodeSurvey::take(client).await?;
-            (survey.best.1.clone(), Some(survey))
-        }
-    };
-    let state = answer.state.clone().unwrap_or_default();
-    let health = answer.health.clone().unwrap_or_default();
-    let (mut explanations, mut certificates) = (Vec::new(), Vec::new());
-    if answer.has_quorum && (local || survey.is_none()) {
-        certificates = crate::commands::administer::certificates::expiry_warnings(client, file).await;
-        for ip in &state.floating_ips {
-            // The explanation is optional, so it is omitted during a leader change.
-            explanations.extend(client.explain(Some(&ip.name)).await.ok());
-        }
+impl<'a> StatusScreen<'a> {
+    fn of(views: &'a [NodeView], notice: Option<String>, certificates: Vec<String>) -> Option<Self> {
+        let view = ClusterView::of(views)?;
+        Some(Self { state: view.state, health: view.health()?, view, notice, certificates })
     }
-    let survey = survey.filter(|survey| !local || !survey.has_quorum());
-    Ok(StatusSnapshot { answer, state, health, explanations, survey, certificates })
-}
 
-impl StatusSnapshot {
     fn json(&self) -> Value {
         json!({
             "cluster": self.state.cluster,
@@ -106,14 +108,14 @@ impl StatusSnapshot {
                 "severity": alarm.severity().name(),
                 "title": alarm.title,
             })).collect::<Vec<_>>(),
-            "revision": self.answer.revision,
+            "revision": self.view.newest.revision,
             "generation": self.state.generation,
             "leader": (!self.health.leader_name.is_empty()).then_some(&self.health.leader_name),
             "term": self.health.term,
-            "quorum": self.answer.has_quorum,
-            "age_ms": self.answer.quorum_age_ms,
+            "quorum": self.view.newest.has_quorum,
+            "age_ms": self.view.newest.quorum_age_ms,
             "answered_by": self.health.node_name,
-            "missing": self.survey.as_ref().map(NodeSurvey::missing).unwrap_or_default(),
+            "missing": self.notice.as_ref().map(|_| self.view.missing_voters()).unwrap_or_default(),
             "tolerated_failures": self.health.tolerated_failures,
             "paused_until_ms": self.state.pause.as_ref().map(|pause| pause.until_ms),
             "certificates_due": self.certificates,
@@ -128,7 +130,7 @@ impl StatusSnapshot {
 
     fn ip_json(&self, ip: &v1::FloatingIpState) -> Value {
         let truth = self.truth(&ip.name);
-        let forecast = self.forecast(&ip.name);
+        let forecast = self.view.forecast(&ip.name);
         json!({
             "name": ip.name,
             "address": ip.address,
@@ -157,14 +159,14 @@ impl StatusSnapshot {
                 "node": unable.node_name,
                 "why": unable.why,
             })).collect::<Vec<_>>(),
-            "pending": self.pending(&ip.name),
+            "pending": self.view.pending(&ip.name),
             "stranger": (!truth.stranger.is_empty()).then_some(&truth.stranger),
             "media": truth.media.iter().map(|probe| json!({
                 "asked_by": probe.asked_by,
                 "reached": probe.reached,
                 "lost": probe.lost.iter().map(|lost| &lost.upstream).collect::<Vec<_>>(),
             })).collect::<Vec<_>>(),
-            "agree": self.disagreements(ip).is_empty(),
+            "agree": self.view.disagreements(ip).is_empty(),
             "moving": ip.operation.as_ref().map(super::events::operation_json),
             "failover": forecast.and_then(|forecast| forecast.possible.map(|possible| json!({
                 "possible": possible,
@@ -179,7 +181,7 @@ impl StatusSnapshot {
     }
 
     fn node_json(&self, node: &v1::NodeState) -> Value {
-        let member = self.health.members.iter().find(|member| member.id == node.id);
+        let member = self.view.member(node.id);
         json!({
             "id": node.id,
             "name": node.name,
@@ -195,36 +197,22 @@ impl StatusSnapshot {
 
     /// Whether a node is up, according to the leader or else to the surveyed nodes.
     fn is_up(&self, node: u64) -> Option<bool> {
-        let by_leader = || self.health.members.iter().find(|member| member.id == node)?.heard;
-        self.survey.as_ref().map_or_else(by_leader, |survey| Some(survey.is_up(node)))
+        if self.notice.is_some() { Some(self.view.is_up(node)) } else { self.view.member(node)?.heard }
     }
 
     fn truth(&self, ip: &str) -> v1::FloatingIpTruth {
-        self.health.truths.iter().find(|truth| truth.floating_ip == ip).cloned().unwrap_or_default()
-    }
-
-    /// Returns why an address is not routed to its committed owner, if that is the case.
-    fn pending(&self, ip: &str) -> Option<&str> {
-        let explained = self.explanations.iter().find(|explanation| explanation.floating_ip == ip)?;
-        let pending = explained.quiet.iter().find(|quiet| quiet.code == "failover-pending")?;
-        Some(&pending.text)
-    }
-
-    fn forecast(&self, ip: &str) -> Option<&v1::Forecast> {
-        self.explanations.iter().find(|explanation| explanation.floating_ip == ip)?.failover.as_ref()
+        self.view.truth(ip).cloned().unwrap_or_default()
     }
 
     fn text(&self) -> String {
         let mut text = String::new();
-        if let Some(survey) = &self.survey {
-            text.push_str(&format!("{}\n", survey.notice()));
-        }
-        let leader = if self.health.leader_name.is_empty() || !self.answer.has_quorum {
+        text.extend(self.notice.iter().map(|notice| format!("{notice}\n")));
+        let leader = if self.health.leader_name.is_empty() || !self.view.newest.has_quorum {
             "nobody"
         } else {
             &self.health.leader_name
         };
-        let tolerates = self.health.tolerated_failures.filter(|_| self.answer.has_quorum);
+        let tolerates = self.health.tolerated_failures.filter(|_| self.view.newest.has_quorum);
         let tolerates = tolerates.map_or_else(String::new, |count| match count {
             0 => "; TOLERATES NO FURTHER FAILURE".to_owned(),
             1 => "; tolerates 1 more failure".to_owned(),
@@ -232,7 +220,7 @@ impl StatusSnapshot {
         });
         text.push_str(&format!(
             "cluster {}, revision {}; {leader} leads{tolerates}\n",
-            self.state.cluster, self.answer.revision
+            self.state.cluster, self.view.newest.revision
         ));
         if let Some(headline) = &self.health.headline {
             let severity = headline.severity().name().to_uppercase();
@@ -318,7 +306,7 @@ impl StatusSnapshot {
         for unable in &truth.unable {
             text.push_str(&format!("  UNABLE     {} could not serve it: {}\n", unable.node_name, unable.why));
         }
-        if let Some(pending) = self.pending(&ip.name) {
+        if let Some(pending) = self.view.pending(&ip.name) {
             text.push_str(&format!("  PENDING    {pending}\n"));
         }
         let mut announced = std::collections::BTreeMap::<(&str, &str), u32>::new();
@@ -338,7 +326,7 @@ impl StatusSnapshot {
         if !truth.media.is_empty() {
             text.push_str(&format!("  media      {}\n", media.collect::<Vec<_>>().join("; ")));
         }
-        for difference in self.disagreements(ip) {
+        for difference in self.view.disagreements(ip) {
             text.push_str(&format!("  DIFFERS    {difference}\n"));
         }
         if !truth.stranger.is_empty() {
@@ -350,22 +338,12 @@ impl StatusSnapshot {
         if let Some(operation) = &ip.operation {
             text.push_str(&format!("  MOVING     {}\n", super::events::operation_text(operation)));
         }
-        if let Some(forecast) =
-            self.forecast(&ip.name).and_then(|forecast| Some((forecast, forecast.possible?)))
-        {
-            text.push_str(&match forecast {
-                (forecast, true) => format!(
-                    "  failover   possible now, to {}{}: about {} ms after a crash ({}), {} ms after silence ({})\n",
-                    forecast.target_name,
-                    self.site_suffix(forecast.target),
-                    forecast.after_crash_ms,
-                    format::prediction_basis(forecast.after_crash_moves),
-                    forecast.after_silence_ms,
-                    format::prediction_basis(forecast.after_silence_moves),
-                ),
-                (forecast, false) => {
-                    format!("  FAILOVER   NOT POSSIBLE NOW: {}\n", forecast.why_not.join("; "))
-                }
+        if let Some(forecast) = self.view.forecast(&ip.name) {
+            text.push_str(&if forecast.possible() {
+                let (to, site) = (&forecast.target_name, self.site_suffix(forecast.target));
+                format!("  failover   possible now, to {to}{site}: {}\n", forecast.outages())
+            } else {
+                format!("  FAILOVER   NOT POSSIBLE NOW: {}\n", forecast.why_not.join("; "))
             });
         }
         text
@@ -375,22 +353,6 @@ impl StatusSnapshot {
     fn site_suffix(&self, node: u64) -> String {
         let node = self.state.nodes.iter().find(|known| known.id == node);
         node.map_or_else(String::new, |node| format!(" at {}", node.site))
-    }
-
-    /// Lists the sources that disagree with the committed owner.
-    fn disagreements(&self, ip: &v1::FloatingIpState) -> Vec<String> {
-        let truth = self.truth(&ip.name);
-        let agreed = ip.owner.as_ref().map(|owner| owner.node);
-        let held = truth.held_by.iter().filter(|holder| Some(holder.node) != agreed);
-        let held = held.map(|holder| format!("{} holds the address, but is not the owner", holder.node_name));
-        let answered = truth.outside.iter().filter(|probe| probe.node.is_some() && probe.node != agreed);
-        let answered =
-            answered.map(|probe| format!("{} got a response from {}", probe.asked_by, probe.node_name));
-        let silent = truth.outside.iter().filter(|probe| probe.node.is_none() && agreed.is_some());
-        let silent = silent.map(|probe| format!("{} got no answer: {}", probe.asked_by, probe.silent));
-        let lossy = truth.outside.iter().filter(|probe| probe.lossy);
-        let lossy = lossy.map(|probe| format!("many large probes of {} fail", probe.asked_by));
-        held.chain(answered).chain(silent).chain(lossy).collect()
     }
 
     /// Lists the instances whose announced address differs from the one expected for the current owners.
@@ -406,7 +368,7 @@ impl StatusSnapshot {
     fn nodes_text(&self) -> String {
         let mut table = output::table(&["NODE", "SITE", "KIND", "PART", "HEARD", "VERSION", "UP FOR"]);
         for node in &self.state.nodes {
-            let member = self.health.members.iter().find(|member| member.id == node.id);
+            let member = self.view.member(node.id);
             let part = match member {
                 Some(member) if member.leads => "leader",
                 Some(member) if member.votes => "voter",
@@ -461,10 +423,11 @@ mod tests {
     use twinsite_api::v1::ProviderSight;
 
     fn screen(SampleCluster { state, health, explanation }: SampleCluster) -> String {
-        let answer =
-            v1::GetStateResponse { revision: state.revision, has_quorum: true, ..Default::default() };
-        let explanations = vec![explanation];
-        StatusSnapshot { answer, state, health, explanations, survey: None, certificates: Vec::new() }.text()
+        let (revision, state, health) = (state.revision, Some(state), Some(health));
+        let response =
+            v1::GetStateResponse { revision, has_quorum: true, state, health, ..Default::default() };
+        let views = [NodeView { explanations: vec![explanation], ..response.into() }];
+        StatusScreen::of(&views, None, Vec::new()).unwrap().text()
     }
 
     #[test]

@@ -168,7 +168,7 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
     lines.push(format!(
         "  outage    about {} ms for new connections ({})",
         plan.predicted_outage_ms,
-        format::prediction_basis(plan.predicted_from_moves)
+        twinsite_api::view::prediction_basis(plan.predicted_from_moves)
     ));
     if let (Some(rooms), Some(tunnels)) = (plan.rooms, plan.tunnels) {
         lines.push(format!("  people    {tunnels} connections in {rooms} rooms would reconnect"));
