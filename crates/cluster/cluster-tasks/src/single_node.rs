@@ -142,11 +142,3 @@ impl SingleNode {
         self.propose(command).await.unwrap()
     }
 }
-
-pub(crate) async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "{what} did not come true");
-        sleep(Duration::from_millis(2)).await;
-    }
-}

@@ -1,10 +1,12 @@
-//! The rules that all tests share: how a test is skipped, and which time limits apply.
+//! The rules that all tests share: how a test is skipped, how it waits, and which time limits apply.
 
 #![allow(clippy::panic, reason = "a test's tools end the test")]
 
 mod own_process;
+mod polling;
 
 pub use own_process::passed_in_own_process;
+pub use polling::{eventually, until};
 
 use std::io::Write as _;
 use std::path::PathBuf;

@@ -4,7 +4,7 @@
 
 mod scripted;
 
-use scripted::{Script, ScriptedPeers, ScriptedStore, eventually, name, pin, room};
+use scripted::{Script, ScriptedPeers, ScriptedStore, name, pin, room};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +16,7 @@ use twinsite_rooms::{
     BoxFuture, ClusterView, Gossip, PeerGossip, PeersAnswer, PinEvent, PinUpdate, PlacementError,
     PlacementSource, Quorum, Runtime, RuntimeInstant, Sessions, SessionsOptions,
 };
+use twinsite_test_support::until;
 
 const TOKEN: Token = Token::new(1, 1);
 
@@ -93,9 +94,9 @@ async fn constant_use_does_not_starve_the_background_tasks() {
             tokio::task::yield_now().await;
         }
     });
-    eventually("the registry is written", || store.registry_writes.load(Ordering::Relaxed) >= 5).await;
+    until("the registry is written", || store.registry_writes.load(Ordering::Relaxed) >= 5).await;
     let gossip = bench.peers.broadcasts();
-    eventually("the peers are informed", || bench.peers.broadcasts() >= gossip + 5).await;
+    until("the peers are informed", || bench.peers.broadcasts() >= gossip + 5).await;
     assert!(!busy.is_finished());
     busy.abort();
 }
@@ -164,11 +165,11 @@ async fn a_room_expires_early_unless_a_tunnel_proves_it() {
     bench.place(room(2), "one").await.unwrap();
     assert!(bench.store.requests().iter().all(|request| request.ttl == short));
     assert_eq!(bench.sessions.observe_live([(room(1), name("one"))]), 0);
-    eventually("the proof is in the store", || {
+    until("the proof is in the store", || {
         bench.store.kept().iter().any(|(update, ttl)| update.room == room(1) && *ttl == long)
     })
     .await;
-    eventually("the other is forgotten", || bench.sessions.answer(room(2)).is_none()).await;
+    until("the other is forgotten", || bench.sessions.answer(room(2)).is_none()).await;
     assert!(bench.sessions.answer(room(1)).is_some(), "the room is empty now, but was in use");
     assert!(bench.store.kept().iter().all(|(update, _)| update.room != room(2)));
 }
@@ -199,14 +200,13 @@ async fn outdated_gossip_is_corrected_even_for_an_unused_room() {
         |pin| Gossip { from: NodeId(2), pins: vec![PinUpdate { room: room(1), pin }], connections: None };
     bench.sessions.receive(make_gossip(pin("two", 9)));
     let broadcasts_before = bench.peers.broadcasts();
-    eventually("two turns of the background task", || bench.peers.broadcasts() >= broadcasts_before + 2)
-        .await;
+    until("two turns of the background task", || bench.peers.broadcasts() >= broadcasts_before + 2).await;
     assert_eq!(bench.store.kept().len(), 0, "the deciding node writes the pin");
     bench.sessions.receive(make_gossip(pin("one", 8)));
-    eventually("the store gets it", || !bench.store.kept().is_empty()).await;
+    until("the store gets it", || !bench.store.kept().is_empty()).await;
     let ours = PinUpdate { room: room(1), pin: pin("two", 9) };
     assert_eq!(bench.store.kept()[0].0, ours);
-    eventually("the others hear of it", || bench.peers.broadcast_pins().contains(&ours)).await;
+    until("the others hear of it", || bench.peers.broadcast_pins().contains(&ours)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -214,8 +214,8 @@ async fn a_failed_scan_resumes_at_its_cursor() {
     let step = |number| vec![PinUpdate { room: room(number), pin: pin("two", 9) }];
     let pages = vec![Ok(step(1)), Ok(Vec::new()), Err(()), Ok(step(2)), Err(()), Err(()), Ok(step(3))];
     let bench = fixture(options(), Script { pages, ..Script::default() });
-    eventually("a write before a failure is not lost", || bench.sessions.answer(room(1)).is_some()).await;
-    eventually("all is there", || bench.sessions.len() == 3).await;
+    until("a write before a failure is not lost", || bench.sessions.answer(room(1)).is_some()).await;
+    until("all is there", || bench.sessions.len() == 3).await;
     assert_eq!(bench.store.cursors(), [0, 1, 2, 2, 3, 3, 3], "no step that succeeded is repeated");
 }
 

@@ -5,8 +5,7 @@ use crate::clock::boot_now;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::AtomicUsize;
-use tokio::time::Instant;
-use twinsite_test_support::passed_in_own_process;
+use twinsite_test_support::{passed_in_own_process, until};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -51,14 +50,6 @@ fn host(address: &str) -> Host {
     Host { address: SocketAddr::new(ip, port), provider, admission, serving: serving.unwrap() }
 }
 
-async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + SOON;
-    while !condition() {
-        assert!(Instant::now() < deadline, "{what} did not come true");
-        sleep(Duration::from_millis(5)).await;
-    }
-}
-
 impl Host {
     /// Returns the host's response; `None` if the connection fails.
     fn answers(&self) -> Option<String> {
@@ -74,7 +65,7 @@ async fn serves_without_a_lease_but_attaches_only_with_one() {
         return;
     }
     let host = host("127.0.0.1");
-    wait_until("it listens", || host.answers().is_some() && host.provider.observe().error.is_none()).await;
+    until("it listens", || host.answers().is_some() && host.provider.observe().error.is_none()).await;
     assert_eq!(host.answers().unwrap(), "0.0", "before it was ever held");
     assert_eq!(host.provider.observe(), Observation::default());
 
@@ -103,22 +94,22 @@ async fn admission_controls_which_clients_are_served() {
         return;
     }
     let host = host("127.0.0.1");
-    wait_until("it listens", || host.answers().is_some() && host.provider.observe().error.is_none()).await;
+    until("it listens", || host.answers().is_some() && host.provider.observe().error.is_none()).await;
     host.admission.store(1, Ordering::Relaxed);
-    wait_until("no new client is admitted", || {
+    until("no new client is admitted", || {
         host.answers().is_none() && host.provider.observe().error.is_some()
     })
     .await;
     assert!(host.serving.holds(), "connected clients may stay");
     assert!(host.provider.hold(Token::new(1, 1), boot_now() + SOON).await.is_err());
     host.admission.store(2, Ordering::Relaxed);
-    wait_until("no client gets a response", || !host.serving.holds()).await;
+    until("no client gets a response", || !host.serving.holds()).await;
     host.admission.store(0, Ordering::Relaxed);
-    wait_until("it listens again", || host.answers().is_some()).await;
+    until("it listens again", || host.answers().is_some()).await;
     assert!(host.serving.holds());
     let Host { address, provider, serving, .. } = host;
     drop(provider);
-    wait_until("it is over", || TcpStream::connect(address).is_err() && !serving.holds()).await;
+    until("it is over", || TcpStream::connect(address).is_err() && !serving.holds()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,7 +118,7 @@ async fn a_missing_address_is_reported_with_its_remedy() {
         return;
     }
     let host = host("203.0.113.251");
-    wait_until("it was looked for", || {
+    until("it was looked for", || {
         host.provider.observe().error.is_some_and(|why| why.contains("ip address add 203.0.113.251 dev lo"))
     })
     .await;

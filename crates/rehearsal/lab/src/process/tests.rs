@@ -6,15 +6,13 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use std::fs;
 use std::path::Path;
-use std::time::Instant;
 use tokio::process::Command;
 use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
 use twinsite_model::{NodeId, Profile};
 use twinsite_pki::CertificateAuthority;
+use twinsite_test_support::until;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn node(name: &str) -> ProcessName {
     ProcessName::Node(name.parse().unwrap())
@@ -30,14 +28,6 @@ fn sleeper() -> Command {
 fn state(pid: u32) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next()
-}
-
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "never: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
 }
 
 #[tokio::test]

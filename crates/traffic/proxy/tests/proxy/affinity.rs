@@ -1,8 +1,7 @@
 //! Rooms stay with their tunnels, and sticky clients stay with their upstreams.
 
 use crate::fixture::{
-    Client, SOON, TestProxy, ask, get, name, read_until, reserved_address, scripted, until, upstream,
-    websocket,
+    Client, SOON, TestProxy, ask, get, name, read_until, reserved_address, scripted, upstream, websocket,
 };
 use futures_util::{SinkExt, StreamExt};
 use std::collections::BTreeSet;
@@ -14,6 +13,7 @@ use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 use twinsite_model::Verdict;
 use twinsite_model::spec::{Balance, Sticky};
+use twinsite_test_support::until;
 
 const ROOM: &str = "/rooms/?roomId=a";
 

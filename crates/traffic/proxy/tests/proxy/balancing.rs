@@ -1,6 +1,6 @@
 //! Balancing of requests over upstreams, and of connections over cores.
 
-use crate::fixture::{Client, SOON, TestProxy, ask, get, name, read_until, until, upstream, websocket};
+use crate::fixture::{Client, SOON, TestProxy, ask, get, name, read_until, upstream, websocket};
 use futures_util::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -8,6 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use twinsite_model::spec::Balance;
 use twinsite_model::{UpstreamName, Verdict, rendezvous};
+use twinsite_test_support::until;
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
 

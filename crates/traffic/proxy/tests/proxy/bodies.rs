@@ -1,6 +1,6 @@
 //! Streaming of bodies in both directions, and their timeouts.
 
-use crate::fixture::{SOON, TestProxy, ask, name, public, read_until, scripted, until, upstream};
+use crate::fixture::{SOON, TestProxy, ask, name, public, read_until, scripted, upstream};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, broadcast};
 use tokio::time::timeout;
 use twinsite_model::spec::{ClusterSpec, HumanDuration};
+use twinsite_test_support::until;
 
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 

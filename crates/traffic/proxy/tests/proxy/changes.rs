@@ -2,7 +2,7 @@
 //! message is lost or reordered.
 
 use crate::clients::tls::{Certificate, HOST, tls_handshake};
-use crate::fixture::{SOON, TestProxy, name, until, upstream};
+use crate::fixture::{SOON, TestProxy, name, upstream};
 use futures_util::{SinkExt, StreamExt};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::Message;
 use twinsite_model::spec::{Balance, HumanDuration, RouteSpec, UpstreamSpec};
 use twinsite_test_support::is_strict;
+use twinsite_test_support::until;
 
 const CHANGES: u32 = 50;
 

@@ -1,7 +1,7 @@
 //! Closing of connections when an upstream is given up, or an address is drained or closed.
 
 use crate::fixture::{
-    Client, SOON, TestProxy, ask, get, name, public, read_until, scripted, until, upstream, websocket,
+    Client, SOON, TestProxy, ask, get, name, public, read_until, scripted, upstream, websocket,
 };
 use futures_util::{SinkExt, StreamExt};
 use std::io::{ErrorKind, Read, Write};
@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::protocol::Message;
 use twinsite_model::Verdict;
 use twinsite_proxy::{CloseMode, LeaseCheck};
+use twinsite_test_support::until;
 
 const UPGRADE: &[u8] = b"GET /web/ HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\r\n";
 const SWITCHING: &[u8] =

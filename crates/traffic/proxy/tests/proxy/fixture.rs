@@ -19,6 +19,7 @@ use twinsite_model::{
     WallTime,
 };
 use twinsite_proxy::{LeaseCheck, Proxy, ProxyOptions, Reachability, RoomDirectory, RoomPlacementError};
+use twinsite_test_support::until;
 
 /// A timeout that no passing test reaches.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
@@ -376,12 +377,4 @@ pub(crate) fn get(path: &str) -> String {
 pub(crate) async fn websocket(to: SocketAddr, path: &str) -> Client {
     let url = format!("ws://{to}{path}");
     tokio::time::timeout(SOON, tokio_tungstenite::connect_async(url)).await.unwrap().unwrap().0
-}
-
-pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + SOON;
-    while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "{what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }

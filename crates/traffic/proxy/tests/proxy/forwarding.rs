@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     FakeRoomStore, SOON, TestProxy, ask, get, name, options, public, read_until, reserved_address, scripted,
-    serve, until, upstream, websocket,
+    serve, upstream, websocket,
 };
 use futures_util::{SinkExt, StreamExt};
 use std::collections::BTreeMap;
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio_tungstenite::tungstenite::protocol::Message;
 use twinsite_model::Verdict;
 use twinsite_proxy::{CloseMode, Proxy};
+use twinsite_test_support::until;
 
 #[tokio::test]
 async fn requests_pass_with_the_headers_that_upstreams_need() {

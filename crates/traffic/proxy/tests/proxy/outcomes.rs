@@ -1,7 +1,7 @@
 //! The faults that real traffic shows, and the ejection of an upstream that never responds.
 
 use crate::clients::tls::{Certificate, HOST};
-use crate::fixture::{SOON, TestProxy, ask, get, name, read_until, scripted, until, upstream};
+use crate::fixture::{SOON, TestProxy, ask, get, name, read_until, scripted, upstream};
 use crate::routing::routes::with_routes;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -15,6 +15,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use twinsite_model::spec::UpstreamProtocol;
+use twinsite_test_support::until;
 
 /// Starts an upstream that never responds.
 async fn hung() -> SocketAddr {

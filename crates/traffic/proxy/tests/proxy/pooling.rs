@@ -1,11 +1,12 @@
 //! Reuse of idle upstream connections.
 
-use crate::fixture::{TestProxy, ask, get, scripted, until};
+use crate::fixture::{TestProxy, ask, get, scripted};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::Barrier;
+use twinsite_test_support::until;
 
 #[tokio::test]
 async fn connections_of_a_burst_stay_open_until_the_limit_is_enforced() {

@@ -1,10 +1,11 @@
 //! Upgrades to other protocols than WebSocket.
 
 use crate::dying_upstreams::proxy_for;
-use crate::fixture::{SOON, TestProxy, ask, public, read_until, scripted, until};
+use crate::fixture::{SOON, TestProxy, ask, public, read_until, scripted};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use twinsite_test_support::until;
 
 /// Starts a proxy whose upstream accepts every upgrade and then echoes, beginning with the request body.
 async fn allowing(protocols: &[&str]) -> TestProxy {

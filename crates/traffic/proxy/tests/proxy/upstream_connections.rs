@@ -1,12 +1,11 @@
 //! The connection settings of an upstream: its socket, its limit, reuse and the PROXY header.
 
-use crate::fixture::{
-    TestProxy, ask, get, read_until, reserved_address, scripted, until, upstream, websocket,
-};
+use crate::fixture::{TestProxy, ask, get, read_until, reserved_address, scripted, upstream, websocket};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpStream, UnixListener};
 use twinsite_model::spec::{HumanDuration, ProxyProtocol};
+use twinsite_test_support::until;
 
 #[tokio::test]
 async fn an_idle_connection_is_not_reused_near_its_timeout() {

@@ -24,15 +24,6 @@ pub(crate) fn pin(upstream: &str, version: u64) -> RoomPin {
     RoomPin { upstream: name(upstream), version, token: Token::new(1, 1) }
 }
 
-/// Waits until the condition holds, and fails the test on timeout.
-pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "never: {what}");
-        sleep(Duration::from_millis(5)).await;
-    }
-}
-
 /// How the store behaves.
 #[derive(Default)]
 pub(crate) struct Script {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use twinsite_model::{RoomKey, Token, UpstreamName};
 use twinsite_rooms::{PinStore, PlaceRequest, StoreStatus};
+use twinsite_test_support::eventually;
 
 /// Timeout for every wait in these tests.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -49,16 +50,4 @@ async fn status(store: &dyn PinStore, wanted: impl FnMut(&StoreStatus) -> bool) 
 
 async fn up(store: &dyn PinStore) {
     status(store, StoreStatus::is_up).await;
-}
-
-/// Polls until `ask` returns a value.
-async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(answer) = ask().await {
-            return answer;
-        }
-        assert!(begun.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
-        sleep(Duration::from_millis(10)).await;
-    }
 }

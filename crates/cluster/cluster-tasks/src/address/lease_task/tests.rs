@@ -1,12 +1,13 @@
 //! Tests of one lease task with a real log, a real controller and a driver that only records its calls.
 
 use super::*;
-use crate::single_node::{NoPeers, SingleNode, TIMEOUT, wait_until};
+use crate::single_node::{NoPeers, SingleNode, TIMEOUT};
 use crate::supervise::Supervisor;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_model::{Command, Effect, Fence, OperationKind, Profile, Reason, Refusal};
+use twinsite_test_support::until;
 
 const INCARNATION: Incarnation = Incarnation(7);
 
@@ -120,7 +121,7 @@ impl LeaseFixture {
             let state = self.lead.raft.state();
             state.owner(&ip).map(|owner| owner.token).filter(|token| Some(*token) > before)
         };
-        wait_until("assigned", || given().is_some()).await;
+        until("assigned", || given().is_some()).await;
         given().unwrap()
     }
 }
@@ -136,9 +137,9 @@ async fn a_new_driver_starts_after_the_old_one_has_released() {
     let (old, new) = (RecordingDriver::new(false), RecordingDriver::new(true));
     let alone = LeaseFixture::start(&old).await;
     let first = alone.assign().await;
-    wait_until("held", || old.holds(first)).await;
+    until("held", || old.holds(first)).await;
     alone.assigned_driver.send_replace(Some(Arc::clone(&new) as Arc<dyn FloatingIpDriver>));
-    wait_until("ordered to stop", || old.stopped() == [(first, LeaseStopReason::Planned)]).await;
+    until("ordered to stop", || old.stopped() == [(first, LeaseStopReason::Planned)]).await;
     old.gone.send_replace(true);
 
     // A token assigned during the driver change is given up; a later one is held.
@@ -163,7 +164,7 @@ async fn a_token_that_cannot_be_held_is_released() {
     let ip_driver = RecordingDriver::new(true);
     let alone = LeaseFixture::start(&ip_driver).await;
     let token = alone.assign().await;
-    wait_until("held", || ip_driver.holds(token)).await;
+    until("held", || ip_driver.holds(token)).await;
     ip_driver.failed.send_replace(Some(token));
-    wait_until("ordered to stop", || ip_driver.stopped() == [(token, LeaseStopReason::Planned)]).await;
+    until("ordered to stop", || ip_driver.stopped() == [(token, LeaseStopReason::Planned)]).await;
 }

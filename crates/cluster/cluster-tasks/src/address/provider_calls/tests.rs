@@ -1,7 +1,7 @@
 //! Tests of provider calls, with a real log and a scripted provider.
 
 use super::*;
-use crate::single_node::{NoPeers, SingleNode, wait_until};
+use crate::single_node::{NoPeers, SingleNode};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -11,6 +11,7 @@ use twinsite_floating_ip::ProviderFuture;
 use twinsite_model::spec::{HumanDuration, ProviderKind};
 use twinsite_model::{Command, Fence, Format, OperationKind, Reason, Token};
 use twinsite_providers::Routing;
+use twinsite_test_support::until;
 
 const INCARNATION: Incarnation = Incarnation(7);
 /// Call timeout that never expires during a test.
@@ -135,7 +136,7 @@ impl RunnerFixture {
     }
 
     async fn ends(&self, call: ProviderCallId, end: ProviderCallOutcome) {
-        wait_until("its end", || self.status().call == Some((call, end))).await;
+        until("its end", || self.status().call == Some((call, end))).await;
     }
 
     async fn end(&self, call: ProviderCallId, end: ProviderCallOutcome) {
@@ -167,13 +168,13 @@ async fn provider_is_not_polled_without_a_specification() {
     tokio::task::yield_now().await;
     assert_eq!(away.provider.looks.load(Ordering::Relaxed), 0);
     away.lead.commit_spec().await;
-    wait_until("a look", || away.status().routing.is_some()).await;
+    until("a look", || away.status().routing.is_some()).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_is_made_once_and_later_polls_show_it() {
     let away = RunnerFixture::start().await;
-    wait_until("a look", || away.status().routing.is_some_and(|seen| seen.to.is_none())).await;
+    until("a look", || away.status().routing.is_some_and(|seen| seen.to.is_none())).await;
     let call = away.send(LONG).await;
     away.ends(call, ProviderCallOutcome::Accepted).await;
     assert_eq!(away.provider.calls(), [call]);
@@ -182,7 +183,7 @@ async fn a_call_is_made_once_and_later_polls_show_it() {
     away.end(call, ProviderCallOutcome::Accepted).await;
     let me = away.lead.spec.nodes[0].id;
     let seen = || away.status().routing.is_some_and(|seen| seen.after == call && seen.to == Some(me));
-    wait_until("a look after it", seen).await;
+    until("a look after it", seen).await;
     assert_eq!(away.provider.calls(), [call], "once");
 }
 
@@ -206,7 +207,7 @@ async fn cancelled_or_revoked_calls_are_not_made() {
     let away = RunnerFixture::start().await;
     away.provider.hangs.send_replace(true);
     let first = away.send(LONG).await;
-    wait_until("the call", || away.provider.calls() == [first]).await;
+    until("the call", || away.provider.calls() == [first]).await;
     // While the first call hangs, a second one is assigned and cancelled. The log allows that once the first
     // has an outcome.
     away.end(first, ProviderCallOutcome::Unanswered).await;
@@ -218,7 +219,7 @@ async fn cancelled_or_revoked_calls_are_not_made() {
 
     away.provider.hangs.send_replace(true);
     let third = away.send(LONG).await;
-    wait_until("the call", || away.provider.calls().contains(&third)).await;
+    until("the call", || away.provider.calls().contains(&third)).await;
     away.end(third, ProviderCallOutcome::Unanswered).await;
     let fourth = away.send(LONG).await;
     // The owner loses its right to the address.
@@ -247,14 +248,14 @@ async fn cancelled_or_revoked_calls_are_not_made() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_read_keeps_the_last_routing_across_a_rejected_call() {
     let away = RunnerFixture::start().await;
-    wait_until("a read", || away.status().routing.is_some()).await;
+    until("a read", || away.status().routing.is_some()).await;
     away.provider.is_limited.store(true, Ordering::Relaxed);
     away.provider.refuses.store(true, Ordering::Relaxed);
     let call = away.send(LONG).await;
     away.ends(call, ProviderCallOutcome::Refused).await;
     away.end(call, ProviderCallOutcome::Refused).await;
-    wait_until("the kept routing", || away.status().routing.is_some_and(|seen| seen.after == call)).await;
+    until("the kept routing", || away.status().routing.is_some_and(|seen| seen.after == call)).await;
     assert!(away.status().read_error.unwrap().contains("429"));
     away.provider.is_limited.store(false, Ordering::Relaxed);
-    wait_until("the end of the error", || away.status().read_error.is_none()).await;
+    until("the end of the error", || away.status().read_error.is_none()).await;
 }

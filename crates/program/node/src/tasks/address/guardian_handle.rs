@@ -145,6 +145,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use twinsite_floating_ip::boot_now;
     use twinsite_guardian::{EndedToken, GuardianConfig, ReleaseObserver, run};
+    use twinsite_test_support::until;
 
     struct NoopReleases;
     impl ReleaseObserver for NoopReleases {
@@ -164,14 +165,6 @@ mod tests {
         HeldAddress { ip, addresses: Vec::new(), interface: None, token: Token::new(1, 1) }
     }
 
-    async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-        let deadline = Instant::now() + twinsite_test_support::time_limit(Duration::from_secs(5));
-        while !condition() {
-            assert!(Instant::now() < deadline, "{what} did not come true");
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    }
-
     #[tokio::test]
     async fn the_node_is_unfit_until_its_guardian_returns() {
         let data = tempfile::tempdir().unwrap();
@@ -179,8 +172,8 @@ mod tests {
         let guard =
             GuardianHandle::connect(data.path(), Incarnation(1), Duration::from_mins(1)).await.unwrap();
         let slack = Duration::from_millis(20);
-        let until = || boot_now() + Duration::from_secs(3_600);
-        guard.holding(holding(), until(), slack).unwrap();
+        let lease_end = || boot_now() + Duration::from_secs(3_600);
+        guard.holding(holding(), lease_end(), slack).unwrap();
 
         let (unfit, gone) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
         let unfit_flag = Arc::clone(&unfit);
@@ -192,20 +185,20 @@ mod tests {
 
         stop.cancel();
         first.await.unwrap();
-        wait_until("unfit", || unfit.load(Ordering::SeqCst)).await;
-        assert!(guard.holding(holding(), until(), slack).is_err());
+        until("unfit", || unfit.load(Ordering::SeqCst)).await;
+        assert!(guard.holding(holding(), lease_end(), slack).is_err());
         // The held addresses survive the guardian's loss, and are sent to the next guardian automatically.
         assert_eq!(guard.held().len(), 1);
         let (stop, second) = guardian(data.path());
-        wait_until("fit again", || !unfit.load(Ordering::SeqCst)).await;
-        guard.holding(holding(), until(), slack).unwrap();
+        until("fit again", || !unfit.load(Ordering::SeqCst)).await;
+        guard.holding(holding(), lease_end(), slack).unwrap();
         guard.released(&holding().ip, holding().token).unwrap();
         assert!(guard.held().is_empty());
 
         stop.cancel();
         second.await.unwrap();
         assert!(!gone.is_cancelled());
-        wait_until("unfit again", || unfit.load(Ordering::SeqCst)).await;
+        until("unfit again", || unfit.load(Ordering::SeqCst)).await;
         tokio::time::pause();
         tokio::time::timeout(Duration::from_secs(61), gone.cancelled()).await.unwrap();
     }

@@ -1,13 +1,14 @@
 //! One address takes all that it can get, and another is still served.
 
 use super::http2::request;
-use crate::fixture::{SOON, TestProxy, get, read_until, scripted, serve, until};
+use crate::fixture::{SOON, TestProxy, get, read_until, scripted, serve};
 use crate::streams::cleartext_http2;
 use http::Method;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use twinsite_model::spec::ProxySpec;
+use twinsite_test_support::until;
 
 const MAX: u32 = 32;
 pub(crate) const UPGRADE: &str = "GET /rooms/?roomId=r HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\

@@ -1,11 +1,12 @@
 //! `HAProxy` and nginx in front of the proxy, with forwarding headers or the PROXY protocol.
 
 use super::tls::{Certificate, HOST};
-use crate::fixture::{TestProxy, reserved_address, until, upstream};
+use crate::fixture::{TestProxy, reserved_address, upstream};
 use crate::programs::{curl, program};
 use std::net::SocketAddr;
 use std::path::Path;
 use tokio::process::Command;
+use twinsite_test_support::until;
 
 /// The client's address. The proxy in front connects from 127.0.0.1.
 const CLIENT: &str = "127.0.0.77";

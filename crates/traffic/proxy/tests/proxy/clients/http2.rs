@@ -1,7 +1,7 @@
 //! HTTP/2: forwarding and abuse limits.
 
 use super::tls::{Certificate, HOST, tls_handshake};
-use crate::fixture::{SOON, TestProxy, public, read_until, scripted, until, upstream};
+use crate::fixture::{SOON, TestProxy, public, read_until, scripted, upstream};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt, Full};
@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use twinsite_model::spec::HumanDuration;
+use twinsite_test_support::until;
 
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;

@@ -1,9 +1,10 @@
 //! Limits on the connections and CPU time that clients can use.
 
-use crate::fixture::{TestProxy, ask, get, read_until, until, upstream, websocket};
+use crate::fixture::{TestProxy, ask, get, read_until, upstream, websocket};
 use futures_util::StreamExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use twinsite_test_support::until;
 
 #[tokio::test]
 async fn tunnels_count_towards_the_connection_limit() {

@@ -1,9 +1,7 @@
 //! One address holds all the buffers that it can get.
 
 use super::fair_share::{UPGRADE, send, status};
-use crate::fixture::{
-    SOON, TestProxy, get, read_until, reserved_address, scripted, until, upstream, websocket,
-};
+use crate::fixture::{SOON, TestProxy, get, read_until, reserved_address, scripted, upstream, websocket};
 use crate::routing::routes::header;
 use bytes::Bytes;
 use h2::client::SendRequest;
@@ -13,6 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use twinsite_model::spec::{Compression, UpstreamProtocol};
+use twinsite_test_support::until;
 
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 

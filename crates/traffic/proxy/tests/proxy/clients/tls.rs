@@ -1,6 +1,6 @@
 //! TLS towards clients.
 
-use crate::fixture::{SOON, TestProxy, until, upstream};
+use crate::fixture::{SOON, TestProxy, upstream};
 use futures_util::{SinkExt, StreamExt};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -21,6 +21,7 @@ use tokio_tungstenite::tungstenite::protocol::Message;
 use twinsite_model::spec::CertificateSpec;
 use twinsite_model::{TicketKey, TicketSecret, WallTime};
 use twinsite_proxy::CloseMode;
+use twinsite_test_support::until;
 
 pub(crate) const HOST: &str = "meet.example.org";
 
