@@ -59,14 +59,17 @@ impl NodeNames {
 
 /// Describes an event in one line.
 pub fn describe_event(names: &NodeNames, event: &Event) -> String {
+    describe_event_with(&|node| names.name(node), event)
+}
+
+/// Like [`describe_event`], with any source of names.
+pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> String {
     match event {
         Event::SpecApplied => "a new specification was applied".to_owned(),
         Event::RedisGivenUp { .. }
         | Event::RedisFenced { .. }
         | Event::RedisAppointed { .. }
-        | Event::RedisModeSet { .. } => {
-            event::describe_redis(event, |node| names.name(node)).unwrap_or_default()
-        }
+        | Event::RedisModeSet { .. } => event::describe_redis(event, name).unwrap_or_default(),
         Event::TicketKeyRotated => "the TLS session ticket key was rotated".to_owned(),
         Event::CertificateWithdrawn { serial, by, reason } => {
             format!("certificate {serial} was withdrawn by {by}: {}", one_line(reason))
@@ -82,11 +85,11 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
             let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
             format!("upstream {upstream} has the addresses {}", addresses.join(", "))
         }
-        Event::NodePut(node) => format!("{} was added or changed", names.name(*node)),
-        Event::NodeRetired(node) => format!("{} was removed permanently", names.name(*node)),
+        Event::NodePut(node) => format!("{} was added or changed", name(*node)),
+        Event::NodeRetired(node) => format!("{} was removed permanently", name(*node)),
         Event::FormatRaised(format) => format!("the cluster uses encoding {}", format.0),
         Event::NodeStarted { node, incarnation } => {
-            format!("{} started (incarnation {incarnation})", names.name(*node))
+            format!("{} started (incarnation {incarnation})", name(*node))
         }
         Event::VerdictChanged { upstream, from, to, evidence } => {
             let why = if evidence.is_empty() { String::new() } else { format!(" ({})", evidence.join("; ")) };
@@ -94,11 +97,11 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
         }
         Event::OperationBegan { ip, operation, kind, reason, target, evidence } => {
             let why = if evidence.is_empty() { String::new() } else { format!(" ({})", evidence.join("; ")) };
-            let target = names.name(*target);
+            let target = name(*target);
             format!("{ip}: {} {operation} to {target} begins: {}{why}", kind.as_str(), reason.as_str())
         }
         Event::Retargeted { ip, operation, target } => {
-            format!("{ip}: operation {operation} now goes to {}", names.name(*target))
+            format!("{ip}: operation {operation} now goes to {}", name(*target))
         }
         Event::StepStarted { ip, step, .. } => format!("{ip}: {step} begins"),
         Event::StepFinished { ip, step, result, detail, .. } => {
@@ -110,7 +113,7 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
             format!("{ip}: fenced{token} ({})", fence.as_str())
         }
         Event::OwnerChanged { ip, owner } => {
-            format!("{ip}: OWNER is {} with token {}", names.name(owner.node), owner.token)
+            format!("{ip}: OWNER is {} with token {}", name(owner.node), owner.token)
         }
         Event::OperationEnded { ip, operation, outcome } => {
             format!("{ip}: operation {operation} ended: {}", outcome.as_str())
@@ -135,8 +138,8 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
         Event::RoomsExpired { count } => format!("{count} unused rooms were forgotten"),
         Event::ProviderCallSent { ip, call } => format!(
             "{ip}: {} calls the provider to route it to {} (call {}, token {})",
-            names.name(call.by),
-            names.name(call.to),
+            name(call.by),
+            name(call.to),
             call.id,
             call.token
         ),
@@ -144,11 +147,8 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
         Event::ProviderCallEnded { ip, call, end } => {
             format!("{ip}: provider call {call} ended: {}", end.as_str())
         }
-        Event::DrillBegan { drill, name, by, runner, until } => {
-            format!(
-                "drill {drill} ({name}) begins on {} for {by}, until {until} at most",
-                names.name(*runner)
-            )
+        Event::DrillBegan { drill, name: title, by, runner, until } => {
+            format!("drill {drill} ({title}) begins on {} for {by}, until {until} at most", name(*runner))
         }
         Event::DrillStopped { drill, by, reason } => {
             let reason = if reason.is_empty() { String::new() } else { format!(": {}", one_line(reason)) };

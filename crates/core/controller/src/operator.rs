@@ -1,13 +1,11 @@
 //! Operator requests to the controller, and their responses.
 
 use crate::moves::rule_result::RuleResult;
-use std::sync::Arc;
 use std::time::Duration;
-use twinsite_model::acme::AcmeCommand;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    CertificateSerial, ClusterSpec, DrillId, DrillOutcome, FloatingIpName, Incarnation, MoveRequest, NodeId,
-    OperationId, Precondition, Refusal, RequestId, Revision, SiteName, UpstreamName,
+    Command, FloatingIpName, Incarnation, MoveRequest, NodeId, OperationId, Precondition, Refusal, RequestId,
+    Revision, SiteName, UpstreamName,
 };
 
 /// An operator's request with its metadata.
@@ -27,6 +25,8 @@ pub struct OperatorRequest {
 /// An action that an operator can request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum OperatorAction {
+    /// Propose a command that needs neither the leader's clock nor its observations.
+    Propose(Command),
     /// Move a floating IP.
     Move(MoveRequest),
     /// Abort the running move of an address.
@@ -42,8 +42,6 @@ pub enum OperatorAction {
         /// The reason for the pause.
         reason: String,
     },
-    /// End the pause.
-    Resume,
     /// Begin or end the draining of an upstream.
     SetDrain {
         upstream: UpstreamName,
@@ -52,22 +50,8 @@ pub enum OperatorAction {
         /// Time within which the drain should finish.
         timeout: Option<Duration>,
     },
-    /// Close the breaker manually.
-    ResetBreaker,
-    /// Replace the specification with a validated one.
-    ApplySpec(Arc<ClusterSpec>),
     /// Add or change a node of the specification.
     PutNode(NodeSpec),
-    /// Remove a node from the specification permanently.
-    RetireNode(NodeId),
-    /// Revoke a certificate before it expires.
-    WithdrawCertificate {
-        /// Its serial number.
-        serial: CertificateSerial,
-        reason: String,
-    },
-    /// Renew or import a server certificate.
-    Acme(AcmeCommand),
     /// Make another server of the managed Redis primary.
     SwitchRedis {
         /// The node that hosts the new primary.
@@ -92,13 +76,6 @@ pub enum OperatorAction {
     StopDrill {
         /// The reason for the stop.
         reason: String,
-    },
-    /// Record the outcome of a drill.
-    EndDrill {
-        drill: DrillId,
-        outcome: DrillOutcome,
-        /// Its report as JSON.
-        summary: String,
     },
 }
 

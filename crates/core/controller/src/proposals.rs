@@ -187,10 +187,10 @@ impl Controller {
             ))
         };
         let plain = |command| propose(pending.clone(), command);
+        let view = View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
         match &request.action {
+            OperatorAction::Propose(command) => plain(command.clone()),
             OperatorAction::Move(wanted) => {
-                let view =
-                    View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
                 let command = manual_moves::begin(&view, wanted)?;
                 let attests = matches!(wanted.kind, MoveKind::Forced { attested: true });
                 // Use the journal's subject, so that no automatic decision overtakes the request.
@@ -216,35 +216,19 @@ impl Controller {
                 let until = wall.max(state.wall).plus(duration.unwrap_or(spec.policy.pause_default.0));
                 plain(Command::Pause { until, reason: reason.clone() })
             }
-            OperatorAction::Resume => plain(Command::Resume { expired: false }),
             OperatorAction::SetDrain { upstream, draining, timeout } => {
                 let deadline = timeout.map(|timeout| wall.max(state.wall).plus(timeout));
                 plain(Command::SetDrain { upstream: upstream.clone(), draining: *draining, deadline })
             }
-            OperatorAction::ResetBreaker => plain(Command::ResetBreaker),
-            OperatorAction::ApplySpec(spec) => plain(Command::ApplySpec { spec: spec.clone() }),
             OperatorAction::PutNode(node) => match apply::id_in_use(spec, node) {
                 Some(refusal) => Err(refusal.into()),
                 None => plain(Command::PutNode { node: node.clone() }),
             },
-            OperatorAction::WithdrawCertificate { serial, reason } => {
-                plain(Command::WithdrawCertificate { serial: serial.clone(), reason: reason.clone() })
-            }
-            OperatorAction::Acme(command) => plain(Command::Acme(command.clone())),
-            OperatorAction::RetireNode(node) => plain(Command::RetireNode { node: *node }),
-            OperatorAction::SwitchRedis { to, why } => {
-                let view =
-                    View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
-                match redis::switch_command(&view, *to, why)? {
-                    Some(command) => plain(Command::Redis(command)),
-                    None => {
-                        Ok(PreparedRequest::Known(OperatorAnswer::Unchanged { revision: state.revision }))
-                    }
-                }
-            }
+            OperatorAction::SwitchRedis { to, why } => match redis::switch_command(&view, *to, why)? {
+                Some(command) => plain(Command::Redis(command)),
+                None => Ok(PreparedRequest::Known(OperatorAnswer::Unchanged { revision: state.revision })),
+            },
             OperatorAction::BeginDrill { name, person, runner, incarnation, timeout } => {
-                let view =
-                    View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
                 if let Some(refusal) = drills::forbidden(&view, self.me, *timeout) {
                     return Err(refusal);
                 }
@@ -256,14 +240,7 @@ impl Controller {
                     until: drills::until(&view, *timeout),
                 })
             }
-            OperatorAction::StopDrill { reason } => {
-                let view =
-                    View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
-                plain(drills::stop(&view, self.me, reason)?)
-            }
-            OperatorAction::EndDrill { drill, outcome, summary } => {
-                plain(Command::EndDrill { drill: *drill, outcome: *outcome, summary: summary.clone() })
-            }
+            OperatorAction::StopDrill { reason } => plain(drills::stop(&view, self.me, reason)?),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Drills on the live cluster.
 
 use super::context::{Context, floating_ip, invalid, page, role};
+use super::mutation::change_requests;
 use crate::backend::{DrillCall, DrillSource};
 use crate::convert::{drill_record_to_pb, running_drill_to_pb};
 use crate::error::{ApiError, ErrorReason};
@@ -18,6 +19,8 @@ use twinsite_model::{DrillId, Role, State};
 const SCENARIO_BYTES_MAX: usize = 256 * 1024;
 /// Maximum length of a scenario's file name, in bytes. Messages repeat the name.
 const FILE_BYTES_MAX: usize = 256;
+
+change_requests!(AbortDrillRequest, RunDrillRequest);
 
 pub(super) struct Service(pub(super) Context);
 

@@ -1,6 +1,7 @@
 //! Pauses, drains, the breaker and the specification.
 
 use super::context::{Context, invalid, parsed, shortened, state};
+use super::mutation::change_requests;
 use crate::convert::specs_to_pb;
 use crate::request_size::check_json_field;
 use crate::v1;
@@ -11,6 +12,15 @@ use tonic::{Request, Response, Status};
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::{self, diff, validate};
 use twinsite_model::{ClusterSpec, Command, NodeId, Proposal, Role, State};
+
+change_requests!(
+    ApplySpecRequest,
+    PauseRequest,
+    ResetBreakerRequest,
+    ResumeRequest,
+    SetDrainRequest,
+    SwitchRedisRequest
+);
 
 pub(super) struct Service(pub(super) Context);
 
@@ -35,7 +45,11 @@ impl MaintenanceService for Service {
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeResponse>, Status> {
         let (caller, given, _) = self.0.change(request, Role::Operator)?;
-        let revision = self.0.backend.change(&caller, given, OperatorAction::Resume).await?;
+        let revision = self
+            .0
+            .backend
+            .change(&caller, given, OperatorAction::Propose(Command::Resume { expired: false }))
+            .await?;
         Ok(Response::new(v1::ResumeResponse { revision: revision.0 }))
     }
 
@@ -56,7 +70,8 @@ impl MaintenanceService for Service {
         request: Request<v1::ResetBreakerRequest>,
     ) -> Result<Response<v1::ResetBreakerResponse>, Status> {
         let (caller, given, _) = self.0.change(request, Role::Operator)?;
-        let revision = self.0.backend.change(&caller, given, OperatorAction::ResetBreaker).await?;
+        let revision =
+            self.0.backend.change(&caller, given, OperatorAction::Propose(Command::ResetBreaker)).await?;
         Ok(Response::new(v1::ResetBreakerResponse { revision: revision.0 }))
     }
 
@@ -82,8 +97,11 @@ impl MaintenanceService for Service {
         } else {
             Vec::new()
         };
-        let revision =
-            self.0.backend.change(&caller, given, OperatorAction::ApplySpec(Arc::new(wanted))).await?;
+        let revision = self
+            .0
+            .backend
+            .change(&caller, given, OperatorAction::Propose(Command::ApplySpec { spec: Arc::new(wanted) }))
+            .await?;
         Ok(Response::new(v1::ApplySpecResponse { revision: revision.0, changes }))
     }
 

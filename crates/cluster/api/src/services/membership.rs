@@ -1,13 +1,22 @@
 //! Cluster membership and certificates.
 
 use super::context::{Context, invalid, parsed, role};
+use super::mutation::change_requests;
 use crate::request_size::check_json_field;
 use crate::v1;
 use crate::v1::membership_service_server::MembershipService;
 use tonic::{Request, Response, Status};
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::NodeSpec;
-use twinsite_model::{NodeId, Role};
+use twinsite_model::{Command, NodeId, Role};
+
+change_requests!(
+    ImportServerCertificateRequest,
+    PutNodeRequest,
+    RenewServerCertificatesRequest,
+    RetireNodeRequest,
+    WithdrawCertificateRequest
+);
 
 pub(super) struct Service(pub(super) Context);
 
@@ -79,7 +88,7 @@ impl MembershipService for Service {
     ) -> Result<Response<v1::WithdrawCertificateResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
         let serial = parsed("serial", &request.serial)?;
-        let action = OperatorAction::WithdrawCertificate { serial, reason: request.reason };
+        let action = OperatorAction::Propose(Command::WithdrawCertificate { serial, reason: request.reason });
         let revision = self.0.backend.change(&caller, given, action).await?;
         Ok(Response::new(v1::WithdrawCertificateResponse { revision: revision.0 }))
     }

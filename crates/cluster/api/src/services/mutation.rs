@@ -16,9 +16,10 @@ pub(super) trait ChangeRequest: prost::Message {
     fn take_mutation(&mut self) -> Option<v1::Mutation>;
 }
 
+/// Marks the requests of a service that have a `mutation`.
 macro_rules! change_requests {
     ($($request:ident),+ $(,)?) => {$(
-        impl ChangeRequest for v1::$request {
+        impl $crate::services::mutation::ChangeRequest for v1::$request {
             const NAME: &'static str = stringify!($request);
 
             fn take_mutation(&mut self) -> Option<v1::Mutation> {
@@ -28,24 +29,7 @@ macro_rules! change_requests {
     )+};
 }
 
-change_requests!(
-    AbortDrillRequest,
-    AbortRequest,
-    ApplySpecRequest,
-    FailoverRequest,
-    ImportServerCertificateRequest,
-    PauseRequest,
-    PutNodeRequest,
-    RenewServerCertificatesRequest,
-    ResetBreakerRequest,
-    ResumeRequest,
-    RetireNodeRequest,
-    RunDrillRequest,
-    SetDrainRequest,
-    SwitchRedisRequest,
-    SwitchoverRequest,
-    WithdrawCertificateRequest,
-);
+pub(super) use change_requests;
 
 impl Context {
     /// Authorises a change. Returns the caller's description, the mutation and the rest of the request.

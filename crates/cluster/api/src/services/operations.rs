@@ -1,6 +1,7 @@
 //! Manual moves.
 
 use super::context::{Context, floating_ip, invalid, page, parsed, role, shortened, state};
+use super::mutation::change_requests;
 use crate::backend::{MoveResponse, Mutation};
 use crate::convert::{failover_stats_to_pb, operation_to_pb};
 use crate::error::{ApiError, ErrorReason};
@@ -21,6 +22,8 @@ const WAIT_DEFAULT: Duration = Duration::from_mins(1);
 const WAIT_MAX: Duration = Duration::from_hours(1);
 /// Interval at which a waiting call checks that the node still has a quorum.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+change_requests!(AbortRequest, FailoverRequest, SwitchoverRequest);
 
 pub(super) struct Service(pub(super) Context);
 

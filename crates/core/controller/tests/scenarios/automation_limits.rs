@@ -46,7 +46,7 @@ fn the_breaker_blocks_and_reports_moves_from_a_live_owner() {
     let is_blocked_by_breaker = |notice: &&Notice| matches!(notice, Notice::Blocked { rules, .. } if failing(rules) == [SafetyRule::BreakerClosed]);
     assert_eq!(cluster.notices.iter().filter(is_blocked_by_breaker).count(), 1);
     assert!(cluster.notices.iter().any(|n| matches!(n, Notice::AlarmRaised(Alarm::BreakerOpen { .. }))));
-    cluster.request(OperatorAction::ResetBreaker).unwrap();
+    cluster.request(OperatorAction::Propose(Command::ResetBreaker)).unwrap();
     cluster.run_until("the move", |cluster| cluster.owner() != before);
 }
 
@@ -148,7 +148,7 @@ fn a_pause_ends_even_where_the_states_clock_is_ahead() {
     let mut cluster = Cluster::new(|_| {});
     cluster.wall_ahead = 10 * 365 * 24 * 3_600_000; // The leader's clock is ten years ahead.
     cluster.elect();
-    cluster.request(OperatorAction::ResetBreaker).unwrap();
+    cluster.request(OperatorAction::Propose(Command::ResetBreaker)).unwrap();
     cluster.wall_ahead = 0;
     cluster.elect();
     cluster

@@ -73,7 +73,7 @@ fn a_changed_specification_resets_the_back_off() {
     cluster.unable.clear();
     let mut spec = twinsite_model::ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
     spec.floating_ips[0].failback = Failback::Never;
-    cluster.request(OperatorAction::ApplySpec(spec.into())).unwrap();
+    cluster.request(OperatorAction::Propose(Command::ApplySpec { spec: spec.into() })).unwrap();
     let took = cluster.run_until("an owner that holds it", Cluster::is_settled);
     assert!(took < 2 * SECOND, "{took:?}");
 }

@@ -25,7 +25,7 @@ fn assert_pause_keeps_its_length(cluster: &mut Cluster, began: Duration) {
 
 #[track_caller]
 fn assert_time_is_the_wall_clock(cluster: &mut Cluster) {
-    cluster.request(OperatorAction::ResetBreaker).unwrap();
+    cluster.request(OperatorAction::Propose(Command::ResetBreaker)).unwrap();
     assert_eq!(cluster.core.state.wall, cluster.wall());
 }
 
@@ -34,7 +34,7 @@ fn a_short_step_leaves_no_trace() {
     let mut cluster = Cluster::new(|_| {});
     let began = pause(&mut cluster);
     cluster.wall_ahead = YEAR;
-    cluster.request(OperatorAction::ResetBreaker).unwrap();
+    cluster.request(OperatorAction::Propose(Command::ResetBreaker)).unwrap();
     cluster.run(6 * SECOND);
     cluster.wall_ahead = 0;
     assert_time_is_the_wall_clock(&mut cluster);
@@ -108,7 +108,7 @@ fn nothing_else_is_proposed_until_a_correction_is_applied() {
     assert!(matches!(command, Command::CorrectClock { .. }), "{command:?}");
     assert_eq!(proposals.next(), None);
     cluster.send(Input::ProposalDone { ticket, outcome: Err(ProposalFailure::Unknown) });
-    assert!(cluster.request(OperatorAction::ResetBreaker).unwrap_err().retryable());
+    assert!(cluster.request(OperatorAction::Propose(Command::ResetBreaker)).unwrap_err().retryable());
     cluster.run(SECOND);
     assert_time_is_the_wall_clock(&mut cluster);
 }

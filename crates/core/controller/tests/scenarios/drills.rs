@@ -40,7 +40,11 @@ fn an_operator_begins_a_drill_and_its_runner_ends_it() {
     let refused = cluster.request(begin(&cluster, SBG_1, LENGTH)).unwrap_err();
     assert_eq!(refused, OperatorRefusal::Refused(Refusal::DrillRunning(running.id)));
     let summary = "{}".to_owned();
-    let end = OperatorAction::EndDrill { drill: running.id, outcome: DrillOutcome::Passed, summary };
+    let end = OperatorAction::Propose(Command::EndDrill {
+        drill: running.id,
+        outcome: DrillOutcome::Passed,
+        summary,
+    });
     assert!(cluster.request(end).is_ok());
     assert_eq!(last(&cluster), (DrillOutcome::Passed, "{}"));
     assert_eq!(

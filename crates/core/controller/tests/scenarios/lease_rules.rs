@@ -8,8 +8,8 @@ use twinsite_controller::{
     OperatorRequest, ReleaseSource, RenewalAnswer,
 };
 use twinsite_model::{
-    BootTime, DisabledRule, DisabledRules, Incarnation, MoveKind, MoveTarget, Owner, Profile, Timing, Token,
-    WallTime,
+    BootTime, Command, DisabledRule, DisabledRules, Incarnation, MoveKind, MoveTarget, Owner, Profile,
+    Timing, Token, WallTime,
 };
 
 /// A rule, and a property that depends on it.
@@ -124,7 +124,7 @@ fn released_token_gets_no_grant() -> bool {
     // This prevents a move, whose revocation would stop grants too.
     let mut spec = cluster.core.state.spec.clone().unwrap();
     std::sync::Arc::make_mut(&mut spec).policy.observe_only = true;
-    cluster.request(OperatorAction::ApplySpec(spec)).unwrap();
+    cluster.request(OperatorAction::Propose(Command::ApplySpec { spec })).unwrap();
     cluster.decide(release(&ip(), &owner, ReleaseSource::Holder));
     !is_granted(&mut cluster, &owner)
 }

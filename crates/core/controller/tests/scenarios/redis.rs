@@ -370,7 +370,7 @@ fn a_pause_blocks_redis_failovers() {
     cluster.redis.dead.insert(GRA_1);
     cluster.run(Duration::from_secs(10));
     assert_eq!(primary(&cluster).unwrap().0, GRA_1);
-    cluster.request(OperatorAction::Resume).unwrap();
+    cluster.request(OperatorAction::Propose(Command::Resume { expired: false })).unwrap();
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
 }
 

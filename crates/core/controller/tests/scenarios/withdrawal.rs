@@ -4,12 +4,12 @@ use crate::cluster::{Cluster, GRA_1, WITNESS};
 use std::time::Duration;
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{ClusterSpec, FloatingIpName, Reason};
+use twinsite_model::{ClusterSpec, Command, FloatingIpName, Reason};
 
 fn with(cluster: &Cluster, ips: &[FloatingIpSpec]) -> OperatorAction {
     let mut spec = ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
     spec.floating_ips = ips.to_vec();
-    OperatorAction::ApplySpec(spec.into())
+    OperatorAction::Propose(Command::ApplySpec { spec: spec.into() })
 }
 
 /// Returns the address under its own name and under another one.

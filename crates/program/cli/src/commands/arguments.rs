@@ -1,6 +1,6 @@
 //! Arguments that several commands share, and those of the small commands.
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::{FloatingIpName, UpstreamName};
@@ -110,40 +110,6 @@ pub struct AbortArguments {
     #[arg(long, value_name = "NAME")]
     pub ip: Option<FloatingIpName>,
     /// Reason to record in the journal
-    #[arg(long, default_value = "")]
-    pub reason: String,
-}
-
-/// `breaker`.
-#[derive(Debug, Subcommand)]
-pub enum BreakerCommand {
-    /// Allow automatic moves again after too many of them opened the breaker
-    #[command(after_help = "Examples:
-  twinsite events                                  shows the moves that opened the breaker
-  twinsite breaker reset")]
-    Reset(QueryArguments),
-}
-
-impl BreakerCommand {
-    pub(crate) fn client(&self) -> &ClientArguments {
-        match self {
-            Self::Reset(arguments) => &arguments.client,
-        }
-    }
-}
-
-/// `pause`.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  twinsite pause --for 30m --reason 'switch replacement at gra'")]
-pub struct PauseArguments {
-    /// Connection options
-    #[command(flatten)]
-    pub client: ClientArguments,
-    /// Length of the pause; every pause expires automatically [default: the cluster's policy]
-    #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
-    pub duration: Option<HumanDuration>,
-    /// Reason to show to other operators
     #[arg(long, default_value = "")]
     pub reason: String,
 }

@@ -6,9 +6,9 @@ use super::administer::bootstrap::{
 use super::administer::certificates_arguments::{CertificatesCommand, CertifyArguments};
 use super::administer::server_certificates::ServerCertificateCommand;
 use super::arguments::{
-    AbortArguments, BreakerCommand, CheckArguments, CompareArguments, DemoArguments, ExplainArguments,
-    MeetingArguments, MoveArguments, NodeArguments, PauseArguments, QueryArguments, RecoverArguments,
-    SimArguments, StatusArguments, WatchArguments,
+    AbortArguments, CheckArguments, CompareArguments, DemoArguments, ExplainArguments, MeetingArguments,
+    MoveArguments, NodeArguments, QueryArguments, RecoverArguments, SimArguments, StatusArguments,
+    WatchArguments,
 };
 use super::configure::adapt::AdaptArguments;
 use super::configure::schema::SchemaArguments;
@@ -19,6 +19,7 @@ use super::inspect::bundle::BundleArguments;
 use super::inspect::console::ConsoleArguments;
 use super::lab::arguments::LabCommand;
 use super::lab::simulate_provider_arguments::SimulateProviderArguments;
+use super::operate::automation::{BreakerCommand, PauseArguments};
 use super::operate::maintenance_arguments::{MembersCommand, UpstreamCommand};
 use super::operate::notify::NotifyCommand;
 use super::operate::redis_arguments::RedisSubcommand;

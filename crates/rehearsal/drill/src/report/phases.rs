@@ -6,6 +6,7 @@ use crate::cluster_api::DrillEvent;
 use crate::measure::{ResponderIdentity, ResponseRecord};
 use std::collections::BTreeMap;
 use std::time::Instant;
+use twinsite_api::describe;
 use twinsite_model::{Event, NodeId, OperationId, Step, WallTime, event};
 
 /// Returns the phases of every move after the fault. The first move also has the phase `detect`, from the
@@ -69,7 +70,7 @@ pub fn of(spans: &[PhaseSpan]) -> PhasesMs {
     }
 }
 
-/// Describes an event in one line. Returns `None` for events that are irrelevant to a drill.
+/// Describes an event in one line, without the name of the drill's only address. Returns `None` for events that are irrelevant to a drill.
 pub fn describe_event(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
     Some(match event {
         Event::OperationBegan { kind, reason, target, .. } => {
@@ -91,32 +92,17 @@ pub fn describe_event(event: &Event, name: impl Fn(NodeId) -> String) -> Option<
             format!("{upstream}: {} -> {}", from.as_str(), to.as_str())
         }
         Event::AnnouncedChanged { upstream, address, .. } => format!("{upstream} announces {address}"),
-        Event::NodeStarted { node, .. } => format!("{} starts a new incarnation", name(*node)),
-        Event::GenerationRaised { generation, .. } => format!("generation {generation}"),
         Event::Paused { by, .. } => format!("automatic moves paused by {by}"),
         Event::Resumed { .. } => "automatic moves resumed".to_owned(),
-        Event::BreakerReset { by } => format!("breaker closed by {by}"),
-        Event::NodeRetired(node) => format!("{} is retired", name(*node)),
-        Event::NodePut(node) => format!("{} is a member", name(*node)),
-        Event::SpecApplied => "specification applied".to_owned(),
+        Event::ProviderCallSent { call, .. } => format!("{} calls the provider", name(call.by)),
+        Event::ProviderCallRecalled { .. } => "the provider call is recalled".to_owned(),
+        Event::ProviderCallEnded { end, .. } => format!("the provider call ends: {}", end.as_str()),
+        Event::NodeStarted { node, .. } => format!("{} starts a new incarnation", name(*node)),
         Event::RedisGivenUp { .. }
         | Event::RedisFenced { .. }
         | Event::RedisAppointed { .. }
         | Event::RedisModeSet { .. } => event::describe_redis(event, name)?,
-        Event::TicketKeyRotated => "session ticket key rotated".to_owned(),
-        Event::CertificateWithdrawn { serial, .. } => format!("certificate {serial} is withdrawn"),
-        Event::CertificateIssued { hosts, .. } => format!("certificate {hosts} is issued"),
-        Event::CertificateOrderFailed { hosts, .. } => format!("the order of certificate {hosts} failed"),
-        Event::CertificateUpdated { hosts, status } => format!("certificate {hosts}: {status}"),
-        Event::UpstreamResolved { upstream, .. } => format!("{upstream} has other addresses"),
-        Event::ClockCorrected { .. } => "cluster time corrected".to_owned(),
-        Event::FormatRaised(_) => "format version raised".to_owned(),
-        Event::ProviderCallSent { call, .. } => format!("{} calls the provider", name(call.by)),
-        Event::ProviderCallRecalled { .. } => "the provider call is recalled".to_owned(),
-        Event::ProviderCallEnded { end, .. } => format!("the provider call ends: {}", end.as_str()),
-        Event::DrillBegan { name, by, .. } => format!("{by} begins the drill {name}"),
-        Event::DrillStopped { by, .. } => format!("{by} requests that the drill stop"),
-        Event::DrillEnded { outcome, .. } => format!("the drill is over: {}", outcome.as_str()),
+        other => describe::describe_event_with(&name, other),
     })
 }
 

@@ -15,7 +15,7 @@ use twinsite_consensus::Disk;
 use twinsite_controller::{OperatorAction, OperatorRequest};
 use twinsite_model::acme::{AcmeCommand, HostNames, IssuedCertificate, KeyId};
 use twinsite_model::spec::{self, UpstreamSpec};
-use twinsite_model::{ClusterSpec, MoveKind, MoveRequest, MoveTarget, RoomKey, UpstreamName};
+use twinsite_model::{ClusterSpec, Command, MoveKind, MoveRequest, MoveTarget, RoomKey, UpstreamName};
 
 const SECOND: TrueTime = 1_000 * MS;
 const SECONDS_PER_DAY: u64 = 86_400;
@@ -131,7 +131,7 @@ impl Year {
             }
             YearEvent::Specification => {
                 let new = self.with_new_upstreams(&spec, number);
-                self.operate(event, OperatorAction::ApplySpec(Arc::new(new)));
+                self.operate(event, OperatorAction::Propose(Command::ApplySpec { spec: Arc::new(new) }));
             }
             YearEvent::HealthChange => {
                 self.cluster.sight.change(|health| health.extend([(upstream, number % 2 == 1)]));
@@ -139,7 +139,10 @@ impl Year {
             }
             YearEvent::CertificateRenewal => {
                 let (hosts, certificate) = (HostNames::new([host(number)]), Arc::new(certificate(number)));
-                self.operate(event, OperatorAction::Acme(AcmeCommand::Import { hosts, certificate }));
+                self.operate(
+                    event,
+                    OperatorAction::Propose(Command::Acme(AcmeCommand::Import { hosts, certificate })),
+                );
             }
             YearEvent::Room => self.open_room(number, upstream),
         }

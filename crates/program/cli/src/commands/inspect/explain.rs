@@ -83,7 +83,10 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
     if let Some(forecast) = &explained.failover {
         match forecast.possible {
             Some(true) => {
-                say("on failure", format!("{} would take over: {}", forecast.target_name, forecast.outages()))
+                say(
+                    "on failure",
+                    format!("{} would take over: {}", forecast.target_name, forecast.outages()),
+                );
             }
             Some(false) => {
                 say("on failure", format!("NO NODE would take over: {}", forecast.why_not.join("; ")));

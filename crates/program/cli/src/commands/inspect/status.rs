@@ -253,7 +253,7 @@ impl<'a> StatusScreen<'a> {
                 twinsite_diagnostics::one_line(&pause.reason)
             ));
         }
-        if let Some(drill) = live_text::status_line(&self.state) {
+        if let Some(drill) = live_text::status_line(self.state) {
             text.push_str(&format!("\n{drill}\n"));
         }
         text.push('\n');

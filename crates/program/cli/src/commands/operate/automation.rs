@@ -1,9 +1,11 @@
 //! `pause`, `resume` and `breaker`: control of automatic moves.
 
-use crate::commands::arguments::{BreakerCommand, PauseArguments, QueryArguments};
+use crate::commands::arguments::{ClientArguments, QueryArguments, duration};
 use crate::commands::connect::connect;
 use crate::commands::outcome::done;
 use crate::error::{CliError, Exit};
+use clap::{Args, Subcommand};
+use twinsite_model::spec::HumanDuration;
 
 /// `twinsite pause`.
 pub(crate) async fn pause(arguments: &PauseArguments) -> Result<Exit, CliError> {
@@ -23,4 +25,38 @@ pub(crate) async fn breaker(command: &BreakerCommand) -> Result<Exit, CliError> 
     let BreakerCommand::Reset(arguments) = command;
     let revision = connect(&arguments.client)?.reset_breaker().await?;
     done(&arguments.client, revision, "the breaker is closed: automatic moves may happen again")
+}
+
+/// `breaker`.
+#[derive(Debug, Subcommand)]
+pub enum BreakerCommand {
+    /// Allow automatic moves again after too many of them opened the breaker
+    #[command(after_help = "Examples:
+  twinsite events                                  shows the moves that opened the breaker
+  twinsite breaker reset")]
+    Reset(QueryArguments),
+}
+
+impl BreakerCommand {
+    pub(crate) fn client(&self) -> &ClientArguments {
+        match self {
+            Self::Reset(arguments) => &arguments.client,
+        }
+    }
+}
+
+/// `pause`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite pause --for 30m --reason 'switch replacement at gra'")]
+pub struct PauseArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Length of the pause; every pause expires automatically [default: the cluster's policy]
+    #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
+    pub duration: Option<HumanDuration>,
+    /// Reason to show to other operators
+    #[arg(long, default_value = "")]
+    pub reason: String,
 }

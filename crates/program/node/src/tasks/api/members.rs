@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use twinsite_api::{ApiBackend, ApiError, ErrorReason, Mutation};
 use twinsite_controller::OperatorAction;
-use twinsite_model::{NodeId, Revision};
+use twinsite_model::{Command, NodeId, Revision};
 
 /// Maximum time for one response. A client waits 1.5 s for a node, then it tries the next one.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_200);
@@ -78,7 +78,7 @@ impl NodeBackend {
                 .await;
                 self.require_leader()?;
             }
-            self.change(caller, mutation, OperatorAction::RetireNode(node)).await?
+            self.change(caller, mutation, OperatorAction::Propose(Command::RetireNode { node })).await?
         };
         Ok((revision, !dry_run && self.is_gone(node, began + ANSWER_TIMEOUT).await))
     }

@@ -10,7 +10,7 @@ use twinsite_api::{ApiError, ErrorReason};
 use twinsite_cluster_tasks::{ControllerHandle, NodeRuntime, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
-use twinsite_model::{DrillId, NodeId, RequestId};
+use twinsite_model::{Command, DrillId, NodeId, RequestId};
 
 /// Pause before retrying with the current leader.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
@@ -64,7 +64,9 @@ impl DrillCoordinator {
         if running.is_some_and(|running| running.id == drill && running.runner != runner) {
             return Err(ApiError::new(ErrorReason::PermissionDenied, "another node runs this drill"));
         }
-        self.operate(runner, request, OperatorAction::EndDrill { drill, outcome, summary }).await.map(drop)
+        self.operate(runner, request, OperatorAction::Propose(Command::EndDrill { drill, outcome, summary }))
+            .await
+            .map(drop)
     }
 
     async fn operate(

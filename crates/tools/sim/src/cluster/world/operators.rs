@@ -89,8 +89,8 @@ impl SimulationRun {
                 duration: Some(Duration::from_nanos(self.random.u64(MS..PAUSE_MAX))),
                 reason: "work".to_owned(),
             },
-            8 => OperatorAction::Resume,
-            _ => OperatorAction::ResetBreaker,
+            8 => OperatorAction::Propose(Command::Resume { expired: false }),
+            _ => OperatorAction::Propose(Command::ResetBreaker),
         };
         self.note(|| format!("#{number} a person wants {action:?}"));
         let heard = Arc::clone(&self.heard);
@@ -119,11 +119,11 @@ impl SimulationRun {
                         .map_or(Incarnation(0), |recorded| recorded.incarnation),
                     timeout,
                 },
-                (3, Some(drill)) => OperatorAction::EndDrill {
+                (3, Some(drill)) => OperatorAction::Propose(Command::EndDrill {
                     drill: drill.id,
                     outcome: DrillOutcome::Passed,
                     summary: "{}".to_owned(),
-                },
+                }),
                 _ => OperatorAction::StopDrill { reason: "changed my mind".to_owned() },
             };
             let answer = match operate(&controller_task, action).await {
@@ -168,7 +168,7 @@ impl SimulationRun {
             let state = raft.state();
             let Some(spec) = &state.spec else { return false };
             let action = match (spec.node(old), spec.node(new)) {
-                (Some(_), _) => Some(OperatorAction::RetireNode(old)),
+                (Some(_), _) => Some(OperatorAction::Propose(Command::RetireNode { node: old })),
                 (None, None) => Some(OperatorAction::PutNode(NodeSpec { id: new, ..former })),
                 (None, Some(_)) => None,
             };

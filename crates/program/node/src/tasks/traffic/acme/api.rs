@@ -12,7 +12,7 @@ use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::OperatorAction;
 use twinsite_model::acme::{AcmeCommand, HostNames};
-use twinsite_model::{Refusal, Revision, State};
+use twinsite_model::{Command, Refusal, Revision, State};
 
 fn invalid(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorReason::InvalidArgument, message)
@@ -92,7 +92,12 @@ impl NodeBackend {
             return Err(invalid(Refusal::UnknownCertificate(unknown.clone().into()).to_string()));
         }
         certificates.retain(|it| hosts.is_empty() || hosts.iter().any(|host| names(it, host)));
-        self.change(caller, mutation, OperatorAction::Acme(AcmeCommand::Renew { certificates })).await
+        self.change(
+            caller,
+            mutation,
+            OperatorAction::Propose(Command::Acme(AcmeCommand::Renew { certificates })),
+        )
+        .await
     }
 
     pub(in crate::tasks) async fn import(
@@ -122,6 +127,6 @@ impl NodeBackend {
             shared.map_err(|error| ApiError::new(ErrorReason::Unavailable, error))?;
         }
         let command = AcmeCommand::Import { hosts, certificate: Arc::new(certificate) };
-        self.change(caller, mutation, OperatorAction::Acme(command)).await
+        self.change(caller, mutation, OperatorAction::Propose(Command::Acme(command))).await
     }
 }
