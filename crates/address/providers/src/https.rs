@@ -12,13 +12,15 @@ use super::budget::{Budget, Priority};
 use bytes::Bytes;
 use connect::DeadlineStream;
 use http::{HeaderValue, Request, StatusCode, header};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use rustls::ClientConfig;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use twinsite_connector::{Connector, TlsSetupError, client_config, send_request, start_tls};
+use twinsite_connector::{
+    ConnectError, Connector, RequestError, TlsSetupError, client_config, fetch, start_tls,
+};
 use twinsite_floating_ip::boot_now;
 use twinsite_model::BootTime;
 
@@ -129,7 +131,7 @@ impl HttpsClient {
         let answered = tokio::time::timeout(*timeout, self.exchange(request, &options)).await;
         let failed = match answered {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(why)) => why,
+            Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no whole answer within {} ms", timeout.as_millis()),
         };
         let kind = if is_sent.load(Ordering::Acquire) { HttpsError::Lost } else { HttpsError::NotSent };
@@ -140,28 +142,34 @@ impl HttpsClient {
         &self,
         request: Request<Full<Bytes>>,
         options: &SendOptions<'_>,
-    ) -> Result<HttpResponse, String> {
+    ) -> Result<HttpResponse, ExchangeError> {
         let (host, SendOptions { timeout, until, budget, is_sent }) = (self.endpoint.host(), options);
         let connect = async {
             let stream = self.connector.connect_tcp(host, self.endpoint.port(), *timeout).await;
-            let stream = stream.map_err(|error| format!("cannot connect: {error}"))?;
-            start_tls(Box::new(stream), host, Arc::clone(&self.tls)).await
+            let stream = stream?;
+            Ok::<_, ExchangeError>(start_tls(Box::new(stream), host, Arc::clone(&self.tls)).await?)
         };
         let connected =
             tokio::time::timeout(until.map_or(*timeout, |until| until.since(boot_now())), connect).await;
-        let stream = connected.map_err(|_| "cannot connect: the deadline has passed".to_owned())??;
+        let stream = connected.map_err(|_| ExchangeError::Late)??;
         if let Some((budget, priority)) = budget {
             budget.spend(*priority);
         }
         let line = Box::new(DeadlineStream::new(stream, *until, Arc::clone(is_sent)));
-        send_request(line, request, |response| async {
-            let (head, body) = response.into_parts();
-            let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| format!("the response is incomplete: {error}"))?;
-            Ok(HttpResponse { status: head.status, headers: head.headers, body: body.to_bytes() })
-        })
-        .await
+        let (head, body) = fetch(line, request, ANSWER_BYTES_MAX).await?.into_parts();
+        Ok(HttpResponse { status: head.status, headers: head.headers, body })
     }
+}
+
+/// Why an exchange failed. The caller adds whether the request was sent.
+#[derive(Debug, thiserror::Error)]
+enum ExchangeError {
+    #[error("cannot connect: {0}")]
+    Connect(#[from] ConnectError),
+    #[error("cannot connect: the deadline has passed")]
+    Late,
+    #[error(transparent)]
+    Request(#[from] RequestError),
 }
 
 /// Builds a sensitive header value, which is never printed or stored in an HTTP/2 table.

@@ -29,7 +29,7 @@ pub use connector::{ConnectError, Connector, HttpVersion, Purpose};
 pub use dns_cache::{look_up, refresh, resolve};
 pub use pem::{key_problem, pem_problem, read_lenient_pem};
 pub use proxy_header::ClientEndpoints;
-pub use request::{Io, send_request, start_tls};
+pub use request::{Io, RequestError, fetch, send_request, start_tls};
 pub use shortage::LocalShortage;
 pub use stream::{Socket, Stream};
 pub use target::ConnectTarget;

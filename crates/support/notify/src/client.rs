@@ -3,7 +3,7 @@
 //! No error contains the path or the query of a URL, because they are secrets.
 
 use crate::error::DeliveryError;
-use base64::Engine;
+use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::request::Builder;
@@ -11,7 +11,6 @@ use http::{Method, Request, Response, Uri, header};
 use http_body_util::Full;
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
-use std::fmt::Display;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use twinsite_connector::{Connector, Io, client_config, send_request, start_tls};
@@ -66,7 +65,9 @@ async fn follow_redirects(
     proxies: &Matcher,
 ) -> Result<(), DeliveryError> {
     for _ in 0..=REDIRECTS_MAX {
-        let response = send_once(&url, request.clone(), proxies).await.map_err(DeliveryError::Later)?;
+        let response = send_once(&url, request.clone(), proxies)
+            .await
+            .map_err(|error| DeliveryError::Later(error.to_string()))?;
         let location =
             response.headers().get(header::LOCATION).and_then(|value| url.join(value.to_str().ok()?).ok());
         match (response.status().as_u16(), location) {
@@ -91,18 +92,21 @@ async fn follow_redirects(
     Err(DeliveryError::Later("too many redirects".to_owned()))
 }
 
+/// The cause of a failed attempt. Every cause leads to a retry.
+type SendError = Box<dyn std::error::Error + Send + Sync>;
+
 async fn send_once(
     url: &Url,
     mut request: Request<Full<Bytes>>,
     proxies: &Matcher,
-) -> Result<Response<()>, String> {
+) -> Result<Response<()>, SendError> {
     let authority = &url[Position::BeforeHost..Position::AfterPort];
-    *request.uri_mut() = url[Position::BeforePath..Position::AfterQuery].parse().map_err(text)?;
-    request.headers_mut().insert(header::HOST, authority.parse().map_err(text)?);
+    *request.uri_mut() = url[Position::BeforePath..Position::AfterQuery].parse()?;
+    request.headers_mut().insert(header::HOST, authority.parse()?);
     if let Some(credentials) = basic_credentials(url) {
-        request.headers_mut().entry(header::AUTHORIZATION).or_insert(credentials.parse().map_err(text)?);
+        request.headers_mut().entry(header::AUTHORIZATION).or_insert(credentials.parse()?);
     }
-    let origin: Uri = format!("{}://{authority}", url.scheme()).parse().map_err(text)?;
+    let origin: Uri = format!("{}://{authority}", url.scheme()).parse()?;
     let stream = match proxies.intercept(&origin) {
         None => connect(&origin).await?,
         Some(proxy) => {
@@ -111,15 +115,15 @@ async fn send_once(
             if let Some(credentials) = proxy.basic_auth() {
                 tunnel = tunnel.header(header::PROXY_AUTHORIZATION, credentials);
             }
-            let tunnel = tunnel.body(Full::default()).map_err(text)?;
+            let tunnel = tunnel.body(Full::default())?;
             let stream = send_request(connect(proxy.uri()).await?, tunnel, |response| async {
                 let status = response.status();
-                hyper::upgrade::on(response).await.map_err(|_| format!("the proxy answered {status}"))
+                Ok(hyper::upgrade::on(response).await.map_err(|_| format!("the proxy answered {status}")))
             });
-            secure(Box::new(TokioIo::new(stream.await?)), &origin).await?
+            secure(Box::new(TokioIo::new(stream.await??)), &origin).await?
         }
     };
-    send_request(stream, request, |response| async { Ok(response.map(drop)) }).await
+    Ok(send_request(stream, request, |response| async { Ok(response.map(drop)) }).await?)
 }
 
 /// The `Authorization` header for a URL with `USER:PASSWORD@`.
@@ -129,17 +133,17 @@ fn basic_credentials(url: &Url) -> Option<String> {
     (pair != ":").then(|| format!("Basic {}", STANDARD.encode(decoded)))
 }
 
-async fn connect(origin: &Uri) -> Result<Box<dyn Io>, String> {
-    let stream = CONNECTOR.connect_tcp(host(origin), port(origin), TIMEOUT).await.map_err(text)?;
+async fn connect(origin: &Uri) -> Result<Box<dyn Io>, SendError> {
+    let stream = CONNECTOR.connect_tcp(host(origin), port(origin), TIMEOUT).await?;
     secure(Box::new(stream), origin).await
 }
 
-async fn secure(stream: Box<dyn Io>, origin: &Uri) -> Result<Box<dyn Io>, String> {
+async fn secure(stream: Box<dyn Io>, origin: &Uri) -> Result<Box<dyn Io>, SendError> {
     if origin.scheme_str() != Some("https") {
         return Ok(stream);
     }
-    let config = tokio::task::spawn_blocking(|| client_config(None)).await.map_err(text)?.map_err(text)?;
-    start_tls(stream, host(origin), Arc::new(config)).await
+    let config = tokio::task::spawn_blocking(|| client_config(None)).await??;
+    Ok(start_tls(stream, host(origin), Arc::new(config)).await?)
 }
 
 fn host(origin: &Uri) -> &str {
@@ -148,10 +152,6 @@ fn host(origin: &Uri) -> &str {
 
 fn port(origin: &Uri) -> u16 {
     origin.port_u16().unwrap_or(if origin.scheme_str() == Some("https") { 443 } else { 80 })
-}
-
-fn text(error: impl Display) -> String {
-    error.to_string()
 }
 
 #[cfg(test)]

@@ -4,14 +4,15 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
+use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use twinsite_connector::{Connector, client_config, send_request, start_tls};
+use twinsite_connector::{Connector, client_config, fetch, start_tls};
 use twinsite_model::WallTime;
 
 /// Timeout of one request.
@@ -69,7 +70,10 @@ impl Transport {
         self.last.lock().clone()
     }
 
-    async fn exchange(&self, request: Request<BodyWrapper<Bytes>>) -> Result<RawResponse, String> {
+    async fn exchange(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Result<RawResponse, Box<dyn Error + Send + Sync>> {
         let (mut head, body) = request.into_parts();
         let url = std::mem::take(&mut head.uri);
         let authority = url.authority().filter(|_| url.scheme_str() == Some("https"));
@@ -83,15 +87,10 @@ impl Transport {
         let host = authority.host().trim_matches(['[', ']']);
         let stream =
             self.connector.connect_tcp(host, authority.port_u16().unwrap_or(443), REQUEST_TIMEOUT).await;
-        let stream = stream.map_err(|error| error.to_string())?;
-        let stream = start_tls(Box::new(stream), host, Arc::clone(&self.tls)).await?;
-        send_request(stream, Request::from_parts(head, Full::new(body.to_bytes())), |response| async {
-            let (head, body) = response.into_parts();
-            let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| format!("the response is incomplete: {error}"))?.to_bytes();
-            Ok(RawResponse { status: head.status, headers: head.headers, body })
-        })
-        .await
+        let stream = start_tls(Box::new(stream?), host, Arc::clone(&self.tls)).await?;
+        let request = Request::from_parts(head, Full::new(body.to_bytes()));
+        let (head, body) = fetch(stream, request, BODY_BYTES_MAX).await?.into_parts();
+        Ok(RawResponse { status: head.status, headers: head.headers, body })
     }
 }
 
@@ -103,10 +102,11 @@ impl HttpClient for Transport {
         let transport = self.clone();
         Box::pin(async move {
             let result = tokio::time::timeout(REQUEST_TIMEOUT, transport.exchange(request)).await;
-            let result =
-                result.unwrap_or_else(|_| Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())));
-            *transport.last.lock() = result.clone().ok();
-            let raw = result.map_err(|error| instant_acme::Error::Other(error.into()))?;
+            let result = result.unwrap_or_else(|_| {
+                Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs()).into())
+            });
+            *transport.last.lock() = result.as_ref().ok().cloned();
+            let raw = result.map_err(instant_acme::Error::Other)?;
             let (mut parts, ()) = Response::new(()).into_parts();
             (parts.status, parts.headers) = (raw.status, raw.headers);
             Ok(BytesResponse { parts, body: Box::new(raw.body) })

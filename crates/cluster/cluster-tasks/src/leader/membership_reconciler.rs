@@ -12,8 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use twinsite_consensus::{Consensus, RaftStatus, StateSubscription, SubscriptionEnd};
-use twinsite_model::{ClusterSpec, Command, Event, NodeId, NodeName, Proposal};
+use twinsite_consensus::{
+    Consensus, ProposeError, RaftStatus, ReadError, StateSubscription, SubscriptionEnd, WaitError,
+};
+use twinsite_model::{ClusterSpec, Command, Event, NodeId, NodeName, Proposal, Refusal};
 
 /// Interval between comparisons of the membership with the specification.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
@@ -26,6 +28,19 @@ pub struct BootstrapInput {
     pub spec: ClusterSpec,
     /// The record of a forced recovery, if there was one.
     pub recovery: Option<RecoveryNote>,
+}
+
+/// Why a round of the reconciliation ended early.
+#[derive(Debug, thiserror::Error)]
+enum ReconcileError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Wait(#[from] WaitError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
 }
 
 /// Task that bootstraps the cluster and reconciles the membership while this node is the leader.
@@ -75,10 +90,10 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         }
     }
 
-    async fn reconcile(&self, complaints: &mut BTreeSet<NodeId>) -> Result<(), String> {
+    async fn reconcile(&self, complaints: &mut BTreeSet<NodeId>) -> Result<(), ReconcileError> {
         // A new leader first applies all committed entries.
-        let index = self.raft.read_index().await.map_err(|error| error.to_string())?;
-        self.raft.wait_applied(index, COMPARE_EVERY).await.map_err(|error| error.to_string())?;
+        let index = self.raft.read_index().await?;
+        self.raft.wait_applied(index, COMPARE_EVERY).await?;
         let state = self.raft.state();
         if state.spec.is_none() {
             self.propose(Command::ApplySpec { spec: Arc::new(self.bootstrap_input.spec.clone()) }).await?;
@@ -93,7 +108,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         Ok(())
     }
 
-    async fn propose(&self, command: Command) -> Result<(), String> {
+    async fn propose(&self, command: Command) -> Result<(), ReconcileError> {
         let proposal = Proposal {
             at: self.controller_task.proposal_time::<M>().await,
             by: format!("node {}", self.name),
@@ -102,8 +117,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             preconditions: Vec::new(),
             command,
         };
-        let applied = self.raft.propose(&proposal).await.map_err(|error| error.to_string())?;
-        applied.result.map(drop).map_err(|refusal| refusal.to_string())
+        let applied = self.raft.propose(&proposal).await?;
+        Ok(applied.result.map(drop)?)
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use twinsite_model::{RoomKey, Token, UpstreamName, WallTime};
 use twinsite_rooms::{
     BoxFuture, Gossip, LoadCursor, NodeConnections, PeerGossip, PeersAnswer, PinPage, PinStore, PinUpdate,

@@ -11,7 +11,7 @@ mod redis_server;
 mod script_model;
 
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use twinsite_model::{RoomKey, Token, UpstreamName};
 use twinsite_rooms::{PinStore, PlaceRequest, StoreStatus};
 use twinsite_test_support::eventually;

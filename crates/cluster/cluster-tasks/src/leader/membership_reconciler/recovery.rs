@@ -1,6 +1,6 @@
 //! Completes a forced recovery.
 
-use super::MembershipReconciler;
+use super::{MembershipReconciler, ReconcileError};
 use crate::leader::recovery::pending_recovery;
 use crate::runtime::NodeRuntime;
 use twinsite_controller::{OperatorAction, OperatorRequest};
@@ -9,7 +9,7 @@ use twinsite_model::{Command, MoveKind, MoveRequest, MoveTarget};
 impl<M: NodeRuntime> MembershipReconciler<M> {
     /// Raises the generation and retires the lost nodes. If an operator attested that they are powered off,
     /// their addresses move without waiting. Failed steps are retried in the next pass.
-    pub(super) async fn finish_recovery(&self) -> Result<(), String> {
+    pub(super) async fn finish_recovery(&self) -> Result<(), ReconcileError> {
         let note = self.bootstrap_input.recovery.as_ref();
         let left = pending_recovery(note, self.raft.generation(), &self.raft.state());
         if let Some((generation, statement)) = left.generation {
