@@ -50,7 +50,7 @@
       no_log: true
 
     - name: Pass a renewed certificate to running services, because systemd does so only at their start
-      ansible.builtin.command: twinsite certificates install
+      ansible.builtin.command: twinsite credentials install
       changed_when: false
 
     - name: Check the host and its configuration

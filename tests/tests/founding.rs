@@ -53,6 +53,26 @@ impl Hosts {
         assert!(refused.status.code() == Some(1) && stdout.contains("large ones do not"), "{refused:?}");
     }
 
+    /// A healthy host gets no warning about the address, and a change that no node could serve is refused.
+    fn check_the_running_cluster(&self, status: &Value) {
+        assert!(status["floating_ips"][0]["owner"]["site"] == "gra", "{status:#}");
+        for host in ["10.1.0.1", "10.1.0.2"] {
+            let output = self.run(host, "twinsite check --config /etc/twinsite/node.toml");
+            assert!(!output.contains("203.0.113.10 is"), "{output}");
+        }
+        let client = "--client meet/people/admin/client.toml";
+        self.run(DESK, "sed 's/\"eth0\"/\"enp3s0\"/' meet/cluster.toml > wrong.toml");
+        for option in ["--dry-run", "--yes"] {
+            let refused = self.shell(DESK, &format!("twinsite apply wrong.toml {option} {client}"));
+            let stderr = String::from_utf8_lossy(&refused.stderr);
+            assert!(
+                refused.status.code() == Some(1) && stderr.contains("no interface `enp3s0`"),
+                "{refused:?}"
+            );
+        }
+        self.run(DESK, &format!("twinsite apply wrong.toml --dry-run --force {client}"));
+    }
+
     /// Runs a command that waits for a new host. Calls `join` with the command that it prints, and returns its output.
     fn invite(&self, command: &str, join: impl FnOnce(&str)) -> String {
         let output = self.folder.path().join("invited");
@@ -116,6 +136,8 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
 
     hosts.try_the_network("10.2.0.1");
 
+    hosts.check_the_running_cluster(&status);
+
     // An invited host creates its own key, here on a machine that already has one.
     let invite = format!("twinsite invite sbg-2 --folder meet --listen {DESK} --for 30s");
     let invited = hosts.invite(&invite, |join| {
@@ -127,7 +149,7 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
     assert!(invited.contains("sbg-2 has its files"), "{invited}");
 
     // A viewer can read, but cannot make changes.
-    hosts.run(DESK, "twinsite certificates issue eva --role viewer --folder meet");
+    hosts.run(DESK, "twinsite credentials issue eva --role viewer --folder meet");
     let client = "--client meet/people/eva/client.toml";
     hosts.run(DESK, &format!("twinsite status {client} && twinsite switchover --to sbg --plan {client}"));
     let refused = hosts.shell(DESK, &format!("twinsite pause --for 1m {client}"));

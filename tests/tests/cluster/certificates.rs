@@ -178,7 +178,7 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     years.set_clock(770);
     let status = years.wait_until_served(3);
     let due = status["certificates_due"][0].as_str().unwrap();
-    assert!(due.contains("twinsite certificates renew"), "{due}");
+    assert!(due.contains("twinsite credentials renew"), "{due}");
     let config = years.path("gra-1/node.toml").display().to_string();
     let check = years.must(&["check", "--config", &config]);
     assert!(check.contains("warning: the certificate ends on"), "{check}");
@@ -211,7 +211,7 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     // Without a renewal, both sides report the problem.
     years.set_clock(4_300 + 826);
     let output = years.ask(&["status"]);
-    output.assert_one_line(&["the certificate ended on", "twinsite certificates renew"]);
+    output.assert_one_line(&["the certificate ended on", "twinsite credentials renew"]);
     let output = run_command(years.command(&["check", "--config", &config]));
     assert!(output.code == 1 && output.out.contains("problem: the certificate ended on"), "{output:?}");
 }

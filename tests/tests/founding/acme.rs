@@ -313,7 +313,8 @@ fn changes_between_files_import_and_acme_fail_no_request() {
     let key = fs::read_to_string(folder.join("imported.key")).unwrap();
     fs::write(folder.join("joined.pem"), format!("{}\u{feff}{key}", imported.trim_end())).unwrap();
     lab.run("members lead wit-1");
-    assert!(lab.run("certificate import --chain joined.pem --key joined.pem").contains("import"));
+    let output = lab.run("certificate import --chain joined.pem --key joined.pem 2>&1");
+    assert!(output.contains("import") && output.contains("is self-signed"), "{output}");
     wait_for(&imported);
     assert!(!lab.hosts.of(host_of("wit-1")).join("var/lib/twinsite/keys").exists());
     lab.run("certificate renew");

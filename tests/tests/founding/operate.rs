@@ -117,21 +117,21 @@ impl Operator {
     }
 
     fn manage_certificates(&mut self) {
-        self.types("twinsite certificates issue ada", &[]);
-        assert!(self.types("twinsite certificates renew", &[]).contains("gra-1: in use"));
-        assert!(self.types("twinsite certificates list", &[]).contains("ada"));
+        self.types("twinsite credentials issue ada", &[]);
+        assert!(self.types("twinsite credentials renew", &[]).contains("gra-1: in use"));
+        assert!(self.types("twinsite credentials list", &[]).contains("ada"));
         let listed: Vec<Value> =
-            serde_json::from_str(&self.run("twinsite certificates list --folder meet --json")).unwrap();
+            serde_json::from_str(&self.run("twinsite credentials list --folder meet --json")).unwrap();
         let of_ada = listed.iter().filter(|certificate| certificate["holder"].to_string().contains("ada"));
         let serials: Vec<_> = of_ada.map(|certificate| certificate["serial"].as_str().unwrap()).collect();
         let [old, renewed] = serials[..] else { panic!("{listed:?}") };
-        let one = self.run(&format!("twinsite certificates withdraw {old} 2>&1"));
+        let one = self.run(&format!("twinsite credentials withdraw {old} 2>&1"));
         assert!(one.contains(&format!("ada also has the certificate {renewed}")), "{one}");
-        let all = self.types("twinsite certificates withdraw", &[("NAME", "ada")]);
+        let all = self.types("twinsite credentials withdraw", &[("NAME", "ada")]);
         assert!(all.contains(old) && all.contains(renewed) && all.contains(" ada"), "{all}");
         let status = "twinsite status --client meet/people/ada/client.toml";
         assert!(!self.hosts.shell(DESK, status).status.success());
-        self.types("twinsite certificates issue NAME", &[("NAME", "ada"), ("ROLE", "viewer")]);
+        self.types("twinsite credentials issue NAME", &[("NAME", "ada"), ("ROLE", "viewer")]);
         self.run(status);
     }
 

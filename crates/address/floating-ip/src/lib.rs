@@ -18,11 +18,11 @@ pub use loopback::{Loopback, address_is_free};
 #[doc(hidden)]
 pub use netlink::Layer;
 pub use netlink::{
-    ClientPath, ForwardedAddress, ForwardingError, HostFinding, HostListener, HostListeners, Netlink,
-    NetworkReading, OpenConnection, Program, ReplyRoute, TableSharing, UNBLOCK_WINDOW_MAX, abort_connections,
-    clear, forward_media, install_rules, installed_rules, is_beyond_router, is_local, obstacle,
-    packets_are_not_forwarded, preflight_check, remove_rules, route_replies, sending_connections, take_over,
-    tickle_clients,
+    ClientPath, ExpectedHolder, ForwardedAddress, ForwardingError, HostFinding, HostListener, HostListeners,
+    Netlink, NetworkReading, OpenConnection, Program, ReplyRoute, TableSharing, UNBLOCK_WINDOW_MAX,
+    abort_connections, clear, forward_media, install_rules, installed_rules, is_beyond_router, is_local,
+    obstacle, packets_are_not_forwarded, preflight_check, remove_rules, route_replies, sending_connections,
+    take_over, tickle_clients,
 };
 pub use netlink::{client_path, open_connections};
 pub use provider::{

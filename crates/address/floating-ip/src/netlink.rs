@@ -37,7 +37,7 @@ pub use inspect::listeners::{HostListener, HostListeners, Program};
 pub use inspect::open_connections::{
     OpenConnection, abort_connections, open_connections, sending_connections,
 };
-pub use inspect::preflight::{HostFinding, obstacle, preflight_check};
+pub use inspect::preflight::{ExpectedHolder, HostFinding, obstacle, preflight_check};
 pub use neighbours::tickle::tickle_clients;
 pub use reply_routes::{ReplyRoute, route_replies};
 

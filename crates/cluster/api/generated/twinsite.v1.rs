@@ -63,6 +63,9 @@ pub struct State {
     /// The format that all nodes use. Forwarding, dry runs and the revisions of objects need at least 12.
     #[prost(uint32, tag = "18")]
     pub format: u32,
+    /// Whether the service has no media, so that no upstream announces an address.
+    #[prost(bool, tag = "19")]
+    pub without_media: bool,
 }
 /// The Redis that the cluster manages for meeting servers.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -230,7 +233,7 @@ pub struct FloatingIpState {
 pub struct Owner {
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The node's name; `node ID` if it is not in the specification any more.
+    /// The node's name; `node ID` if it was removed before format 16.
     #[prost(string, tag = "2")]
     pub node_name: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -296,6 +299,15 @@ pub struct Operation {
     /// When it ended; 0 while it runs.
     #[prost(uint64, tag = "15")]
     pub ended_ms: u64,
+    /// Whether an operator or a policy chose the time. A graceful stop of the owner is planned, although its kind is FAILOVER.
+    #[prost(bool, tag = "16")]
+    pub planned: bool,
+    /// Time from the start of the outage to the decision.
+    #[prost(uint64, tag = "17")]
+    pub detection_ms: u64,
+    /// Time for which new connections were not served, including the detection. Unset until the target holds the address, and for a first placement.
+    #[prost(uint64, optional, tag = "18")]
+    pub outage_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StepRecord {
@@ -2478,6 +2490,9 @@ pub struct LedgerRow {
     /// Time from the decision to the end of the move.
     #[prost(message, optional, tag = "4")]
     pub whole: ::core::option::Option<Spread>,
+    /// The handover and the detection together: the time for which new connections were not served.
+    #[prost(message, optional, tag = "5")]
+    pub outage: ::core::option::Option<Spread>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LedgerStep {
@@ -4360,6 +4375,9 @@ pub struct ApplySpecRequest {
     /// The whole specification, as JSON.
     #[prost(string, tag = "2")]
     pub spec_json: ::prost::alloc::string::String,
+    /// Apply it even if no node could then serve a floating IP.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplySpecResponse {
@@ -4387,6 +4405,9 @@ pub struct CheckSpecRequest {
     /// The whole specification, as JSON.
     #[prost(string, tag = "1")]
     pub spec_json: ::prost::alloc::string::String,
+    /// As in ApplySpecRequest.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckSpecResponse {
@@ -5495,6 +5516,75 @@ pub struct ImportServerCertificateResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckHostsRequest {
+    /// Ask only the responding node.
+    #[prost(bool, tag = "1")]
+    pub local: bool,
+    /// Send a test message from each host to each of its notification targets. Needs an operator.
+    #[prost(bool, tag = "2")]
+    pub test_notifications: bool,
+    /// A specification as JSON, to check the hosts against. Needs an admin.
+    #[prost(string, tag = "3")]
+    pub spec_json: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckHostsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub hosts: ::prost::alloc::vec::Vec<HostCheck>,
+    /// One line for each host that differs from the others in what matters, with the remedy.
+    #[prost(string, repeated, tag = "2")]
+    pub differences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// What a node reports about its host.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HostCheck {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    /// Why the node did not report; the further fields are then empty.
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+    /// The program's version.
+    #[prost(string, tag = "4")]
+    pub version: ::prost::alloc::string::String,
+    /// The kind and the file name or the recipients of each notification target.
+    #[prost(string, repeated, tag = "5")]
+    pub notification_targets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The credentials that the host has, such as `provider.ovh` or `redis.password`.
+    #[prost(string, repeated, tag = "6")]
+    pub credentials: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A digest of the names and sizes of the files of each route that serves files.
+    #[prost(map = "string, string", tag = "7")]
+    pub route_files: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Settings that do not work on this host, one line each.
+    #[prost(string, repeated, tag = "8")]
+    pub setup_problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Other faults that the node has found, one line each.
+    #[prost(string, repeated, tag = "9")]
+    pub faults: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For each floating IP, what `spec_json` would newly keep the node from serving it.
+    #[prost(map = "string, string", tag = "10")]
+    pub obstacles: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(message, repeated, tag = "11")]
+    pub deliveries: ::prost::alloc::vec::Vec<TestDelivery>,
+}
+/// The result of a test notification.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TestDelivery {
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    /// Empty if it was delivered.
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+}
 /// Generated client implementations.
 pub mod membership_service_client {
     #![allow(
@@ -5508,7 +5598,7 @@ pub mod membership_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Members. The membership follows the specification: a node that is added becomes a learner, and gets its vote when it
-    /// has caught up.
+    /// has caught up, and it and the running voters reach each other.
     #[derive(Debug, Clone)]
     pub struct MembershipServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5612,6 +5702,31 @@ pub mod membership_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("twinsite.v1.MembershipService", "ListMembers"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Asks every node about its host, and lists the differences between the hosts. It needs no leader.
+        pub async fn check_hosts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckHostsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckHostsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.MembershipService/CheckHosts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("twinsite.v1.MembershipService", "CheckHosts"));
             self.inner.unary(req, path, codec).await
         }
         /// Adds a node to the specification, or changes one.
@@ -5896,6 +6011,14 @@ pub mod membership_service_server {
             tonic::Response<super::ListMembersResponse>,
             tonic::Status,
         >;
+        /// Asks every node about its host, and lists the differences between the hosts. It needs no leader.
+        async fn check_hosts(
+            &self,
+            request: tonic::Request<super::CheckHostsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckHostsResponse>,
+            tonic::Status,
+        >;
         /// Adds a node to the specification, or changes one.
         async fn put_node(
             &self,
@@ -5968,7 +6091,7 @@ pub mod membership_service_server {
         >;
     }
     /// Members. The membership follows the specification: a node that is added becomes a learner, and gets its vote when it
-    /// has caught up.
+    /// has caught up, and it and the running voters reach each other.
     #[derive(Debug)]
     pub struct MembershipServiceServer<T> {
         inner: Arc<T>,
@@ -6076,6 +6199,51 @@ pub mod membership_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListMembersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.MembershipService/CheckHosts" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckHostsSvc<T: MembershipService>(pub Arc<T>);
+                    impl<
+                        T: MembershipService,
+                    > tonic::server::UnaryService<super::CheckHostsRequest>
+                    for CheckHostsSvc<T> {
+                        type Response = super::CheckHostsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckHostsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MembershipService>::check_hosts(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckHostsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -6640,6 +6808,40 @@ pub struct UpstreamConnections {
     #[prost(uint32, tag = "2")]
     pub connections: u32,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetTrafficRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetTrafficResponse {
+    /// Length of the interval of each point, in milliseconds.
+    #[prost(uint64, tag = "1")]
+    pub interval_ms: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub routes: ::prost::alloc::vec::Vec<TrafficSeries>,
+    #[prost(message, repeated, tag = "3")]
+    pub upstreams: ::prost::alloc::vec::Vec<TrafficSeries>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrafficSeries {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The intervals with requests, the oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub points: ::prost::alloc::vec::Vec<TrafficPoint>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrafficPoint {
+    /// Start of the interval, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub requests: u64,
+    /// Responses with a status of 500 or more.
+    #[prost(uint64, tag = "3")]
+    pub errors: u64,
+    /// Sum of the requests' durations, in microseconds.
+    #[prost(uint64, tag = "4")]
+    pub duration_us: u64,
+}
 /// Generated client implementations.
 pub mod session_service_client {
     #![allow(
@@ -6785,6 +6987,31 @@ pub mod session_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Requests, errors and latency at the responding node in the last 15 minutes, for the 24 busiest routes and upstreams.
+        pub async fn get_traffic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetTrafficRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetTrafficResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.SessionService/GetTraffic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("twinsite.v1.SessionService", "GetTraffic"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Moves a room to another upstream. Its participants are disconnected, and reconnect to the new upstream. A
         /// room that is no longer on `from` is not moved. A room that is not placed gets UNKNOWN_ROOM.
         pub async fn move_room(
@@ -6841,6 +7068,14 @@ pub mod session_service_server {
             request: tonic::Request<super::ListConnectionsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListConnectionsResponse>,
+            tonic::Status,
+        >;
+        /// Requests, errors and latency at the responding node in the last 15 minutes, for the 24 busiest routes and upstreams.
+        async fn get_traffic(
+            &self,
+            request: tonic::Request<super::GetTrafficRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetTrafficResponse>,
             tonic::Status,
         >;
         /// Moves a room to another upstream. Its participants are disconnected, and reconnect to the new upstream. A
@@ -7006,6 +7241,51 @@ pub mod session_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListConnectionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.SessionService/GetTraffic" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetTrafficSvc<T: SessionService>(pub Arc<T>);
+                    impl<
+                        T: SessionService,
+                    > tonic::server::UnaryService<super::GetTrafficRequest>
+                    for GetTrafficSvc<T> {
+                        type Response = super::GetTrafficResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetTrafficRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SessionService>::get_traffic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetTrafficSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_controller::OperatorAction;
 use twinsite_model::{
-    DrillId, FloatingIpName, MoveRequest, NodeId, NodeName, OperationId, Precondition, RequestId, Revision,
-    RoomKey, State, Token, UpstreamName,
+    ClusterSpec, DrillId, FloatingIpName, MoveRequest, NodeId, NodeName, OperationId, Precondition,
+    RequestId, Revision, RoomKey, State, Token, UpstreamName,
 };
 
 /// Metadata that accompanies every mutating call.
@@ -183,4 +183,12 @@ pub trait ApiBackend: Send + Sync + 'static {
     ) -> Result<UpstreamName, ApiError>;
     /// Returns the open connections of each node that has reported them.
     fn connections(&self) -> v1::ListConnectionsResponse;
+    /// Returns the recent requests of this node.
+    fn traffic(&self) -> v1::GetTrafficResponse;
+    /// Asks the nodes about their hosts. `wanted` is the specification in the request.
+    async fn check_hosts(
+        &self,
+        request: v1::CheckHostsRequest,
+        wanted: Option<ClusterSpec>,
+    ) -> Vec<v1::HostCheck>;
 }

@@ -14,7 +14,7 @@ pub use watch::WatchMessage;
 use crate::MESSAGE_BYTES_MAX;
 use crate::error::{ApiError, ErrorReason};
 use crate::raw::RawCall;
-use crate::v1::Consistency;
+use crate::v1::{Consistency, GetStateResponse};
 use attempt::{AttemptChannel, SentChange};
 use parking_lot::Mutex;
 use std::error::Error;
@@ -56,13 +56,18 @@ pub struct ClientOptions {
     pub timeout: Duration,
     /// Timeout of one attempt at one node.
     pub per_node: Duration,
+    /// If set, the client adds the members of each state that it reads to its endpoints, and passes them to this function.
+    pub on_members: Option<MembersObserver>,
 }
+
+/// Gets the API addresses of all members.
+pub type MembersObserver = Arc<dyn Fn(&[SocketAddr]) + Send + Sync>;
 
 impl ClientOptions {
     /// Returns options for interactive use: timeouts of 5 seconds per call and 1.5 seconds per node.
     pub fn new(endpoints: Vec<SocketAddr>, tls: ClientTls, domain: String) -> Self {
         let (timeout, per_node) = (Duration::from_secs(5), Duration::from_millis(1_500));
-        Self { endpoints, tls, domain, dial: DialMap::default(), timeout, per_node }
+        Self { endpoints, tls, domain, dial: DialMap::default(), timeout, per_node, on_members: None }
     }
 }
 
@@ -100,7 +105,10 @@ pub struct Client {
 
 struct Inner {
     options: ClientOptions,
-    nodes: Vec<Node>,
+    /// All known nodes. The clients that are derived from this one share them.
+    nodes: Arc<Mutex<Vec<Node>>>,
+    /// The only node that this client calls, if there is one.
+    only: Option<SocketAddr>,
     /// The address that answered last.
     best: Mutex<Option<SocketAddr>>,
     /// Consistency level of reads.
@@ -130,19 +138,56 @@ impl Client {
     }
 
     fn of(options: ClientOptions, nodes: Vec<Node>, consistency: Consistency) -> Self {
-        Self { inner: Arc::new(Inner { options, nodes, best: Mutex::default(), consistency }) }
+        let nodes = Arc::new(Mutex::new(nodes));
+        Self { inner: Arc::new(Inner { options, nodes, only: None, best: Mutex::default(), consistency }) }
+    }
+
+    /// Returns a client that shares the connections of this one.
+    fn derived(&self, change: impl FnOnce(&mut Inner)) -> Self {
+        let Inner { options, nodes, only, consistency, .. } = &*self.inner;
+        let (options, nodes, best) = (options.clone(), Arc::clone(nodes), Mutex::new(self.best()));
+        let mut inner = Inner { options, nodes, only: *only, best, consistency: *consistency };
+        change(&mut inner);
+        Self { inner: Arc::new(inner) }
     }
 
     /// Returns a client that reads the local state of one node, which is the newest available without a
     /// quorum. `None` if the address is not among the endpoints.
     pub fn local(&self, address: SocketAddr) -> Option<Self> {
-        let node = self.inner.nodes.iter().find(|node| node.address == address)?;
-        Some(Self::of(self.inner.options.clone(), vec![node.clone()], Consistency::Local))
+        let local = |inner: &mut Inner| (inner.only, inner.consistency) = (Some(address), Consistency::Local);
+        self.knows(address).then(|| self.derived(local))
     }
 
-    /// Returns the API addresses of the nodes.
-    pub fn endpoints(&self) -> &[SocketAddr] {
-        &self.inner.options.endpoints
+    /// Returns the API addresses of the nodes, including those that were learnt.
+    pub fn endpoints(&self) -> Vec<SocketAddr> {
+        self.nodes().iter().map(|node| node.address).collect()
+    }
+
+    fn nodes(&self) -> Vec<Node> {
+        let nodes = self.inner.nodes.lock();
+        nodes.iter().filter(|node| self.inner.only.is_none_or(|only| only == node.address)).cloned().collect()
+    }
+
+    /// Adds the members of a confirmed state to the endpoints. Former members come last.
+    fn learn(&self, response: &GetStateResponse) {
+        let Some(observer) = self.inner.options.on_members.as_ref().filter(|_| response.has_quorum) else {
+            return;
+        };
+        let members = response.state.iter().flat_map(|state| &state.nodes);
+        let members: Vec<SocketAddr> = members.filter_map(|node| node.api_address.parse().ok()).collect();
+        let mut nodes = self.inner.nodes.lock();
+        // A client that calls through tunnels could not reach the members' own addresses.
+        if !nodes.iter().any(|node| members.contains(&node.address)) {
+            return;
+        }
+        for address in members.iter().copied() {
+            if nodes.iter().all(|node| node.address != address) {
+                nodes.extend(channel(&self.inner.options, address).map(|channel| Node { address, channel }));
+            }
+        }
+        nodes.sort_by_key(|node| !members.contains(&node.address));
+        drop(nodes);
+        observer(&members);
     }
 
     /// Sends an encoded call to the first node that accepts it, and returns the gRPC response.
@@ -161,7 +206,7 @@ impl Client {
     /// Returns all nodes, starting with the one that answered last.
     fn in_order(&self) -> Vec<Node> {
         let best = self.best();
-        let mut nodes = self.inner.nodes.clone();
+        let mut nodes = self.nodes();
         nodes.sort_by_key(|node| Some(node.address) != best);
         nodes
     }
@@ -208,7 +253,7 @@ impl Client {
     }
 
     fn knows(&self, address: SocketAddr) -> bool {
-        self.inner.nodes.iter().any(|node| node.address == address)
+        self.endpoints().contains(&address)
     }
 
     async fn call_node<T, F>(

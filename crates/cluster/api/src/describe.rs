@@ -1,6 +1,6 @@
 //! Events as text for operators.
 
-use crate::v1;
+use crate::{Client, v1};
 use std::collections::BTreeMap;
 use twinsite_diagnostics::one_line;
 use twinsite_model::{Event, NodeId, State, event};
@@ -42,8 +42,21 @@ impl NodeNames {
 
     /// Adds the nodes of a later state. Removed nodes keep their names.
     pub fn add(&mut self, state: &State) {
+        for (node, name) in &state.retired_names {
+            self.0.entry(*node).or_insert_with(|| (name.to_string(), String::new()));
+        }
         let nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
         self.0.extend(nodes.map(|node| (node.id, (node.name.to_string(), node.site.to_string()))));
+    }
+
+    /// Adds the nodes that these events put, which needs a call.
+    pub async fn follow(&mut self, client: &Client, events: &[Event]) {
+        let is_new = |event: &Event| matches!(event, Event::NodePut(node) if !self.0.contains_key(node));
+        if events.iter().any(|event| is_new(event) || *event == Event::SpecApplied)
+            && let Ok(v1::GetStateResponse { state: Some(state), .. }) = client.state().await
+        {
+            self.0.extend(Self::of(&state).0);
+        }
     }
 
     /// Returns a node's name, or its id if the node is unknown.
@@ -98,7 +111,7 @@ pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> St
         Event::OperationBegan { ip, operation, kind, reason, target, evidence } => {
             let why = if evidence.is_empty() { String::new() } else { format!(" ({})", evidence.join("; ")) };
             let target = name(*target);
-            format!("{ip}: {} {operation} to {target} begins: {}{why}", kind.as_str(), reason.as_str())
+            format!("{ip}: {} {operation} to {target} begins: {}{why}", kind.title(*reason), reason.as_str())
         }
         Event::Retargeted { ip, operation, target } => {
             format!("{ip}: operation {operation} now goes to {}", name(*target))

@@ -9,6 +9,7 @@ pub mod describe;
 mod descriptors;
 mod error;
 mod forward;
+mod hosts;
 mod hub;
 pub mod json;
 mod raw;
@@ -35,7 +36,7 @@ pub use backend::{
     ApiBackend, DrillCall, DrillMessages, DrillSource, DrillUpdates, MoveResponse, Mutation, RoomLocation,
 };
 pub use caller::CallerCheck;
-pub use client::{Client, ClientOptions, ClientTls, WatchMessage};
+pub use client::{Client, ClientOptions, ClientTls, MembersObserver, WatchMessage};
 pub use descriptors::service_names;
 pub use error::{ApiError, DOMAIN, ErrorReason, LeaderHint};
 pub use hub::{RevisionEvents, WatchHub, WatchSubscription};

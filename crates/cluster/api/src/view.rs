@@ -1,6 +1,6 @@
 //! Interprets the responses of a cluster's nodes. `status`, `explain`, `top` and the console all show these facts.
 
-use crate::v1;
+use crate::{convert, v1};
 
 /// One node's own view. Only the leader has explanations and connections.
 #[derive(Debug, Clone, Default)]
@@ -126,6 +126,14 @@ impl<'a> ClusterView<'a> {
         let lossy = truth.outside.iter().filter(|probe| probe.lossy);
         let lossy = lossy.map(|probe| format!("many large probes of {} fail", probe.asked_by));
         held.chain(answered).chain(silent).chain(lossy).collect()
+    }
+}
+
+impl v1::Operation {
+    /// Returns the kind of move as people read it.
+    pub fn title(&self) -> &'static str {
+        let known = convert::kind(self.kind()).ok().zip(convert::reason(self.reason()).ok());
+        known.map_or("move", |(kind, reason)| kind.title(reason))
     }
 }
 

@@ -110,6 +110,8 @@ fn changes_carry_a_request_id() {
         "ListDrills",
         "ListSpecs",
         "CheckSpec",
+        "CheckHosts",
+        "GetTraffic",
         "GetDrill",
         "FollowDrill",
         "ListScenarios",

@@ -207,6 +207,7 @@ fn concerns_rooms_only(event: &Event) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
     use twinsite_model::Owner;
     use twinsite_model::state::FloatingIpState;
     use twinsite_model::{Epoch, Operation, OperationId, OperationKind, Reason, StepRecord, WallTime};
@@ -228,6 +229,7 @@ mod tests {
             target: NodeId(2),
             target_incarnation: Incarnation(1),
             by: String::new(),
+            detection: Duration::ZERO,
             overrides: Vec::new(),
             fence: None,
             token: None,

@@ -199,7 +199,8 @@ impl EvaluationPass<'_> {
                     self.notify_once(ip, format!("{decision:?}"), Notice::WouldHave(decision));
                     return;
                 }
-                if self.propose(subject, vec![wanted.command(ip, owner, Vec::new())]) {
+                let command = self.view().map(|view| wanted.command(&view, ip, owner, Vec::new()));
+                if command.is_some_and(|command| self.propose(subject, vec![command])) {
                     self.effects.push(ControllerEffect::Notice(Notice::Decided(decision)));
                 }
             }

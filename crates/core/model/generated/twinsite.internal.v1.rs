@@ -391,6 +391,9 @@ pub struct BeginOperation {
     /// Rules overridden by name.
     #[prost(enumeration = "LogSafetyRule", repeated, tag = "8")]
     pub overrides: ::prost::alloc::vec::Vec<i32>,
+    /// Since format 16. Time from the start of the outage to this decision.
+    #[prost(uint64, tag = "9")]
+    pub detection_ns: u64,
 }
 /// Records the start of a step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -780,6 +783,19 @@ pub struct Snapshot {
     /// Since format 14. Number of corrections of the cluster's time.
     #[prost(uint64, tag = "35")]
     pub clock_corrections: u64,
+    /// Since format 16. The names that removed nodes had.
+    #[prost(message, repeated, tag = "36")]
+    pub retired_names: ::prost::alloc::vec::Vec<SnapshotRetiredName>,
+}
+/// The name of a removed node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotRetiredName {
+    /// The node's id.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Its last name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
 }
 /// A node incarnation whose loss the breaker has counted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1181,6 +1197,9 @@ pub struct SnapshotOperation {
     /// When it ended; present exactly if there is an outcome.
     #[prost(uint64, optional, tag = "15")]
     pub ended_ms: ::core::option::Option<u64>,
+    /// Since format 16. Time from the start of the outage to the decision.
+    #[prost(uint64, tag = "16")]
+    pub detection_ns: u64,
 }
 /// One entry of the journal.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -180,6 +180,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         target: who.1,
         target_incarnation: who.2,
         by: who.3,
+        detection: Duration::ZERO,
         overrides: who.4,
         fence: how.0,
         token: how.1,
@@ -208,6 +209,7 @@ fn journal_command() -> BoxedStrategy<Command> {
                     from,
                     target,
                     target_incarnation,
+                    detection: Duration::ZERO,
                     overrides,
                 }
             }
@@ -518,6 +520,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
                 wait: Duration::from_nanos(numbers[6]),
             },
             nodes: tables.0,
+            retired_names: tables.1.iter().map(|node| (*node, "gone-1".parse().unwrap())).collect(),
             retired_nodes: tables.1,
             verdicts: tables.2.into(),
             drains: tables.3.into(),
@@ -569,6 +572,9 @@ fn in_its_format(mut state: State) -> State {
     }
     if state.format < Format::FOUNDING {
         state.clock_corrections = 0;
+    }
+    if state.format < Format::RECORDS {
+        state.retired_names.clear();
     }
     state
 }

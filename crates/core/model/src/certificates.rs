@@ -17,9 +17,7 @@ pub struct CertificateSerial(String);
 
 /// Error for a text that is not a serial number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "not a serial number: write up to 40 hexadecimal digits, as `twinsite certificates list` prints them"
-)]
+#[error("not a serial number: write up to 40 hexadecimal digits, as `twinsite credentials list` prints them")]
 pub struct SerialParseError;
 
 impl CertificateSerial {

@@ -135,6 +135,8 @@ pub enum Command {
         target_incarnation: Incarnation,
         /// Safety rules overridden by name.
         overrides: Vec<SafetyRule>,
+        /// See [`Operation::detection`](crate::Operation::detection).
+        detection: Duration,
     },
     /// Records the start of a step.
     StartStep { ip: FloatingIpName, operation: OperationId, step: Step },
@@ -323,6 +325,7 @@ impl Command {
             Self::Redis(_) => Format::REDIS,
             Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => Format::FOUNDING,
             Self::Acme(_) | Self::SetUpstreamAddresses { .. } => Format::WEB,
+            Self::BeginOperation { detection, .. } if !detection.is_zero() => Format::RECORDS,
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
             Self::WithdrawCertificate { .. } => Format::AVAILABILITY,
             Self::BeginOperation { overrides, .. } if overrides.contains(&SafetyRule::ProviderReady) => {

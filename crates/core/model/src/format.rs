@@ -37,6 +37,8 @@ impl Format {
     pub const FOUNDING: Self = Self(14);
     /// Adds passwords and error pages of routes, and Unix sockets, limits and the PROXY protocol of upstreams.
     pub const GATEWAY: Self = Self(15);
+    /// Adds services without media, the names of removed nodes, and the time that the detection of a fault took.
+    pub const RECORDS: Self = Self(16);
     /// The newest format that this program reads and writes.
-    pub const NEWEST: Self = Self::GATEWAY;
+    pub const NEWEST: Self = Self::RECORDS;
 }

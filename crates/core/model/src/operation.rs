@@ -5,6 +5,7 @@ use crate::ids::{FloatingIpName, Incarnation, NodeId, OperationId, Token};
 use crate::state::owner::Owner;
 use crate::time::WallTime;
 use std::fmt;
+use std::time::Duration;
 use strum::IntoStaticStr;
 
 /// The kind of a move.
@@ -31,6 +32,15 @@ impl OperationKind {
             Self::Switchover => "switchover",
             Self::Failback => "failback",
             Self::Forced => "forced-failover",
+        }
+    }
+
+    /// Returns the name for people. A graceful stop takes the steps of a failover, but nothing has failed.
+    pub const fn title(self, reason: Reason) -> &'static str {
+        if matches!((self, reason), (Self::Failover, Reason::OwnerStopped)) {
+            "handover"
+        } else {
+            self.as_str()
         }
     }
 
@@ -262,6 +272,8 @@ pub struct Operation {
     pub by: String,
     /// Safety rules that were overridden by name.
     pub overrides: Vec<SafetyRule>,
+    /// Time from the start of the outage to the decision. Zero if the owner served until then, or reported its own end.
+    pub detection: Duration,
     /// How the old owner was fenced, once it was.
     pub fence: Option<Fence>,
     /// The target's token, once it has one.
@@ -285,6 +297,20 @@ impl Operation {
             Outcome::Aborted => StepResult::Skipped,
         };
         record.finished.or(self.ended.map(|(at, outcome)| (at, result(outcome))))
+    }
+
+    /// Whether an operator or a policy chose the time of the move. That includes a graceful stop of the owner.
+    pub fn is_planned(&self) -> bool {
+        self.kind.drains() || self.reason == Reason::OwnerStopped
+    }
+
+    /// Returns the time for which new connections were not served: the detection, and from the fence until the target held the address.
+    pub fn outage(&self) -> Option<Duration> {
+        let (arrived, _) = self.end_of(self.step(Step::Observe)?)?;
+        self.from
+            .as_ref()
+            .and(self.step(Step::Fence))
+            .map(|fence| self.detection + arrived.since(fence.started))
     }
 
     /// The step under way: the first that has begun and not ended.

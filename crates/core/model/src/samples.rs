@@ -352,6 +352,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 from: Some(Token::new(1, 6)),
                 target: NodeId(3),
                 target_incarnation: Incarnation(33),
+                detection: Duration::ZERO,
                 overrides: vec![
                     SafetyRule::TargetHealthy,
                     SafetyRule::TargetReachesStore,
@@ -371,6 +372,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 from: Some(Token::new(1, 6)),
                 target: NodeId(3),
                 target_incarnation: Incarnation(33),
+                detection: Duration::ZERO,
                 overrides: Vec::new(),
             },
         ),
@@ -384,6 +386,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 from: Some(Token::new(1, 6)),
                 target: NodeId(3),
                 target_incarnation: Incarnation(33),
+                detection: Duration::ZERO,
                 overrides: vec![SafetyRule::ProviderReady],
             },
         ),
@@ -549,6 +552,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
     commands
         .into_iter()
         .chain(acme_commands())
+        .chain(commands_of_format_16())
         .map(proposal)
         .chain([("resume-if-unchanged", conditional_proposal())])
         .collect()

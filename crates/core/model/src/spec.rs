@@ -36,7 +36,10 @@ pub use dynamic::{DYNAMIC_ADDRESSES_MAX, ResolvedAddresses};
 pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
 pub use health::{HealthSpec, PROBES_PER_SECOND_MAX, ProbeKind, ProbeOverrides, ProbeSettings};
 pub use media::{MediaPlan, MediaSpec};
-pub use parse::{SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, to_toml};
+pub use parse::{
+    SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, stored_from_json, stored_from_toml,
+    successor_from_json, successor_from_toml, to_toml,
+};
 pub use policy::PolicySpec;
 pub use proxy::ProxySpec;
 pub use redis::{RedisSentinelSpec, RedisServerSpec, RedisSpec};
@@ -152,7 +155,9 @@ impl ClusterSpec {
 
     /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
-        if self.is_of_format_15() {
+        if !self.media.enabled {
+            Format::RECORDS
+        } else if self.is_of_format_15() {
             Format::GATEWAY
         } else if self.floating_ips.iter().any(FloatingIpSpec::is_of_format_14) {
             Format::FOUNDING
@@ -229,6 +234,14 @@ impl ClusterSpec {
     pub fn speaks_tls(&self) -> bool {
         self.nodes.iter().any(|node| !node.https.is_empty())
             || self.floating_ips.iter().any(|ip| !ip.tls_ports.is_empty())
+    }
+
+    /// Returns the specification without the Redis servers of removed nodes. The cluster keeps them for the replacements.
+    #[must_use]
+    pub fn without_orphans(&self) -> Self {
+        let mut spec = self.clone();
+        spec.redis.servers.retain(|server| self.node_named(&server.node).is_some());
+        spec
     }
 
     /// The node with this id.

@@ -14,8 +14,8 @@ use crate::certificates::{CertificateSerial, Withdrawal};
 use crate::drill::{DrillRecord, RunningDrill};
 use crate::format::Format;
 use crate::ids::{
-    ClusterName, Epoch, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId,
-    Revision, RoomKey, SiteName, Token, UpstreamName,
+    ClusterName, Epoch, FloatingIpName, Generation, Incarnation, NodeId, NodeName, OperationId,
+    ProviderCallId, Revision, RoomKey, SiteName, Token, UpstreamName,
 };
 use crate::operation::{Operation, Outcome, Reason};
 use crate::redis::RedisState;
@@ -92,6 +92,8 @@ pub struct State {
     pub nodes: BTreeMap<NodeId, NodeIncarnation>,
     /// Ids of removed nodes, which must never be reused.
     pub retired_nodes: BTreeSet<NodeId>,
+    /// The names of removed nodes, which the history of moves may still mention.
+    pub retired_names: BTreeMap<NodeId, NodeName>,
     /// The agreed health of each upstream.
     pub verdicts: SharedMap<UpstreamName, VerdictRecord>,
     /// Upstreams that an operator is draining.
@@ -288,6 +290,7 @@ impl Default for State {
             longest: LeaseBound::default(),
             nodes: BTreeMap::new(),
             retired_nodes: BTreeSet::new(),
+            retired_names: BTreeMap::new(),
             verdicts: SharedMap::new(),
             drains: SharedMap::new(),
             floating_ips: SharedMap::new(),
@@ -316,6 +319,12 @@ impl State {
     /// The name of the cluster, once it has a specification.
     pub fn cluster(&self) -> Option<&ClusterName> {
         self.spec.as_ref().map(|spec| &spec.cluster)
+    }
+
+    /// Returns the name of a node, also of a removed one. `node ID` stands for one that an older format removed.
+    pub fn node_name(&self, node: NodeId) -> String {
+        let member = self.spec.as_ref().and_then(|spec| Some(&spec.node(node)?.name));
+        member.or(self.retired_names.get(&node)).map_or_else(|| format!("node {node}"), ToString::to_string)
     }
 
     /// Returns the most recently applied specification, even if part of it is pending.

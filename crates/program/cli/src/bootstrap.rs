@@ -4,8 +4,9 @@
 //! |---|---|
 //! | `comments` | updates a `cluster.toml` and keeps its comments |
 //! | `draft` | generates the initial `cluster.toml` from a few options |
-//! | `service` | its upstreams, routes and probes for each meeting service |
+//! | `service` | its upstreams, routes and probes for each kind of service |
 //! | `folder` | the cluster folder on the operator's machine |
+//! | `inheritance` | the settings and secrets that a new host takes from another |
 //! | `renewal` | renews certificates before they expire |
 //! | `invitation` | sends a host its files, once, in exchange for a token; the private key never leaves the host |
 
@@ -13,17 +14,19 @@ mod comments;
 mod draft;
 mod error;
 mod folder;
+mod inheritance;
 mod invitation;
 mod renewal;
 mod service;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use comments::update_text;
+pub(crate) use crate::files::write_atomically;
 pub(crate) use draft::{FloatingIpDraft, SiteValues, SpecDraft};
 pub(crate) use error::ClusterFolderError;
 pub(crate) use error::InvitationError;
-pub(crate) use folder::{ClusterFolder, GeneratedFiles, HOST_FILES, write_atomically};
+pub(crate) use folder::{ClusterFolder, GeneratedFiles, text_of};
+pub(crate) use inheritance::mode_of;
 pub(crate) use invitation::{Invitation, InvitationToken, accept};
 pub(crate) use renewal::RenewedCertificate;
-pub(crate) use service::MeetingService;
+pub(crate) use service::ServiceKind;

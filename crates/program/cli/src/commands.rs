@@ -23,11 +23,11 @@ pub mod tree;
 
 use crate::bootstrap::ClusterFolder;
 use crate::error::{CODE_DISTURBED, CliError, Exit};
-use crate::runtime::runtime;
+use crate::runtime::block_on;
 use administer::certificates_arguments::CertificatesCommand;
 use arguments::ClientArguments;
 use clap::CommandFactory;
-use connect::{client_file, enter_cluster_namespace};
+use connect::{at_cluster, client_file, enter_cluster_namespace};
 use operate::maintenance_arguments::MembersCommand;
 use std::io;
 use std::path::Path;
@@ -99,13 +99,14 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Breaker(command) => at_cluster(command.client(), operate::automation::breaker(&command)),
         CliCommand::Redis(command) => at_cluster(command.client(), operate::redis::run(&command)),
         CliCommand::Backup(arguments) => {
-            at_cluster(&arguments.client, administer::bootstrap::backup(&arguments))
+            enter_network_of_folder(&arguments.folder, &arguments.client)?;
+            block_on(administer::bootstrap::backup(&arguments))
         }
         CliCommand::Invite(arguments) => block_on(administer::bootstrap::invite(&arguments)),
         CliCommand::Join(arguments) => block_on(administer::bootstrap::join(&arguments)),
         CliCommand::Bundle(arguments) => block_on(inspect::bundle::run(&arguments)),
         CliCommand::Shadow(arguments) => block_on(shadow::run(&arguments)),
-        CliCommand::Notify(command) => block_on(operate::notify::run(&command)),
+        CliCommand::Notify(command) => operate::notify::run(&command),
         CliCommand::Apply(arguments) => at_cluster(&arguments.client, configure::apply::run(&arguments)),
         CliCommand::Spec(command) => at_cluster(command.client(), configure::specs::run(&command)),
         CliCommand::Pause(arguments) => at_cluster(&arguments.client, operate::automation::pause(&arguments)),
@@ -117,6 +118,9 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Members(command) => {
             match &command {
                 MembersCommand::Replace(it) => enter_network_of_folder(&it.folder, &it.client)?,
+                MembersCommand::Add(it) if it.file.is_none() => {
+                    enter_network_of_folder(&it.folder, &it.client)?;
+                }
                 other => enter_cluster_namespace(other.client())?,
             }
             block_on(administer::members::members(&command))
@@ -147,23 +151,6 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
             block_on(async { Ok(meeting::run(config).await.map(|()| Exit::Done)?) })
         }
     }
-}
-
-/// Runs a command on a new runtime, and does not wait long for the tasks that it leaves.
-fn block_on(command: impl Future<Output = Result<Exit, CliError>>) -> Result<Exit, CliError> {
-    let runtime = runtime()?;
-    let outcome = runtime.block_on(Box::pin(command));
-    runtime.shutdown_timeout(std::time::Duration::from_millis(200));
-    outcome
-}
-
-/// Runs a command that calls a cluster, in that cluster's network namespace.
-fn at_cluster(
-    client: &ClientArguments,
-    command: impl Future<Output = Result<Exit, CliError>>,
-) -> Result<Exit, CliError> {
-    enter_cluster_namespace(client)?;
-    block_on(command)
 }
 
 /// Enters the network namespace of a folder's cluster, so that the command does not end up in an unrelated lab.

@@ -4,6 +4,7 @@ mod bootstrap;
 pub mod client_file;
 pub mod commands;
 pub mod error;
+mod files;
 mod format;
 pub mod local_cluster;
 pub mod output;

@@ -127,6 +127,7 @@ pub fn write_client_file(
             key: directory.join("operator.key"),
         },
         dial: DialMap::default(),
+        members_file: None,
     };
     file.write(&directory.join(CLIENT_FILE))?;
     Ok(file)

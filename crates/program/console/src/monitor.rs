@@ -1,6 +1,8 @@
 //! Keeps the newest responses of all nodes. Each node has its own task, so that a dead one delays no update.
 
 use crate::overview::{EventLine, Observations, Overview};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -18,6 +20,8 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 const UPDATE_PAUSE: Duration = Duration::from_millis(40);
 /// Interval between reads of the certificates, which make the leader call every node.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval between reads of the recent requests.
+const TRAFFIC_INTERVAL: Duration = Duration::from_secs(3);
 /// Number of events that the overview lists.
 const EVENTS_MAX: usize = 30;
 
@@ -28,6 +32,7 @@ type Shared = watch::Sender<Observations>;
 pub struct ClusterMonitor {
     observations: watch::Receiver<Observations>,
     node_count: usize,
+    last_reachable: Arc<Mutex<Option<Overview>>>,
     _tasks: Arc<JoinSet<()>>,
 }
 
@@ -37,16 +42,10 @@ impl ClusterMonitor {
         let (shared, mut observations) = watch::channel(Observations::default());
         observations.mark_changed();
         let mut tasks = JoinSet::new();
-        let mut addresses = client.endpoints().to_vec();
-        addresses.sort_unstable();
-        addresses.dedup();
-        for (address, node) in addresses.iter().filter_map(|at| Some((*at, client.local(*at)?))) {
-            let changed = Arc::new(Notify::new());
-            tasks.spawn(watch_node(node.clone(), Arc::clone(&changed), shared.clone()));
-            tasks.spawn(read_node(address, node, changed, shared.clone()));
-        }
+        let node_count = client.endpoints().into_iter().collect::<BTreeSet<_>>().len();
+        tasks.spawn(follow_endpoints(client.clone(), shared.clone()));
         tasks.spawn(read_certificates(client.clone(), shared));
-        Self { observations, node_count: addresses.len(), _tasks: Arc::new(tasks) }
+        Self { observations, node_count, last_reachable: Arc::default(), _tasks: Arc::new(tasks) }
     }
 
     /// Waits for news, and returns the overview. The first one waits for the first response of every node.
@@ -57,11 +56,42 @@ impl ClusterMonitor {
                 std::future::pending::<()>().await; // this monitor keeps the senders' tasks alive
             }
             let observations = self.observations.borrow_and_update();
-            if observations.nodes.len() == self.node_count {
+            if observations.nodes.len() >= self.node_count {
                 let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-                return Overview::of(&observations, u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
+                let overview =
+                    Overview::of(&observations, u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
+                let mut last = self.last_reachable.lock();
+                return match &*last {
+                    Some(last) if !overview.is_reachable => overview.with_last_state(last.clone()),
+                    _ if overview.is_reachable => last.insert(overview).clone(),
+                    _ => overview,
+                };
             }
         }
+    }
+}
+
+/// Starts the tasks of each endpoint, also of those that the client learns later.
+async fn follow_endpoints(client: Client, shared: Shared) {
+    let (mut tasks, mut followed) = (JoinSet::new(), BTreeSet::new());
+    loop {
+        for address in client.endpoints().into_iter().filter(|address| followed.insert(*address)) {
+            let Some(node) = client.local(address) else { continue };
+            let changed = Arc::new(Notify::new());
+            tasks.spawn(watch_node(node.clone(), Arc::clone(&changed), shared.clone()));
+            tasks.spawn(read_traffic(address, node.clone(), shared.clone()));
+            tasks.spawn(read_node(address, node, changed, shared.clone()));
+        }
+        sleep(READ_INTERVAL).await;
+    }
+}
+
+async fn read_traffic(address: SocketAddr, node: Client, shared: Shared) {
+    loop {
+        if let Ok(traffic) = node.traffic().await {
+            shared.send_modify(|all| drop(all.traffic.insert(address, traffic)));
+        }
+        sleep(TRAFFIC_INTERVAL).await;
     }
 }
 
@@ -80,6 +110,7 @@ async fn watch_node(node: Client, changed: Arc<Notify>, shared: Shared) {
                     if events.iter().all(is_routine) {
                         continue;
                     }
+                    names.follow(&node, &events).await;
                     let lines = events.iter().filter(|event| is_listed(event));
                     let line = |event| EventLine {
                         revision: revision.0,

@@ -7,6 +7,7 @@ mod sources;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod traffic;
 
 pub(crate) use addresses::AddressSummary;
 pub(crate) use problems::Problem;
@@ -15,6 +16,7 @@ pub(crate) use sources::{EventLine, Fact, Observations, Severity, counted, durat
 pub(crate) use timeline::{DrillSummary, TimelineEntry};
 
 use serde::Serialize;
+use traffic::Traffic;
 use twinsite_api::view::ClusterView;
 
 /// The state of a cluster at one moment.
@@ -32,6 +34,9 @@ pub struct Overview {
     pub(crate) headline: Fact,
     pub(crate) quorum: Fact,
     pub(crate) is_paused: bool,
+    /// Whether the service has media, and so rooms.
+    pub(crate) has_media: bool,
+    pub(crate) traffic: Traffic,
     pub(crate) addresses: Vec<AddressSummary>,
     pub(crate) problems: Vec<Problem>,
     pub(crate) sites: Vec<Site>,
@@ -62,6 +67,8 @@ impl Overview {
             headline: headline(&view),
             quorum: sources::quorum(&view),
             is_paused: view.state.pause.is_some(),
+            has_media: !view.state.without_media,
+            traffic: Traffic::of(observations.traffic.values(), now_ms),
             addresses,
             problems,
             sites: sites::sites(&view),
@@ -72,6 +79,29 @@ impl Overview {
             drills: timeline::drills(view.state),
             events,
         }
+    }
+
+    /// Adds the last state that a node has sent to the overview of an unreachable cluster.
+    pub(crate) fn with_last_state(self, mut last: Self) -> Self {
+        let age = duration(self.now_ms.saturating_sub(last.now_ms));
+        let of_addresses =
+            last.addresses.iter_mut().flat_map(|it| [&mut it.owner, &mut it.served, &mut it.failover]);
+        let of_sites = last.sites.iter_mut().flat_map(|site| {
+            site.nodes
+                .iter_mut()
+                .map(|it| &mut it.status)
+                .chain(site.upstreams.iter_mut().map(|it| &mut it.status))
+        });
+        for fact in of_addresses
+            .chain(of_sites)
+            .chain(last.links.iter_mut().map(|it| &mut it.status))
+            .chain(&mut last.redis)
+        {
+            fact.severity = Severity::Unknown;
+        }
+        let headline = Severity::Critical.of(format!("No node responds. This is the state of {age} ago"));
+        let Self { now_ms, quorum, problems, events, .. } = self;
+        Self { has_quorum: false, is_reachable: false, now_ms, headline, quorum, problems, events, ..last }
     }
 }
 

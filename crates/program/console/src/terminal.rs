@@ -31,9 +31,9 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
     for site in &overview.sites {
         screen.heading(&format!("Site {}", site.name));
         for node in &site.nodes {
-            let load = node.rooms.zip(node.connections).map_or_else(String::new, |(rooms, connections)| {
-                format!(", {}, {}", counted(rooms, "room"), counted(connections, "connection"))
-            });
+            let counts = [(node.rooms, "room"), (node.connections, "connection")].into_iter();
+            let load: String =
+                counts.filter_map(|(count, noun)| Some(format!(", {}", counted(count?, noun)))).collect();
             screen.row(
                 &node.name,
                 node.status.severity,
@@ -65,7 +65,9 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
             "{} {} {}, {}",
             bar(entry, longest),
             entry.title,
-            duration(entry.duration_ms),
+            entry
+                .outage_ms
+                .map_or_else(|| duration(entry.duration_ms), |ms| format!("(outage {})", duration(ms))),
             entry.outcome.text
         );
         screen.row(&age, entry.outcome.severity, &text);

@@ -42,7 +42,7 @@ pub enum CertificateProblem {
     Unreadable,
     /// The certificate has expired.
     #[error(
-        "the certificate ended on {}: run `twinsite certificates renew` on the host that has the cluster's folder",
+        "the certificate ended on {}: run `twinsite credentials renew` on the host that has the cluster's folder",
         day(*.0)
     )]
     Ended(WallTime),
@@ -150,7 +150,7 @@ pub fn preflight_check(
         problems.push(problem.to_string());
     } else if let Some(end) = status.renewal_due(now) {
         warnings.push(format!(
-            "the certificate ends on {}: run `twinsite certificates renew` on the host that has the cluster's folder",
+            "the certificate ends on {}: run `twinsite credentials renew` on the host that has the cluster's folder",
             day(end)
         ));
     }
@@ -187,6 +187,13 @@ fn wall_time(at: ASN1Time) -> WallTime {
 /// The date of a point in time, as `2029-03-26`.
 pub fn day(at: WallTime) -> String {
     at.to_string().chars().take(10).collect()
+}
+
+/// Whether the first certificate of a PEM text names itself as its issuer.
+pub fn is_self_signed(pem: &str) -> bool {
+    let parts = x509_parser::pem::Pem::iter_from_buffer(pem.trim_start_matches('\u{feff}').as_bytes());
+    let first = parts.flatten().find(|part| part.label == "CERTIFICATE");
+    first.is_some_and(|part| part.parse_x509().is_ok_and(|it| it.issuer().as_raw() == it.subject().as_raw()))
 }
 
 #[cfg(test)]

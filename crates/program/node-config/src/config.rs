@@ -5,6 +5,8 @@ mod sizes;
 
 pub use crate::config::providers::ProvidersConfig;
 
+use crate::known_spec::KnownSpec;
+use crate::redis_settings::EndpointSettings;
 use crate::service_manager;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -29,9 +31,8 @@ const SEPARATORS_MAX: usize = 200_000;
 pub struct NodeConfig {
     /// This node's name in the cluster specification.
     pub node: NodeName,
-    /// The initial cluster specification. Once the cluster runs, the replicated specification replaces it for
-    /// all shared decisions. Settings that a node needs before it reaches its peers are read from this file
-    /// at every start. These are its identity, listen addresses, peers, election timing and session store.
+    /// The specification for the first start. Afterwards the node keeps the agreed one in its data directory, and reads
+    /// this file only at the first start after an edit.
     pub cluster_file: PathBuf,
     /// Whether this node creates the cluster, with all voters of `cluster_file`. Set it on exactly one node
     /// of a new cluster.
@@ -220,7 +221,7 @@ impl NodeConfig {
 pub struct HostConfig {
     /// The node's own configuration, with absolute paths.
     pub node: NodeConfig,
-    /// The initial cluster specification.
+    /// The last known specification of the cluster, or else the initial one.
     pub spec: ClusterSpec,
     /// This node's entry in the specification.
     pub me: spec::NodeSpec,
@@ -274,6 +275,12 @@ pub fn read_cluster(path: &Path) -> Result<ClusterSpec, FileError> {
     parse_cluster(path, &read_cluster_text(path)?)
 }
 
+/// Reads a copy of a cluster's specification, without validation.
+pub fn read_stored_cluster(path: &Path) -> Result<ClusterSpec, FileError> {
+    let text = read_cluster_text(path)?;
+    spec::stored_from_toml(&text).map_err(|error| error.in_file(path.display(), &text))
+}
+
 /// Reads the text of a specification.
 pub fn read_cluster_text(path: &Path) -> Result<String, FileError> {
     read_text(path, spec::SPEC_TEXT_BYTES_MAX)
@@ -284,15 +291,42 @@ pub fn parse_cluster(path: &Path, text: &str) -> Result<ClusterSpec, FileError> 
     spec::from_toml(text).map_err(|error| error.in_file(path.display(), text))
 }
 
-/// Reads `node.toml` and the specification that it names.
+/// Reads `node.toml`, and the last known specification or else the one that it names.
 pub fn load(path: &Path) -> Result<HostConfig, FileError> {
     let text = read_text(path, FILE_BYTES_MAX)?;
     let node = parse_node(path, &text)?;
-    let cluster_path = node.cluster_file.clone();
-    let spec = read_cluster(&cluster_path)?;
     let contradiction = |key: &str, problem: String| {
         FileError::new(path.display(), KeyPositions::of(&text).diagnostic(key, problem))
     };
+    if let Some((key, problem)) = sizes::oversized(&node) {
+        return Err(contradiction(key, problem));
+    }
+    let announce = node.announce.iter().map(|announce| ("announce.listen", announce.listen));
+    let mut listeners = announce.chain(node.redis.iter().map(|redis| ("redis.listen", redis.listen)));
+    if let Some((key, listen)) = listeners.find(|(_, listen)| !listen.ip().is_loopback()) {
+        return Err(contradiction(
+            key,
+            format!("{listen} is reachable from other hosts; use 127.0.0.1 or [::1]"),
+        ));
+    }
+    // A change in the cluster must not keep a node from starting, so `node.toml` is not checked against it.
+    if let Some(KnownSpec { node: id, spec, .. }) = KnownSpec::current(&node)
+        && let Some(me) = spec.node(id).cloned()
+    {
+        return Ok(HostConfig { node, spec, me });
+    }
+    let spec = read_cluster(&node.cluster_file)?;
+    let me = own_entry(&node, &spec, contradiction)?;
+    Ok(HostConfig { node, spec, me })
+}
+
+/// Checks `node.toml` against the specification that it names, and returns this node's entry.
+fn own_entry(
+    node: &NodeConfig,
+    spec: &ClusterSpec,
+    contradiction: impl Fn(&str, String) -> FileError,
+) -> Result<spec::NodeSpec, FileError> {
+    let cluster_path = &node.cluster_file;
     let me = spec.node_named(&node.node).cloned().ok_or_else(|| {
         let known: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
         let problem = format!(
@@ -303,9 +337,6 @@ pub fn load(path: &Path) -> Result<HostConfig, FileError> {
         );
         contradiction("node", problem)
     })?;
-    if let Some((key, problem)) = sizes::oversized(&node) {
-        return Err(contradiction(key, problem));
-    }
     for name in node.interfaces.keys() {
         let known = spec.floating_ips.iter().find(|ip| ip.name == *name);
         if known.is_none_or(|ip| ip.provider == ProviderKind::Loopback) {
@@ -316,22 +347,12 @@ pub fn load(path: &Path) -> Result<HostConfig, FileError> {
             return Err(contradiction("interfaces", problem));
         }
     }
-    if let Some(announce) = node.announce.as_ref().filter(|announce| !announce.listen.ip().is_loopback()) {
-        let problem = format!("{} is reachable from other hosts; use 127.0.0.1 or [::1]", announce.listen);
-        return Err(contradiction("announce.listen", problem));
-    }
-    if let Some(redis) = &node.redis {
-        if !redis.listen.ip().is_loopback() {
-            let problem = format!("{} is reachable from other hosts; use 127.0.0.1 or [::1]", redis.listen);
-            return Err(contradiction("redis.listen", problem));
-        }
-        if spec.redis.url.is_none() && spec.redis.sentinel.is_none() && spec.redis.servers.is_empty() {
-            let problem = format!(
-                "{} names no Redis; write `url`, [redis.sentinel] or [[redis.server]] there",
-                cluster_path.display()
-            );
-            return Err(contradiction("redis", problem));
-        }
+    if node.redis.is_some() && EndpointSettings::of(spec).is_none() {
+        let problem = format!(
+            "{} names no Redis; write `url`, [redis.sentinel] or [[redis.server]] there",
+            cluster_path.display()
+        );
+        return Err(contradiction("redis", problem));
     }
     for (index, instance) in node.instances.iter().enumerate() {
         let key = format!("instance[{}].upstream", index + 1);
@@ -348,7 +369,7 @@ pub fn load(path: &Path) -> Result<HostConfig, FileError> {
             return Err(contradiction(&key, problem));
         }
     }
-    Ok(HostConfig { node, spec, me })
+    Ok(me)
 }
 
 impl NodeConfig {

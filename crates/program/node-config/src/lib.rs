@@ -4,6 +4,7 @@ pub mod certificate_status;
 pub mod checksum_file;
 pub mod config;
 pub mod identity;
+pub mod known_spec;
 pub mod live_credentials;
 pub mod recovery_note;
 pub mod redis_settings;

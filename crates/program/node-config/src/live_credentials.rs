@@ -1,7 +1,7 @@
 //! Certificates of a running process. They are reloaded when they change, so that a renewal needs no restart.
 //!
 //! A node has two sources: the files that `node.toml` names, and its data directory. A renewal over the API
-//! and `twinsite certificates install` write to the data directory. That second source is needed because
+//! and `twinsite credentials install` write to the data directory. That second source is needed because
 //! systemd passes a service its files only at startup, and the service cannot read
 //! `/etc/twinsite/credentials`. The most recently issued certificate is used.
 

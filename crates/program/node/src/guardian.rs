@@ -6,7 +6,7 @@ use crate::peer::PeerClient;
 use crate::tasks::follow_renewals;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -17,9 +17,10 @@ use twinsite_controller::{Release, ReleaseSource};
 use twinsite_guardian::{EndedToken, GuardianConfig, ReleaseObserver};
 use twinsite_model::NodeId;
 use twinsite_model::spec::validate::FLOATING_IPS_MAX;
+use twinsite_node_config::known_spec::KnownSpec;
 use twinsite_node_config::live_credentials::{self, LiveCredentials};
-use twinsite_node_config::telemetry::LogFormat;
-use twinsite_node_config::{config, service_manager, telemetry};
+use twinsite_node_config::telemetry::{self, LogFormat};
+use twinsite_node_config::{config, service_manager};
 use twinsite_scheduling::raise_thread_priority;
 
 /// Timeout for a ping to one node.
@@ -53,6 +54,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         tokio::spawn(credentials.follow_files(stop.clone()).boxed());
         tokio::spawn(service_manager::send_watchdog_pings().boxed());
         tokio::spawn(keep_warm(peers.clone(), stop.clone()).boxed());
+        tokio::spawn(follow_members(data.clone(), peers.clone()).boxed());
         let (queue, queued) = mpsc::unbounded_channel();
         tokio::spawn(broadcast_queued(peers, queued).boxed());
         let releases = Arc::new(ReleaseBroadcaster { me: loaded.me.id, queue });
@@ -93,6 +95,24 @@ async fn broadcast_queued(peers: PeerClient, mut queued: mpsc::UnboundedReceiver
             broadcast_releases::<TokioRuntime, _>(peers.clone(), std::mem::take(&mut releases)).boxed(),
         );
         tokio::time::sleep(GATHER).await;
+    }
+}
+
+/// Learns the members from the specification that the node stores. A release must reach a leader that joined later.
+async fn follow_members(data: PathBuf, peers: PeerClient) {
+    let mut read_at = None;
+    loop {
+        let data = data.clone();
+        // A slow disk must not block this thread.
+        let read = tokio::task::spawn_blocking(move || {
+            let modified = KnownSpec::path(&data).metadata().and_then(|file| file.modified()).ok();
+            (modified != read_at).then(|| Some((modified, KnownSpec::read(&data)?)))?
+        });
+        if let Ok(Some((modified, known))) = read.await {
+            peers.update(&known.spec);
+            read_at = modified;
+        }
+        tokio::time::sleep(WARM_EVERY).await;
     }
 }
 

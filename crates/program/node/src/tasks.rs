@@ -23,6 +23,7 @@ mod assembly;
 mod drills;
 mod founding;
 mod incarnation;
+mod known_spec;
 mod monitor;
 mod proposer;
 mod reconcile;

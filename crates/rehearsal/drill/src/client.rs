@@ -180,7 +180,7 @@ impl ClusterApi for DrillApi {
         Box::pin(async move {
             let answer = self.client.state().await.map_err(refused)?;
             let json = answer.state.unwrap_or_default().spec_json;
-            let spec = twinsite_model::spec::from_json(json.as_bytes());
+            let spec = twinsite_model::spec::stored_from_json(json.as_bytes());
             spec.map_err(|error| permanent_error(error.to_string()))
         })
     }

@@ -31,6 +31,9 @@ pub struct Message {
     pub title: String,
     /// The consequence, details and the remedy. A webhook gets it as `details`, and after the title in `text`.
     pub text: String,
+    /// The subject of another message that covers this one. Only programs get such a message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part_of: Option<String>,
 }
 
 impl Message {
@@ -49,6 +52,7 @@ impl Message {
             about: "no-standby".to_owned(),
             title: "No standby can take over public".to_owned(),
             text: "`twinsite explain` lists why.".to_owned(),
+            part_of: None,
         }
     }
 }

@@ -78,6 +78,7 @@ impl NotificationTarget {
     pub async fn deliver(&self, message: &Message) -> Result<(), DeliveryError> {
         match self {
             Self::Webhook(webhook) => web::post(&secret(&webhook.url_file)?, webhook.format, message).await,
+            Self::Ntfy(_) | Self::Mail(_) if message.part_of.is_some() => Ok(()),
             Self::Ntfy(topic) => {
                 let token = topic.token_file.as_deref().map(secret).transpose()?;
                 web::publish(&secret(&topic.url_file)?, token.as_deref(), message).await

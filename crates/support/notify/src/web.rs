@@ -15,7 +15,11 @@ pub(crate) async fn post(
     format: Option<WebhookFormat>,
     message: &Message,
 ) -> Result<(), DeliveryError> {
-    let body = format.unwrap_or(WebhookFormat::of(&parse_url(url)?)).body(message).to_string().into_bytes();
+    let format = format.unwrap_or(WebhookFormat::of(&parse_url(url)?));
+    if format != WebhookFormat::Json && message.part_of.is_some() {
+        return Ok(());
+    }
+    let body = format.body(message).to_string().into_bytes();
     let request = Request::builder().method("POST").header("Content-Type", "application/json");
     send(url, request, body).await
 }

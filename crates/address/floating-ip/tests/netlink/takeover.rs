@@ -198,7 +198,9 @@ fn a_foreign_host_with_the_address_is_detected() {
     for (address, by_hand) in [(V4, format!("{V4}/32")), (V6, format!("{V6}/128 nodad"))] {
         let mut a = HolderProcess::start(&hosts, "a", address);
         hosts.at("b", &format!("ip address add {by_hand} dev eth0"));
-        let found = hosts.inside("a", move || preflight_check(address, &eth0()));
+        let found = hosts.inside("a", move || {
+            preflight_check(address, &eth0(), twinsite_floating_ip::ExpectedHolder::NoHost)
+        });
         let is_said = |finding: &HostFinding| finding.what.contains(&foreign_host) && !finding.forbids;
         assert!(found.iter().any(is_said), "{address}: before it is held: {found:?}");
         a.hold(1);

@@ -43,7 +43,7 @@ impl Client {
     /// Returns the state, with the consistency level of this client.
     pub async fn state(&self) -> Result<v1::GetStateResponse, ApiError> {
         let request = v1::GetStateRequest { consistency: self.inner.consistency.into() };
-        call!(self, ClusterServiceClient, get_state, request).await
+        call!(self, ClusterServiceClient, get_state, request).await.inspect(|response| self.learn(response))
     }
 
     /// Returns each node's local state, however stale, or the error of the call to that node.
@@ -54,12 +54,32 @@ impl Client {
             let answer = service!(ClusterServiceClient, channel).get_state(request).await;
             answer.map(tonic::Response::into_inner)
         };
-        let responses = self
-            .inner
-            .nodes
-            .iter()
-            .map(async |node| (node.address, self.call_node(node, deadline, &ask).await));
+        let responses = self.nodes().into_iter().map(async |node| {
+            (
+                node.address,
+                self.call_node(&node, deadline, &ask).await.inspect(|response| self.learn(response)),
+            )
+        });
         join_all(responses).await
+    }
+
+    /// Asks the nodes about their hosts, and allows them this time.
+    pub async fn check_hosts(
+        &self,
+        request: v1::CheckHostsRequest,
+        limit: Duration,
+    ) -> Result<v1::CheckHostsResponse, ApiError> {
+        let client = self.derived(|inner| {
+            inner.options.per_node = inner.options.per_node.max(limit);
+            inner.options.timeout = inner.options.timeout.max(limit);
+        });
+        call!(client, MembershipServiceClient, check_hosts, request).await
+    }
+
+    /// Returns the recent requests of the responding node.
+    pub async fn traffic(&self) -> Result<v1::GetTrafficResponse, ApiError> {
+        let request = v1::GetTrafficRequest {};
+        call!(self, SessionServiceClient, get_traffic, request).await
     }
 
     /// Explains the placement of a floating IP.
@@ -188,6 +208,7 @@ impl Client {
     ///
     /// [`ErrorReason::RevisionMismatch`] if `expected` is set and differs from
     /// the state's revision.
+    /// The nodes are not asked whether they could serve it.
     pub async fn apply_spec(
         &self,
         spec_json: String,
@@ -195,7 +216,7 @@ impl Client {
     ) -> Result<Revision, ApiError> {
         let expected_revision = expected.map(|revision| revision.0);
         let mutation = Some(v1::Mutation { expected_revision, ..new_mutation() });
-        let request = v1::ApplySpecRequest { mutation, spec_json };
+        let request = v1::ApplySpecRequest { mutation, spec_json, force: true };
         let answer = call!(self, MaintenanceServiceClient, apply_spec, request);
         Ok(Revision(answer.await?.revision))
     }
@@ -205,17 +226,18 @@ impl Client {
         &self,
         spec_json: String,
         spec_revision: Revision,
+        force: bool,
     ) -> Result<Revision, ApiError> {
         let mutation = Some(v1::Mutation { expected_spec_revision: Some(spec_revision.0), ..new_mutation() });
-        let request = v1::ApplySpecRequest { mutation, spec_json };
+        let request = v1::ApplySpecRequest { mutation, spec_json, force };
         let answer = call!(self, MaintenanceServiceClient, apply_spec, request);
         Ok(Revision(answer.await?.revision))
     }
 
     /// Returns the changes that a specification would make, and any refusal. A cluster that is too old to check
     /// yields an empty response.
-    pub async fn check_spec(&self, spec_json: &str) -> Result<v1::CheckSpecResponse, ApiError> {
-        let request = v1::CheckSpecRequest { spec_json: spec_json.to_owned() };
+    pub async fn check_spec(&self, spec_json: &str, force: bool) -> Result<v1::CheckSpecResponse, ApiError> {
+        let request = v1::CheckSpecRequest { spec_json: spec_json.to_owned(), force };
         let answer = self.call_with_retries(|channel| {
             let request = request.clone();
             async move {

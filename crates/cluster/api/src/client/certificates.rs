@@ -104,7 +104,7 @@ impl Client {
         files: &v1::InstallCertificateRequest,
     ) -> Result<v1::InstallCertificateResponse, ApiError> {
         let unknown = || ApiError::new(ErrorReason::UnknownNode, format!("this client has no node at {at}"));
-        let node = self.inner.nodes.iter().find(|node| node.address == at).ok_or_else(unknown)?;
+        let node = &self.nodes().into_iter().find(|node| node.address == at).ok_or_else(unknown)?;
         let deadline = || Instant::now() + self.inner.options.timeout;
         let ask = |channel| {
             let files = files.clone();

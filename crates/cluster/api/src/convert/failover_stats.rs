@@ -1,8 +1,8 @@
 //! Converts failover statistics to their wire form.
 
 use super::names::{step_to_pb, way_to_pb};
+use super::state::millis;
 use crate::v1;
-use std::time::Duration;
 use twinsite_model::FailoverStats;
 use twinsite_model::state::failover_stats::DurationPercentiles;
 
@@ -19,18 +19,18 @@ pub fn failover_stats_to_pb(failover_stats: &FailoverStats) -> Vec<v1::LedgerRow
             })
             .collect(),
         handover: row.handover.map(percentiles_to_pb),
+        outage: row.outage.map(percentiles_to_pb),
         whole: Some(percentiles_to_pb(row.whole)),
     });
     rows.collect()
 }
 
 fn percentiles_to_pb(spread: DurationPercentiles) -> v1::Spread {
-    let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     v1::Spread {
         count: u32::try_from(spread.count).unwrap_or(u32::MAX),
-        median_ms: ms(spread.median),
-        p90_ms: ms(spread.p90),
-        p99_ms: ms(spread.p99),
-        max_ms: ms(spread.max),
+        median_ms: millis(spread.median),
+        p90_ms: millis(spread.p90),
+        p99_ms: millis(spread.p99),
+        max_ms: millis(spread.max),
     }
 }

@@ -6,10 +6,11 @@ use super::names::{
     verdict_to_pb,
 };
 use crate::v1;
+use std::time::Duration;
 use twinsite_model::spec::{self, NodeKind, NodeSpec};
 use twinsite_model::{
-    ClusterSpec, DrillRecord, NodeId, Operation, Owner, RedisMode, RunningDrill, State, StateObject,
-    StepRecord, Token,
+    ClusterSpec, DrillRecord, Operation, Owner, RedisMode, RunningDrill, State, StateObject, StepRecord,
+    Token,
 };
 
 /// Converts a token to its wire form.
@@ -37,6 +38,7 @@ pub fn state_to_pb(state: &State) -> v1::State {
         generation: state.generation.0,
         spec_revision: state.spec_revision.0,
         format: state.format.0,
+        without_media: state.spec.as_ref().is_some_and(|spec| !spec.media.enabled),
         wall_ms: state.wall.0,
         spec_json: state.wanted_spec().map(|spec| spec_json(spec)).unwrap_or_default(),
         nodes: spec.iter().flat_map(|spec| &spec.nodes).map(|node| node_to_pb(state, node)).collect(),
@@ -56,7 +58,7 @@ pub fn state_to_pb(state: &State) -> v1::State {
 fn redis_to_pb(state: &State, spec: &ClusterSpec) -> v1::Redis {
     let primary = state.redis.primary.as_ref().map(|primary| v1::RedisPrimary {
         node: primary.node.0,
-        node_name: name_of(state, primary.node),
+        node_name: state.node_name(primary.node),
         site: spec.node(primary.node).map(|node| node.site.to_string()).unwrap_or_default(),
         token: Some(token_to_pb(primary.token)),
         since_ms: primary.since.0,
@@ -64,8 +66,8 @@ fn redis_to_pb(state: &State, spec: &ClusterSpec) -> v1::Redis {
     });
     let moves = state.redis.moves.iter().map(|change| v1::RedisMove {
         token: Some(token_to_pb(change.token)),
-        from: change.from.map(|from| name_of(state, from)).unwrap_or_default(),
-        to: name_of(state, change.to),
+        from: change.from.map(|from| state.node_name(from)).unwrap_or_default(),
+        to: state.node_name(change.to),
         why: change.why.clone(),
         by: change.by.clone(),
         began_ms: change.began.0,
@@ -95,12 +97,6 @@ pub fn specs_to_pb(state: &State) -> v1::ListSpecsResponse {
     }
 }
 
-/// Name of a node; `node 5` for one that was removed.
-fn name_of(state: &State, node: NodeId) -> String {
-    let known = state.spec.as_ref().and_then(|spec| spec.node(node));
-    known.map_or_else(|| format!("node {node}"), |node| node.name.to_string())
-}
-
 /// Converts a running drill.
 pub fn running_drill_to_pb(state: &State, drill: &RunningDrill) -> v1::Drill {
     let stop = drill.stop.clone();
@@ -110,7 +106,7 @@ pub fn running_drill_to_pb(state: &State, drill: &RunningDrill) -> v1::Drill {
         name: drill.name.clone(),
         by: drill.by.clone(),
         runner: drill.runner.0,
-        runner_name: name_of(state, drill.runner),
+        runner_name: state.node_name(drill.runner),
         since_ms: drill.since.0,
         until_ms: drill.until.0,
         stopped_by,
@@ -126,7 +122,7 @@ pub fn drill_record_to_pb(state: &State, drill: &DrillRecord, with_report: bool)
         name: drill.name.clone(),
         by: drill.by.clone(),
         runner: drill.runner.0,
-        runner_name: name_of(state, drill.runner),
+        runner_name: state.node_name(drill.runner),
         since_ms: drill.since.0,
         ended_ms: drill.ended.0,
         outcome: drill_outcome_to_pb(drill.outcome).into(),
@@ -208,7 +204,7 @@ pub fn owner_to_pb(state: Option<&State>, owner: &Owner) -> v1::Owner {
     let node = state.and_then(|state| state.spec.as_ref()).and_then(|spec| spec.node(owner.node));
     v1::Owner {
         node: owner.node.0,
-        node_name: state.map(|state| name_of(state, owner.node)).unwrap_or_default(),
+        node_name: state.map(|state| state.node_name(owner.node)).unwrap_or_default(),
         site: node.map(|node| node.site.to_string()).unwrap_or_default(),
         incarnation: owner.incarnation.0.to_string(),
         token: Some(token_to_pb(owner.token)),
@@ -227,7 +223,7 @@ pub fn operation_to_pb(state: &State, operation: &Operation) -> v1::Operation {
         evidence: operation.evidence.clone(),
         from: operation.from.as_ref().map(|owner| owner_to_pb(Some(state), owner)),
         target: operation.target.0,
-        target_name: name_of(state, operation.target),
+        target_name: state.node_name(operation.target),
         by: operation.by.clone(),
         overrides: operation.overrides.iter().map(|rule| rule.as_str().to_owned()).collect(),
         fence: operation.fence.map_or(v1::Fence::Unspecified, fence_to_pb).into(),
@@ -238,7 +234,14 @@ pub fn operation_to_pb(state: &State, operation: &Operation) -> v1::Operation {
             .map_or(v1::Outcome::Unspecified, |(_, outcome)| outcome_to_pb(outcome))
             .into(),
         ended_ms: operation.ended.map_or(0, |(at, _)| at.0),
+        planned: operation.is_planned(),
+        detection_ms: millis(operation.detection),
+        outage_ms: operation.outage().map(millis),
     }
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn step_record(operation: &Operation, record: &StepRecord) -> v1::StepRecord {
@@ -257,6 +260,7 @@ fn step_record(operation: &Operation, record: &StepRecord) -> v1::StepRecord {
 mod tests {
     use super::*;
     use std::sync::Arc;
+    use twinsite_model::NodeId;
 
     /// A removed node remains in the history, but not in the specification.
     #[test]
@@ -265,7 +269,7 @@ mod tests {
         let spec = spec::from_toml(text).unwrap();
         let known = spec.nodes[0].clone();
         let state = State { spec: Some(Arc::new(spec)), ..State::default() };
-        assert_eq!(name_of(&state, known.id), known.name.as_str());
-        assert_eq!(name_of(&state, NodeId(77)), "node 77");
+        assert_eq!(state.node_name(known.id), known.name.as_str());
+        assert_eq!(state.node_name(NodeId(77)), "node 77");
     }
 }

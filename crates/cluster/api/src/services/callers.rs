@@ -19,6 +19,19 @@ impl Context {
         Ok(self.authorise(&head(request), needed)?.description)
     }
 
+    /// Checks that the caller may try a specification on the hosts. The result reveals their files, so it is for admins, and for voters.
+    pub(super) fn may_try_spec<T>(&self, request: &Request<T>) -> Result<(), ApiError> {
+        let head = head(request);
+        let caller = self.authorise(&head, Role::Viewer)?.principal;
+        let state = self.backend.local_state();
+        let votes =
+            |id| state.spec.as_ref().and_then(|spec| spec.node(id)).is_some_and(|node| node.kind.votes());
+        match caller {
+            Principal::Node(id) if votes(id) => Ok(()),
+            _ => self.authorise(&head, Role::Admin).map(drop),
+        }
+    }
+
     /// Checks that the caller has the `needed` role. Every call needs a certificate, even a read.
     pub(super) fn authorise(&self, request: &Request<()>, needed: Role) -> Result<Caller, ApiError> {
         let mut principal = (self.caller)(&request.peer_certs().unwrap_or_default())?;

@@ -3,9 +3,10 @@
 use super::context::{Context, invalid, parsed, shortened, state};
 use super::mutation::change_requests;
 use crate::convert::specs_to_pb;
+use crate::error::{ApiError, ErrorReason};
 use crate::request_size::check_json_field;
-use crate::v1;
 use crate::v1::maintenance_service_server::MaintenanceService;
+use crate::{hosts, v1};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -89,9 +90,16 @@ impl MaintenanceService for Service {
         &self,
         request: Request<v1::ApplySpecRequest>,
     ) -> Result<Response<v1::ApplySpecResponse>, Status> {
+        let asks_hosts = !request.get_ref().force && self.0.may_try_spec(&request).is_ok();
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
         let _turn = if given.dry_run { Some(self.0.spec_check.lock().await) } else { None };
-        let wanted = parse_spec(request.spec_json)?;
+        let wanted = self.parse_spec(&request.spec_json)?;
+        if asks_hosts {
+            self.0.backend.require_leader()?;
+            if let Some(refusal) = self.unservable(&wanted).await {
+                return Err(ApiError::new(ErrorReason::RuleForbids, refusal).into());
+            }
+        }
         let changes = if given.dry_run {
             spec_changes(&*self.0.backend.linearizable().await?, &wanted)
         } else {
@@ -111,15 +119,18 @@ impl MaintenanceService for Service {
     ) -> Result<Response<v1::CheckSpecResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let _turn = self.0.spec_check.lock().await;
-        let wanted = parse_spec(request.into_inner().spec_json)?;
+        let wanted = self.parse_spec(&request.get_ref().spec_json)?;
         let state = self.0.backend.linearizable().await?;
         let (revision, spec_revision) = (state.revision.0, state.spec_revision.0);
         let changes = spec_changes(&state, &wanted);
         let warnings = validate::warnings(&wanted).iter().map(ToString::to_string).collect();
+        let asks_hosts = !request.get_ref().force && self.0.may_try_spec(&request).is_ok();
+        let unservable = if asks_hosts { self.unservable(&wanted).await } else { None };
         // Applies the command to a copy of the state, because a separate check here could diverge from the state machine.
         let command = Command::ApplySpec { spec: Arc::new(wanted) };
         let applied = State::clone(&state).apply(revision + 1, &Proposal::by_controller(state.wall, command));
-        let refusal = applied.result.err().map(|refusal| refusal.to_string()).unwrap_or_default();
+        let refusal =
+            applied.result.err().map(|refusal| refusal.to_string()).or(unservable).unwrap_or_default();
         Ok(Response::new(v1::CheckSpecResponse { revision, refusal, changes, warnings, spec_revision }))
     }
 
@@ -133,9 +144,24 @@ impl MaintenanceService for Service {
     }
 }
 
-fn parse_spec(text: String) -> Result<ClusterSpec, Status> {
-    check_json_field("spec_json", &text)?;
-    spec::from_json(text.as_bytes()).map_err(|error| invalid("spec_json", error))
+impl Service {
+    fn parse_spec(&self, text: &str) -> Result<ClusterSpec, Status> {
+        check_json_field("spec_json", text)?;
+        let state = self.0.backend.local_state();
+        spec::successor_from_json(text.as_bytes(), state.wanted_spec().map(|spec| &**spec))
+            .map_err(|error| invalid("spec_json", error))
+    }
+
+    /// Asks the nodes about a change of addresses or certificates. Returns the refusal if none could serve an address.
+    async fn unservable(&self, wanted: &ClusterSpec) -> Option<String> {
+        let former = self.0.backend.local_state().wanted_spec().cloned()?;
+        if (&former.floating_ips, &former.certificates) == (&wanted.floating_ips, &wanted.certificates) {
+            return None;
+        }
+        let spec_json = String::from_utf8_lossy(&spec::to_json(wanted)).into_owned();
+        let request = v1::CheckHostsRequest { spec_json, ..v1::CheckHostsRequest::default() };
+        hosts::unservable(wanted, &self.0.backend.check_hosts(request, Some(wanted.clone())).await)
+    }
 }
 
 fn spec_changes(state: &State, wanted: &ClusterSpec) -> Vec<v1::SpecChange> {

@@ -3,11 +3,11 @@
 use super::context::{Context, invalid, parsed, role};
 use super::mutation::change_requests;
 use crate::request_size::check_json_field;
-use crate::v1;
 use crate::v1::membership_service_server::MembershipService;
+use crate::{hosts, v1};
 use tonic::{Request, Response, Status};
 use twinsite_controller::OperatorAction;
-use twinsite_model::spec::NodeSpec;
+use twinsite_model::spec::{self, NodeSpec};
 use twinsite_model::{Command, NodeId, Role};
 
 change_requests!(
@@ -40,6 +40,26 @@ impl MembershipService for Service {
             term: health.term,
             next_id: self.0.backend.next_node_id().0,
         }))
+    }
+
+    async fn check_hosts(
+        &self,
+        request: Request<v1::CheckHostsRequest>,
+    ) -> Result<Response<v1::CheckHostsResponse>, Status> {
+        let v1::CheckHostsRequest { test_notifications, spec_json, .. } = request.get_ref();
+        self.0.caller(&request, role(Role::Operator, !test_notifications))?;
+        let mut wanted = None;
+        if !spec_json.is_empty() {
+            self.0.may_try_spec(&request)?;
+            check_json_field("spec_json", spec_json)?;
+            wanted = Some(
+                spec::stored_from_json(spec_json.as_bytes()).map_err(|error| invalid("spec_json", error))?,
+            );
+        }
+        let hosts = self.0.backend.check_hosts(request.into_inner(), wanted).await;
+        let differences =
+            self.0.backend.local_state().spec.as_ref().map(|spec| hosts::differences(spec, &hosts));
+        Ok(Response::new(v1::CheckHostsResponse { hosts, differences: differences.unwrap_or_default() }))
     }
 
     async fn put_node(

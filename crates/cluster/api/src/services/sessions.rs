@@ -54,6 +54,14 @@ impl SessionService for Service {
         Ok(Response::new(self.0.backend.connections()))
     }
 
+    async fn get_traffic(
+        &self,
+        request: Request<v1::GetTrafficRequest>,
+    ) -> Result<Response<v1::GetTrafficResponse>, Status> {
+        self.0.caller(&request, Role::Viewer)?;
+        Ok(Response::new(self.0.backend.traffic()))
+    }
+
     async fn move_room(
         &self,
         request: Request<v1::MoveRoomRequest>,

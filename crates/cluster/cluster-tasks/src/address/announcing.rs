@@ -352,6 +352,7 @@ mod tests {
                 target: owner,
                 target_incarnation: Incarnation(1),
                 by: String::new(),
+                detection: Duration::ZERO,
                 overrides: Vec::new(),
                 fence: None,
                 token: Some(Token::new(1, 4)),

@@ -15,7 +15,7 @@ const AGAIN_MAX: Duration = Duration::from_secs(1);
 
 /// Sends releases to every node repeatedly, until one node knows a later token for each. Only the leader acts on
 /// them, and the leader may be changing. The guardian's own node is included, because it may have restarted. It
-/// may then be the leader, or forward the release to a leader missing from the guardian's file.
+/// may then be the leader, or forward the release to a leader that the guardian does not know yet.
 ///
 /// Nodes are contacted concurrently. An unresponsive one, such as a leader that died with the owner, does not
 /// delay the others.

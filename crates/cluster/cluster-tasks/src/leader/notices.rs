@@ -16,7 +16,7 @@ pub(crate) fn register_metrics() {
         OperationKind::Failback,
         OperationKind::Forced,
     ] {
-        decisions(kind).increment(0);
+        decisions(kind.as_str()).increment(0);
     }
 }
 
@@ -31,15 +31,15 @@ fn near_failovers() -> metrics::Counter {
     metrics::counter!("twinsite_near_failovers_total")
 }
 
-fn decisions(kind: OperationKind) -> metrics::Counter {
-    metrics::counter!("twinsite_decisions_total", "kind" => kind.as_str())
+fn decisions(kind: &'static str) -> metrics::Counter {
+    metrics::counter!("twinsite_decisions_total", "kind" => kind)
 }
 
 /// Logs a notice and counts it.
 pub(crate) fn log(notice: &Notice) {
     match notice {
         Notice::Decided(decision) => {
-            decisions(decision.kind).increment(1);
+            decisions(decision.kind.title(decision.reason)).increment(1);
             tracing::warn!(
                 ip = %decision.ip, kind = decision.kind.as_str(), reason = decision.reason.as_str(),
                 target = %decision.target, evidence = %evidence(decision), "moving a floating IP"

@@ -63,7 +63,7 @@ impl<'a> View<'a> {
 
     /// Returns a node's display name.
     pub(crate) fn name(&self, node: NodeId) -> String {
-        self.node(node).map_or_else(|| format!("node {node}"), |spec| spec.name.to_string())
+        self.node(node).map_or_else(|| self.state.node_name(node), |spec| spec.name.to_string())
     }
 
     pub(crate) fn site_of(&self, node: NodeId) -> Option<&'a SiteName> {

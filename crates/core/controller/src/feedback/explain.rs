@@ -1,10 +1,9 @@
 //! `explain`: the current state of an address, with structured reasons.
 
-use super::alarms;
 use super::explanation::{
     CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,
 };
-use super::prediction;
+use super::{alarms, prediction};
 use crate::evidence::grade::{self, Impact};
 use crate::evidence::leader_term::Subject;
 use crate::evidence::site_health;
@@ -14,6 +13,7 @@ use crate::moves::rules::{self, MoveUrgency};
 use crate::moves::{difference, journal, provider_calls};
 use crate::redis;
 use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::state::failover_stats::MoveTrigger;
 use twinsite_model::{FailoverStats, FloatingIpName, NodeId, OperationKind, Owner, Reason};
 
 /// Explains one address. Returns `None` for an unknown address.
@@ -153,8 +153,8 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
                 let failover_stats = FailoverStats::of(view.state);
                 return Forecast::Possible {
                     target: node.id,
-                    after_crash: prediction::after_crash(view, &failover_stats),
-                    after_silence: prediction::after_silence(view, &failover_stats),
+                    after_crash: prediction::after_release(view, ip, &failover_stats, MoveTrigger::Released),
+                    after_silence: prediction::after_silence(view, ip, &failover_stats),
                 };
             }
             Some(candidate) => {

@@ -7,6 +7,7 @@ use crate::moves::{journal, manual_moves, placement};
 use crate::operator::OperatorRefusal;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::state::failover_stats::MoveTrigger;
 use twinsite_model::{FailoverStats, FloatingIpName, MoveKind, MoveRequest, NodeId, OperationKind, Step};
 
 /// Result of the dry run of a move.
@@ -62,7 +63,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         steps,
         rules: choice.target.map(|target| target.rules).unwrap_or_default(),
         refusal: running.or(choice.refusal),
-        predicted_outage: outage(view, choice.kind, fence.at_most + 2 * commit),
+        predicted_outage: outage(view, ip, choice.kind, &fence),
         rooms: load.map(|load| load.rooms),
         tunnels: load.map(|load| load.tunnels),
     })
@@ -70,12 +71,15 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
 
 /// Predicts the outage. A planned move is estimated from earlier ones; a move from a silent owner waits for
 /// the rest of the lease.
-fn outage(view: &View<'_>, kind: OperationKind, by_timings: Duration) -> Prediction {
-    if kind.drains() {
-        prediction::planned(&FailoverStats::of(view.state), by_timings)
-    } else {
-        Prediction::by_timings(by_timings)
+fn outage(view: &View<'_>, ip: &FloatingIpSpec, kind: OperationKind, fence: &MovePlanStep) -> Prediction {
+    let responds = view.owner(&ip.name).is_some_and(|owner| {
+        placement::owner_gone(view, ip, owner).is_err() && view.fresh_report(owner.node).is_some()
+    });
+    if kind.drains() && responds {
+        return prediction::after_release(view, ip, &FailoverStats::of(view.state), MoveTrigger::Planned);
     }
+    let wait = if responds { Duration::ZERO } else { fence.at_most };
+    Prediction::by_timings(wait + prediction::usual_handover(view, ip))
 }
 
 /// Time to commit and apply one command if no failure occurs.
@@ -131,11 +135,13 @@ fn steps(
     steps.push(fence.clone());
     steps.push(step(Step::Move, "the target gets the next token and the address", commit));
     steps.push(step(Step::Observe, "the target reports that it holds the address", observe));
-    steps.push(step(
-        Step::Announce,
-        "the meeting instances announce the right address",
-        journal::announce_limit(view),
-    ));
+    if view.spec.media.enabled {
+        steps.push(step(
+            Step::Announce,
+            "the meeting instances announce the right address",
+            journal::announce_limit(view),
+        ));
+    }
     steps.push(step(
         Step::Verify,
         "another node reaches the address and sees the new token",

@@ -4,6 +4,7 @@
 use crate::evidence::view::View;
 use std::time::Duration;
 use twinsite_model::FailoverStats;
+use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::failover_stats::{DurationPercentiles, MoveTrigger};
 
 /// A predicted duration and its basis.
@@ -16,7 +17,7 @@ pub struct Prediction {
 }
 
 impl Prediction {
-    /// Creates a prediction from the upper bound that the timings give if no failure occurs.
+    /// Creates a prediction that no measured move supports.
     pub(crate) const fn by_timings(about: Duration) -> Self {
         Self { about, moves: 0 }
     }
@@ -26,27 +27,37 @@ impl Prediction {
     }
 }
 
-/// Predicts the outage when the owner's process crashes and its guardian reports that.
-pub(crate) fn after_crash(view: &View<'_>, failover_stats: &FailoverStats) -> Prediction {
-    match failover_stats.handover(MoveTrigger::Released) {
+/// Usual time of a commit: a round trip between two sites, and a write to disk.
+const COMMIT: Duration = Duration::from_millis(10);
+
+/// Estimates the time from the fence until the target holds the address: four commits, and the call of a provider.
+pub(crate) fn usual_handover(view: &View<'_>, ip: &FloatingIpSpec) -> Duration {
+    let provider = if ip.provider.is_routed() { view.timing.provider_call } else { Duration::ZERO };
+    4 * COMMIT + provider
+}
+
+/// Predicts the outage of a move whose owner releases the address: after a crash, or as planned.
+pub(crate) fn after_release(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    failover_stats: &FailoverStats,
+    trigger: MoveTrigger,
+) -> Prediction {
+    match failover_stats.handover(trigger) {
         Some(handover) => Prediction::measured(handover, Duration::ZERO),
-        None => Prediction::by_timings(4 * view.timing.heartbeat),
+        None => Prediction::by_timings(usual_handover(view, ip)),
     }
 }
 
 /// Predicts the outage when the owner's host goes silent. It always includes the full wait for the lease,
 /// regardless of past moves.
-pub(crate) fn after_silence(view: &View<'_>, failover_stats: &FailoverStats) -> Prediction {
+pub(crate) fn after_silence(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    failover_stats: &FailoverStats,
+) -> Prediction {
     match failover_stats.arrival() {
         Some(arrival) => Prediction::measured(arrival, view.timing.wait()),
-        None => Prediction::by_timings(view.timing.wait() + 4 * view.timing.heartbeat),
-    }
-}
-
-/// Predicts the outage of a planned move. `by_timings` is the upper bound from its plan.
-pub(crate) fn planned(failover_stats: &FailoverStats, by_timings: Duration) -> Prediction {
-    match failover_stats.handover(MoveTrigger::Planned) {
-        Some(handover) => Prediction::measured(handover, Duration::ZERO),
-        None => Prediction::by_timings(by_timings),
+        None => Prediction::by_timings(view.timing.wait() + usual_handover(view, ip)),
     }
 }

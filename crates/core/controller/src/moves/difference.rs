@@ -117,6 +117,12 @@ pub(crate) fn is_timing(view: &View<'_>) -> bool {
 }
 
 impl Difference {
+    /// Returns the time since the leader first saw that this candidate is better.
+    pub(crate) fn lasted(&self, view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Duration> {
+        let due = (*running(view, ip)?.due.get(&(self.finding.evidence, node))?)?;
+        Some(delay(view, ip, self.finding.evidence) + view.now.since(due))
+    }
+
     /// Returns the time until which the back-off excludes every better candidate.
     pub(crate) fn waits_until(&self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<WallTime> {
         self.better.iter().map(|node| self.back_off(view, ip, *node)).min()?

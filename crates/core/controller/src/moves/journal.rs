@@ -147,6 +147,7 @@ impl Journal<'_> {
     fn announce(&self) -> NextAction {
         self.settle(Step::Announce, Some(Step::Verify), announce_limit(self.view), || {
             match misannounced(self.view).first() {
+                None if !self.view.spec.media.enabled => Ok(String::new()),
                 None => Ok("every meeting instance that is read back announces what it should".to_owned()),
                 Some(line) => Err(line.clone()),
             }

@@ -5,6 +5,7 @@ use super::rules::{self, MoveUrgency};
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
 use crate::operator::OperatorRefusal;
+use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{Command, MoveKind, MoveRequest, MoveTarget, OperationKind, Owner, Reason, SafetyRule};
 
@@ -33,6 +34,7 @@ pub(crate) fn begin(view: &View<'_>, request: &MoveRequest) -> Result<Command, O
         from: view.owner(&ip.name).map(|owner| owner.token),
         target: target.node,
         target_incarnation: target.incarnation,
+        detection: Duration::ZERO,
         overrides: request.overrides.clone(),
     })
 }

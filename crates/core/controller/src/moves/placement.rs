@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::{Failback, FloatingIpSpec, NodeSpec};
 use twinsite_model::{
-    BootTime, Command, DisabledRule, DisabledRules, FailedOwners, Incarnation, NodeId, OperationKind, Owner,
-    Reason, SafetyRule, SiteName, Step, StepRecord, StepResult,
+    BootTime, Command, DisabledRule, DisabledRules, FailedOwners, Format, Incarnation, NodeId, OperationKind,
+    Owner, Reason, SafetyRule, SiteName, Step, StepRecord, StepResult,
 };
 
 /// Time for which non-urgent moves are suppressed after an operator aborted a move.
@@ -505,6 +505,7 @@ impl ProposedMove {
     /// Returns the command that begins the move.
     pub(crate) fn command(
         &self,
+        view: &View<'_>,
         ip: &FloatingIpSpec,
         owner: Option<&Owner>,
         overrides: Vec<SafetyRule>,
@@ -518,6 +519,24 @@ impl ProposedMove {
             target: self.target.node,
             target_incarnation: self.target.incarnation,
             overrides,
+            detection: owner
+                .filter(|_| view.state.format >= Format::RECORDS)
+                .and_then(|owner| self.detection(view, ip, owner))
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Returns for how long the address has been unserved; `None` if it is served, or its owner has reported its end.
+    fn detection(&self, view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Duration> {
+        if let Some(found) = &self.cause.difference {
+            return found.lasted(view, ip, self.target.node).filter(|_| self.cause.is_outage());
+        }
+        let renewed = view.leader_term.lease_manager.last_grant(&ip.name, owner.token);
+        match (self.cause.reason, renewed) {
+            (Reason::OwnerSilent | Reason::OwnerRestarted, Some(renewed)) => Some(view.now.since(renewed)),
+            // The former leader fell silent too. Its successor needed an election, and then waited for the lease.
+            (Reason::OwnerSilent, None) => Some(view.timing.election_max + view.timing.wait()),
+            _ => None,
         }
     }
 }

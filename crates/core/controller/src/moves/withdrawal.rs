@@ -6,6 +6,7 @@ use super::next::NextAction;
 use super::placement::{self, Preference};
 use super::{journal, rules};
 use crate::evidence::view::View;
+use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
@@ -89,6 +90,7 @@ fn begin(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, wanted: RequiredCh
         from: Some(owner.token),
         target,
         target_incarnation,
+        detection: Duration::ZERO,
         overrides: Vec::new(),
     }])
 }

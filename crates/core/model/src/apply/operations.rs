@@ -101,6 +101,7 @@ impl State {
             target,
             target_incarnation,
             overrides,
+            detection,
             ..
         } = &proposal.command
         else {
@@ -157,6 +158,7 @@ impl State {
             target_incarnation: *target_incarnation,
             by: proposal.by.clone(),
             overrides: overrides.clone(),
+            detection: *detection,
             fence: None,
             token: None,
             steps: vec![

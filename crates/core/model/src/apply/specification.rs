@@ -251,11 +251,12 @@ impl State {
         spec.nodes.retain(|known| known.id != node);
         if !by_node {
             // The node's Redis server entry stays for its replacement.
-            let mut rest = spec.clone();
-            rest.redis.servers.retain(|server| spec.node_named(&server.node).is_some());
-            usable(&known, &rest)?;
+            usable(&known, &spec.without_orphans())?;
         }
         self.retired_nodes.insert(node);
+        if let Some(retired) = known.node(node).filter(|_| self.format >= Format::RECORDS) {
+            self.retired_names.insert(node, retired.name.clone());
+        }
         self.adopt_spec(revision, Arc::new(spec));
         Ok((Effect::Done, vec![Event::NodeRetired(node)]))
     }

@@ -26,6 +26,7 @@ use crate::state::owner::Owner;
 use crate::state::{State, Verdict};
 use crate::time::WallTime;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A state with a simulated log: each command gets the next index and a later time.
 struct Cluster {
@@ -143,6 +144,7 @@ fn begin(kind: OperationKind, from: Option<Token>, target: u64) -> Command {
         from,
         target: NodeId(target),
         target_incarnation: Incarnation(target * 10),
+        detection: Duration::ZERO,
         overrides: Vec::new(),
     }
 }

@@ -50,6 +50,7 @@ pub(super) fn write(command: &Command) -> Wire {
             target,
             target_incarnation,
             overrides,
+            detection,
         } => Wire::BeginOperation(wire::BeginOperation {
             ip: write_name(ip),
             kind: kind.write(),
@@ -59,6 +60,7 @@ pub(super) fn write(command: &Command) -> Wire {
             target: target.0,
             target_incarnation: target_incarnation.0,
             overrides: write_choices(overrides),
+            detection_ns: write_nanos(*detection),
         }),
         Command::StartStep { ip, operation, step } => Wire::StartStep(wire::StartStep {
             ip: write_name(ip),
@@ -199,6 +201,7 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             target: NodeId(c.target),
             target_incarnation: Incarnation(c.target_incarnation),
             overrides: read_choices(&c.overrides, "overrides")?,
+            detection: read_nanos(c.detection_ns),
         },
         Wire::StartStep(c) => Command::StartStep {
             ip: read_name(c.ip, "ip")?,

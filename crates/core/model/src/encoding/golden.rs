@@ -37,8 +37,8 @@ fn every_command_is_written_and_read_as_in_the_golden_files() {
     }
 }
 
-fn states() -> [(&'static str, State); 15] {
-    [
+fn states() -> Vec<(&'static str, State)> {
+    vec![
         ("state", samples::rich_state()),
         ("state-empty", State::default()),
         ("state-longer-lease", samples::state_with_longer_lease()),
@@ -54,6 +54,7 @@ fn states() -> [(&'static str, State); 15] {
         ("state-object-revisions", samples::state_with_object_revisions()),
         ("state-scale", samples::state_of_format_13()),
         ("state-corrected-clock", samples::state_with_corrected_clock()),
+        ("state-records", samples::state_with_records()),
     ]
 }
 

@@ -1,7 +1,8 @@
 //! Operations with their journal, and owners.
 
 use super::fields::{
-    WireEnum, read_choices, read_name, read_token, required_token, write_choices, write_name, write_token,
+    WireEnum, read_choices, read_name, read_nanos, read_token, required_token, write_choices, write_name,
+    write_nanos, write_token,
 };
 use super::{DecodeError, wire};
 use crate::ids::{Incarnation, NodeId, OperationId};
@@ -41,6 +42,7 @@ pub(super) fn write(operation: &Operation) -> wire::SnapshotOperation {
         target_incarnation: operation.target_incarnation.0,
         by: operation.by.clone(),
         overrides: write_choices(&operation.overrides),
+        detection_ns: write_nanos(operation.detection),
         fence: operation.fence.map_or(0, WireEnum::write),
         token: operation.token.map(write_token),
         steps: operation.steps.iter().map(write_step).collect(),
@@ -61,6 +63,7 @@ pub(super) fn read(operation: wire::SnapshotOperation) -> Result<Operation, Deco
         target_incarnation: Incarnation(operation.target_incarnation),
         by: operation.by,
         overrides: read_choices(&operation.overrides, "overrides")?,
+        detection: read_nanos(operation.detection_ns),
         fence: Fence::read(operation.fence)?,
         token: operation.token.map(read_token),
         steps: operation.steps.into_iter().map(read_step).collect::<Result<_, _>>()?,

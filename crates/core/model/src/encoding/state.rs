@@ -33,6 +33,11 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         spec_revision: state.spec_revision.0,
         nodes: state.nodes.iter().map(write_node).collect(),
         retired_nodes: state.retired_nodes.iter().map(|node| node.0).collect(),
+        retired_names: state
+            .retired_names
+            .iter()
+            .map(|(node, name)| wire::SnapshotRetiredName { node: node.0, name: write_name(name) })
+            .collect(),
         verdicts: state.verdicts.iter().map(write_verdict).collect(),
         drains: state.drains.iter().map(write_drain).collect(),
         floating_ips: state.floating_ips.iter().map(write_floating_ip).collect(),
@@ -119,6 +124,9 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
     if format < Format::FOUNDING && state.clock_corrections > 0 {
         return Err(DecodeError::invalid("clock_corrections", "this format has none"));
     }
+    if format < Format::RECORDS && !state.retired_names.is_empty() {
+        return Err(DecodeError::invalid("retired_names", "this format has none"));
+    }
     let written = state.spec.as_ref().map(spec::read).transpose()?;
     let pins = table(state.pins, "pins", read_pin)?.into();
     let sessions = EmbeddedSessions { token: required_token(state.sessions_token)?, pins };
@@ -144,6 +152,9 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         retired_nodes: table(retired.collect(), "retired_nodes", |node| Ok((node, ())))?
             .into_keys()
             .collect(),
+        retired_names: table(state.retired_names, "retired_names", |it| {
+            Ok((NodeId(it.node), read_name(it.name, "name")?))
+        })?,
         verdicts: table(state.verdicts, "verdicts", read_verdict)?.into(),
         drains: table(state.drains, "drains", read_drain)?.into(),
         floating_ips: table(state.floating_ips, "floating_ips", read_floating_ip)?.into(),

@@ -3,11 +3,14 @@
 use super::{spec, state_with_acme};
 use crate::command::{Command, Proposal};
 use crate::format::Format;
-use crate::ids::Revision;
+use crate::ids::{Incarnation, NodeId, Revision, Token};
+use crate::operation::{OperationKind, Reason};
 use crate::request::{CallDigest, Precondition, RequestId, StateObject};
+use crate::spec::AnnounceMode;
 use crate::state::State;
 use crate::time::WallTime;
 use std::sync::Arc;
+use std::time::Duration;
 
 fn request() -> RequestId {
     RequestId::new("4d1e").unwrap().with_digest(Some(CallDigest::of("admin anna", "Resume", b"")))
@@ -43,4 +46,34 @@ pub(crate) fn state_of_format_13() -> State {
 /// A state whose time was corrected twice.
 pub(crate) fn state_with_corrected_clock() -> State {
     State { format: Format::FOUNDING, clock_corrections: 2, ..state_of_format_13() }
+}
+
+/// A state with the name of a removed node, and a move whose detection took time.
+pub(crate) fn state_with_records() -> State {
+    let mut state = State { format: Format::RECORDS, ..state_with_corrected_clock() };
+    state.retired_names.insert(NodeId(9), "gra-9".parse().unwrap());
+    Arc::make_mut(&mut state.history[0]).detection = Duration::from_millis(3_104);
+    state
+}
+
+/// The commands that [`Format::RECORDS`] added.
+pub(crate) fn commands_of_format_16() -> [(&'static str, Command); 2] {
+    let mut spec = spec();
+    spec.media.enabled = false;
+    spec.sites.iter_mut().for_each(|site| (site.announced_ip, site.announce) = (None, AnnounceMode::Site));
+    let begin = Command::BeginOperation {
+        ip: "public".parse().unwrap(),
+        kind: OperationKind::Failover,
+        reason: Reason::OwnerSilent,
+        evidence: Vec::new(),
+        from: Some(Token::new(1, 1)),
+        target: NodeId(3),
+        target_incarnation: Incarnation(30),
+        overrides: Vec::new(),
+        detection: Duration::from_millis(3_104),
+    };
+    [
+        ("apply-spec-without-media", Command::ApplySpec { spec: Arc::new(spec) }),
+        ("begin-after-detection", begin),
+    ]
 }

@@ -53,6 +53,7 @@ fn operation(id: u64, ended: Option<Outcome>) -> Operation {
         target: NodeId(3),
         target_incarnation: Incarnation(33),
         by: "anna".to_owned(),
+        detection: Duration::ZERO,
         overrides: vec![SafetyRule::BreakerClosed],
         fence: ended.map(|_| Fence::Released),
         token: ended.map(|_| Token::new(2, 7)),
@@ -115,6 +116,7 @@ pub(crate) fn rich_state() -> State {
         longest: LeaseBound::default(),
         nodes: BTreeMap::from([(NodeId(1), incarnation)]),
         retired_nodes: BTreeSet::from([NodeId(9), NodeId(10)]),
+        retired_names: BTreeMap::new(),
         verdicts: SharedMap::from_iter([(upstream("gra-meet-1"), verdict)]),
         drains: SharedMap::from_iter([(upstream("gra-meet-2"), drain)]),
         floating_ips: SharedMap::from_iter([

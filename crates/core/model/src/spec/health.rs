@@ -32,6 +32,7 @@ pub enum ProbeKind {
 pub struct HealthSpec {
     /// Kind of the probe; `http` by default.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = ProbeKind::default()))]
     pub probe: ProbeKind,
     /// Path of the probe, with an optional query. With the default, an `http` probe also accepts 404, and a `socket.io` probe
     /// requests `/socket.io/socket.io.js`.
@@ -58,12 +59,15 @@ pub struct HealthSpec {
     /// Number of consecutive failed requests after which a node temporarily ejects an upstream, without
     /// waiting for the cluster's verdict. 0 disables ejection. Rooms stay on their upstream.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = 0))]
     pub eject_after: u32,
     /// Duration of the first ejection. Each further ejection lasts twice as long, up to ten times this value.
     #[serde(skip_serializing_if = "is_eject_for_default")]
+    #[schemars(extend("default" = EJECT_FOR))]
     pub eject_for: HumanDuration,
     /// Time over which a recovered upstream ramps up to its full share of requests.
     #[serde(skip_serializing_if = "HumanDuration::is_zero")]
+    #[schemars(extend("default" = "0s"))]
     pub slow_start: HumanDuration,
 }
 

@@ -23,6 +23,10 @@ impl From<PortRange> for String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MediaSpec {
+    /// Whether the upstreams announce an address for audio and video. Write `false` for a plain web service.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    #[schemars(extend("default" = true))]
+    pub enabled: bool,
     /// The port range that is divided, in order, among the instances without their own `media_ports`.
     pub ports: PortRange,
     /// Number of ports per instance. Default: 1,000, halved repeatedly until all instances fit.
@@ -35,7 +39,12 @@ pub struct MediaSpec {
 impl Default for MediaSpec {
     fn default() -> Self {
         // The range from the meeting service's documentation.
-        Self { ports: PortRange { first: 40_000, last: 49_999 }, ports_each: None, forward: false }
+        Self {
+            enabled: true,
+            ports: PortRange { first: 40_000, last: 49_999 },
+            ports_each: None,
+            forward: false,
+        }
     }
 }
 

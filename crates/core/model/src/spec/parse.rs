@@ -59,22 +59,43 @@ impl SpecError {
 /// Reads and validates a specification in TOML, the form that operators write.
 #[inline] // compiles the large TOML code in the callers, which need no optimisation
 pub fn from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
+    successor_from_toml(text, None)
+}
+
+/// Like [`from_toml`], but accepts the errors that the former specification has too.
+#[inline] // as `from_toml`
+pub fn successor_from_toml(text: &str, former: Option<&ClusterSpec>) -> Result<ClusterSpec, SpecError> {
+    validated(stored_from_toml(text)?, former)
+}
+
+/// Reads a copy of a cluster's specification, without validation. The loss of nodes can leave errors in it.
+#[inline] // as `from_toml`
+pub fn stored_from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
     check_length(text.len())?;
     check_preview(&parse_toml(text).map_err(SpecError::Syntax)?)?;
-    let spec = parse_toml(text).map_err(|mut diagnostic| {
+    parse_toml(text).map_err(|mut diagnostic| {
         if diagnostic.key.as_ref().is_some_and(|key| key.ends_with(".announced_ip")) {
             diagnostic.message += "; a host name belongs in `announced_name` beside it";
         }
         SpecError::Syntax(diagnostic)
-    });
-    validated(spec?)
+    })
 }
 
 /// Reads and validates a specification in JSON, as the log keeps it.
 pub fn from_json(text: &[u8]) -> Result<ClusterSpec, SpecError> {
+    successor_from_json(text, None)
+}
+
+/// Like [`successor_from_toml`], for JSON.
+pub fn successor_from_json(text: &[u8], former: Option<&ClusterSpec>) -> Result<ClusterSpec, SpecError> {
+    validated(stored_from_json(text)?, former)
+}
+
+/// Like [`stored_from_toml`], for JSON.
+pub fn stored_from_json(text: &[u8]) -> Result<ClusterSpec, SpecError> {
     check_length(text.len())?;
     check_preview(&serde_json::from_slice(text).map_err(SpecError::syntax)?)?;
-    validated(serde_json::from_slice(text).map_err(SpecError::syntax)?)
+    serde_json::from_slice(text).map_err(SpecError::syntax)
 }
 
 /// Writes a specification as TOML. Fails for numbers that TOML cannot hold (above 2^63 - 1).
@@ -107,10 +128,18 @@ fn check_preview(preview: &Preview) -> Result<(), SpecError> {
     sizes::too_many_regexes(&preview.route).map_or(Ok(()), |finding| Err(SpecError::Invalid(vec![finding])))
 }
 
-fn validated(spec: ClusterSpec) -> Result<ClusterSpec, SpecError> {
-    let mut findings = validate::check(&spec);
+fn validated(spec: ClusterSpec, former: Option<&ClusterSpec>) -> Result<ClusterSpec, SpecError> {
+    let new_findings = |check: fn(&ClusterSpec) -> Vec<validate::Finding>| match (check(&spec), former) {
+        (findings, Some(former)) if !findings.is_empty() => validate::not_among(findings, &check(former)),
+        (findings, _) => findings,
+    };
+    let mut findings = new_findings(validate::check);
     if findings.is_empty() {
-        findings.extend(sizes::oversized("", &serde_json::from_slice(&to_json(&spec)).unwrap_or_default()));
+        findings = new_findings(|spec| {
+            sizes::oversized("", &serde_json::from_slice(&to_json(spec)).unwrap_or_default())
+                .into_iter()
+                .collect()
+        });
     }
     if findings.is_empty() { Ok(spec) } else { Err(SpecError::Invalid(findings)) }
 }

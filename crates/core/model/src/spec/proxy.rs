@@ -33,6 +33,7 @@ pub struct ProxySpec {
     /// Percentage of requests that may be retried when the first upstream did not accept them. The limit
     /// keeps retries from doubling the load in an outage. A few retries per second are always allowed.
     #[serde(skip_serializing_if = "is_retry_percent_default")]
+    #[schemars(extend("default" = RETRY_PERCENT))]
     pub retry_percent: u32,
     /// Add `x-twinsite-node` and `x-twinsite-token` to the response if the request carries `x-twinsite-trace: 1`.
     pub trace_headers: bool,

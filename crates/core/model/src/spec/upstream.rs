@@ -27,12 +27,14 @@ pub struct UpstreamSpec {
     pub dynamic: bool,
     /// The protocol of the upstream.
     #[serde(default, skip_serializing_if = "UpstreamProtocol::is_default")]
+    #[schemars(extend("default" = UpstreamProtocol::default()))]
     pub protocol: UpstreamProtocol,
     /// Certificate verification, for `https`.
     #[serde(default, skip_serializing_if = "UpstreamTlsSpec::is_default")]
     pub tls: UpstreamTlsSpec,
     /// Relative share of requests within the site. Weight 2 gets twice as much as weight 1.
     #[serde(default = "one", skip_serializing_if = "is_one")]
+    #[schemars(extend("default" = one()))]
     pub weight: u32,
     /// Maximum number of concurrent requests and tunnels from each node. Further requests wait. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -59,8 +59,13 @@ pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
 
 /// Returns the errors of the new specification that the former one did not have, ignoring list positions.
 pub fn introduced(former: &ClusterSpec, new: &ClusterSpec) -> Vec<Finding> {
-    let former: BTreeSet<_> = check(former).iter().map(Finding::without_index).collect();
-    check(new).into_iter().filter(|finding| !former.contains(&finding.without_index())).collect()
+    not_among(check(new), &check(former))
+}
+
+pub(super) fn not_among(mut findings: Vec<Finding>, known: &[Finding]) -> Vec<Finding> {
+    let known: BTreeSet<_> = known.iter().map(Finding::without_index).collect();
+    findings.retain(|finding| !known.contains(&finding.without_index()));
+    findings
 }
 
 /// Returns warnings about a usable specification, each with its remedy.

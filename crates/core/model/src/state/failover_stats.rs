@@ -5,7 +5,7 @@
 //! under one leader. A leader change during a move adds the offset between the two clocks.
 
 use super::State;
-use crate::operation::{Fence, Operation, OperationKind, Step};
+use crate::operation::{Fence, Operation, Step};
 use crate::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,12 +40,12 @@ impl MoveTrigger {
     /// Returns the trigger of a move; `None` if there was no previous owner, or the move was aborted.
     fn of(operation: &Operation) -> Option<Self> {
         operation.token?;
-        match (operation.fence?, operation.kind) {
-            (Fence::NoOwner, _) => None,
-            (Fence::Released, OperationKind::Switchover | OperationKind::Failback) => Some(Self::Planned),
-            (Fence::Released, _) => Some(Self::Released),
-            (Fence::LeaseEnded, _) => Some(Self::Silent),
-            (Fence::Attested, _) => Some(Self::Attested),
+        match operation.fence? {
+            Fence::NoOwner => None,
+            Fence::Released if operation.is_planned() => Some(Self::Planned),
+            Fence::Released => Some(Self::Released),
+            Fence::LeaseEnded => Some(Self::Silent),
+            Fence::Attested => Some(Self::Attested),
         }
     }
 }
@@ -84,6 +84,8 @@ pub struct TriggerStats {
     /// Time from the start of the fence until the target was observed to hold the address. It approximates
     /// the outage for new connections after the decision.
     pub handover: Option<DurationPercentiles>,
+    /// The handover and the detection together.
+    pub outage: Option<DurationPercentiles>,
     /// Time from the assignment of the token until the target was observed to hold the address.
     pub arrival: Option<DurationPercentiles>,
     /// Time from the decision to the end of the move.
@@ -138,6 +140,7 @@ impl TriggerStats {
         Some(Self {
             steps: steps.collect(),
             handover: spread(&|operation| between(operation, Step::Fence, Step::Observe)),
+            outage: spread(&Operation::outage),
             arrival: spread(&|operation| between(operation, Step::Move, Step::Observe)),
             whole: spread(&whole)?,
         })
@@ -159,7 +162,7 @@ fn whole(operation: &Operation) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operation::{Outcome, Reason, StepRecord, StepResult};
+    use crate::operation::{OperationKind, Outcome, Reason, StepRecord, StepResult};
     use crate::samples;
 
     /// A move whose steps end at these times.
@@ -235,5 +238,21 @@ mod tests {
         assert_eq!(DurationPercentiles::of(Vec::new()), None);
         let one = DurationPercentiles::of(vec![Duration::from_millis(7)]).unwrap();
         assert_eq!((one.median, one.max), (Duration::from_millis(7), Duration::from_millis(7)));
+    }
+
+    #[test]
+    fn an_outage_includes_the_detection() {
+        let silent = Operation { detection: Duration::from_millis(3_100), ..crash(5) };
+        let stats = stats_of([silent]);
+        let (_, row) = stats.rows().next().unwrap();
+        let medians = [row.handover, row.outage].map(|spread| spread.unwrap().median.as_millis());
+        assert_eq!(medians, [13, 3_113]);
+    }
+
+    #[test]
+    fn a_graceful_stop_is_no_failover() {
+        let stopped = Operation { reason: Reason::OwnerStopped, ..crash(5) };
+        assert_eq!(stopped.kind.title(stopped.reason), "handover");
+        assert_eq!(stats_of([stopped]).rows().next().unwrap().0, MoveTrigger::Planned);
     }
 }

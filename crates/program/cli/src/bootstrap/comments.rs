@@ -6,7 +6,7 @@ use twinsite_model::spec::{self, ClusterSpec};
 
 /// Returns the text with the values of `wanted`. `None` if that can't be done; then the whole text must be rewritten.
 pub(crate) fn update_text(text: &str, wanted: &ClusterSpec) -> Option<String> {
-    let known = spec::from_toml(text).ok()?;
+    let known = spec::stored_from_toml(text).ok()?;
     if known == *wanted {
         return Some(text.to_owned());
     }
@@ -15,7 +15,7 @@ pub(crate) fn update_text(text: &str, wanted: &ClusterSpec) -> Option<String> {
     let mut document: DocumentMut = text.parse().ok()?;
     update_table(document.as_table_mut(), before?.as_table(), after?.as_table());
     let text = document.to_string();
-    (spec::from_toml(&text).ok().as_ref() == Some(wanted)).then_some(text)
+    (spec::stored_from_toml(&text).ok().as_ref() == Some(wanted)).then_some(text)
 }
 
 /// Applies the difference between `before` and `after` to a table of the document.
@@ -75,6 +75,13 @@ fn update_named(array: &mut ArrayOfTables, before: &ArrayOfTables, after: &Array
         if name(&new).is_some_and(|name| named(array, name).is_none()) {
             array.push(table_without_position(new));
         }
+    }
+    // A replaced node comes last. The order of the tables has a meaning, so the text follows it.
+    if !array.iter().map(name).eq(after.iter().map(name)) {
+        let first = array.iter().filter_map(Table::position).min();
+        let ordered = after.iter().filter_map(|table| named(array, name(table)?)).map(table_without_position);
+        *array = ordered.collect::<Vec<_>>().into_iter().collect();
+        array.iter_mut().take(1).for_each(|table| table.set_position(first));
     }
 }
 
@@ -154,5 +161,15 @@ mod tests {
     fn an_invalid_specification_is_not_updated() {
         let wanted = spec::from_toml(TEXT).unwrap();
         assert_eq!(update_text("# empty", &wanted), None);
+    }
+
+    #[test]
+    fn replacing_a_node_keeps_the_comments() {
+        let text = updated(|spec| {
+            let replaced = spec.nodes.remove(0);
+            spec.nodes.push(spec::NodeSpec { id: twinsite_model::NodeId(6), ..replaced });
+        });
+        assert_eq!(differing(&text, TEXT), ["id = 6"]);
+        assert_eq!(text.matches('#').count(), TEXT.matches('#').count());
     }
 }

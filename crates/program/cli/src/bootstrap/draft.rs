@@ -1,6 +1,6 @@
 //! Generates a readable initial specification from the options of `init`.
 
-use super::service::MeetingService;
+use super::service::ServiceKind;
 use std::fmt::{Display, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -49,9 +49,11 @@ pub(crate) struct SpecDraft {
     pub floating: Option<FloatingIpDraft>,
     /// URL of the Redis for room placement. Without one, placement is kept in the replicated state.
     pub redis: Option<String>,
-    pub service: MeetingService,
+    pub service: ServiceKind,
     /// Host names that get automatic certificates.
     pub https: Vec<String>,
+    /// URL of the ACME directory, if it is not that of Let's Encrypt.
+    pub acme_directory: Option<String>,
 }
 
 /// Settings of the floating IP.
@@ -78,9 +80,13 @@ pub(crate) enum DraftError {
     },
     /// A site has instances but no address to announce.
     #[error(
-        "--instance {0}=...: the site has no media address; add --announce {0}=ADDRESS with the site's public address"
+        "--instance {0}=...: the site has no media address; add --announce {0}=ADDRESS with the site's public address, or --service web if the service has no media"
     )]
     NothingAnnounced(SiteName),
+    #[error("--announce: a plain web service announces no address; omit the option")]
+    NeedlessAnnouncement,
+    #[error("--acme-directory: write `staging`, or a URL like https://acme.example.org/directory")]
+    AcmeDirectory,
     /// The floating IP has no interface.
     #[error(
         "--floating-ip: no interface given; add --interface NAME, the interface on which the owner adds the address"
@@ -109,7 +115,7 @@ impl SpecDraft {
     pub(crate) fn to_toml(&self) -> Result<String, DraftError> {
         self.check()?;
         let mut text = format!(
-            "# Specification of the cluster `{0}`. Every host has the same file.\n\
+            "# Specification of the cluster `{0}`.\n\
              # To apply an edit before the first start, run `twinsite init --spec {0}/cluster.toml`, which updates the hosts' files.\n\
              # After the first start, run `twinsite apply {0}/cluster.toml`.\n\
              version = 1\n\
@@ -129,12 +135,17 @@ impl SpecDraft {
             if !exists(&group.site) {
                 return Err(unknown("instance", &group.site));
             }
-            if !self.announced.iter().any(|announced| announced.site == group.site) {
+            if self.service != ServiceKind::Web
+                && !self.announced.iter().any(|announced| announced.site == group.site)
+            {
                 return Err(DraftError::NothingAnnounced(group.site.clone()));
             }
         }
         if let Some(group) = self.announced.iter().find(|group| !exists(&group.site)) {
             return Err(unknown("announce", &group.site));
+        }
+        if self.service == ServiceKind::Web && !self.announced.is_empty() {
+            return Err(DraftError::NeedlessAnnouncement);
         }
         if let Some(floating) = &self.floating {
             self.check_floating(floating)?;
@@ -143,6 +154,9 @@ impl SpecDraft {
             return Err(DraftError::HttpsHost(host.clone()));
         }
         let is_plain = |url: &String| url.chars().all(|c| c.is_ascii_graphic() && c != '"' && c != '\\');
+        if self.acme_directory.as_ref().is_some_and(|url| !is_plain(url) || !url.starts_with("https://")) {
+            return Err(DraftError::AcmeDirectory);
+        }
         if self.redis.as_ref().is_some_and(|url| !is_plain(url)) { Err(DraftError::Redis) } else { Ok(()) }
     }
 
@@ -208,8 +222,13 @@ impl SpecDraft {
             self.write_floating(text, floating)?;
         }
         if !self.https.is_empty() {
-            text.push_str("\n# Certificates from Let's Encrypt. The DNS records of these names must point to the floating IP.\n");
+            text.push_str(
+                "\n# Automatic certificates. The DNS records of these names must point to the floating IP.\n",
+            );
             text.push_str("[acme]\naccept_terms = true\n");
+            if let Some(url) = &self.acme_directory {
+                writeln!(text, "directory = \"{url}\"")?;
+            }
             for host in &self.https {
                 write!(text, "\n[[acme.certificate]]\nhosts = [\"{host}\"]\n")?;
             }
@@ -218,6 +237,7 @@ impl SpecDraft {
         text.push_str(&self.service.routes(&self.instances));
         match &self.redis {
             Some(url) => write!(text, "\n[sessions]\nstore = \"redis\"\nurl = \"{url}\"\n"),
+            None if self.service == ServiceKind::Web => Ok(()),
             None => write!(text, "\n[sessions]\nstore = \"embedded\"\n"),
         }
     }
@@ -279,8 +299,9 @@ mod tests {
                 servers: Vec::new(),
             }),
             redis: Some("redis://10.3.0.9:6379/0".to_owned()),
-            service: MeetingService::Edumeet3,
+            service: ServiceKind::Edumeet3,
             https: Vec::new(),
+            acme_directory: None,
         }
     }
 
@@ -327,7 +348,7 @@ mod tests {
     #[test]
     fn each_component_of_edumeet_4_has_its_own_upstreams() {
         let instances = vec![group("gra=10.1.0.1:8443,10.1.0.1:8445"), group("sbg=10.2.0.1:8443")];
-        let text = SpecDraft { service: MeetingService::Edumeet4, instances, ..draft() }.to_toml().unwrap();
+        let text = SpecDraft { service: ServiceKind::Edumeet4, instances, ..draft() }.to_toml().unwrap();
         let spec = spec::from_toml(&text).unwrap();
         let addresses = |route: &str| {
             let route = spec.routes.iter().find(|known| known.name.as_str() == route).unwrap();
@@ -367,5 +388,23 @@ mod tests {
         for wrong in ["gra", "gra=", "gra=10.1.0", "Gra=10.1.0.1", "gra=10.1.0.1,"] {
             assert!(wrong.parse::<SiteValues<IpAddr>>().is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_plain_web_service_gets_no_settings_for_meetings() {
+        let web = SpecDraft {
+            cluster: "shop".parse().unwrap(),
+            service: ServiceKind::Web,
+            https: vec!["shop.example.org".to_owned()],
+            acme_directory: Some("https://acme.example.org/directory".to_owned()),
+            redis: None,
+            ..draft()
+        };
+        assert_eq!(web.to_toml(), Err(DraftError::NeedlessAnnouncement));
+        let text = SpecDraft { announced: Vec::new(), ..web }.to_toml().unwrap();
+        assert!(["meet", "room", "announce", "socket.io"].iter().all(|word| !text.contains(word)), "{text}");
+        let spec = spec::from_toml(&text).unwrap();
+        assert_eq!(spec::validate::warnings(&spec), []);
+        assert_eq!(spec.acme.unwrap().directory, "https://acme.example.org/directory");
     }
 }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use twinsite_model::NodeName;
+use twinsite_model::spec::SpecError;
 use twinsite_pki::IssuanceError;
 
 /// Why the cluster folder cannot be read or written.
@@ -54,6 +55,8 @@ pub enum ClusterFolderError {
         /// The known names.
         known: String,
     },
+    #[error("TOML cannot hold this specification: {0}")]
+    Spec(#[source] SpecError),
     /// The client file cannot be serialised.
     #[error("cannot write client.toml: {0}")]
     Client(#[from] toml::ser::Error),

@@ -1,12 +1,14 @@
 //! The cluster folder on the operator's machine. Writing it again updates it to the specification, and keeps
 //! all keys and all files that the operator may have edited.
 
+use super::comments::update_text;
 use super::error::ClusterFolderError;
 use crate::client_file::ClientFile;
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use crate::files::write_atomically;
+use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
@@ -14,7 +16,7 @@ use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{self, NodeSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, Generation, NodeName, PersonName, Principal, Role};
 use twinsite_node_config::certificate_status::CertificateStatus;
-use twinsite_node_config::config::{TlsConfig, read_cluster_text};
+use twinsite_node_config::config::{TlsConfig, read_cluster_text, read_stored_cluster};
 use twinsite_pki::{CertificateAuthority, IssuanceError, IssuedCertificate};
 
 /// The file with the generation of the last backup.
@@ -59,6 +61,11 @@ impl ClusterFolder {
     /// Refers to the folder at this path, which need not exist.
     pub fn at(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into(), lists_instances: true }
+    }
+
+    /// Whether a command has ever updated the folder from a running cluster.
+    pub fn has_run(&self) -> bool {
+        self.root.join(GENERATION).exists()
     }
 
     /// Returns the path of the specification.
@@ -112,7 +119,12 @@ impl ClusterFolder {
         text: &str,
     ) -> Result<Vec<(NodeSpec, PathBuf)>, ClusterFolderError> {
         let authority = self.authority(spec)?;
-        let bootstrap = spec.nodes.iter().find(|node| node.kind.serves()).map(|node| node.id);
+        // Only a cluster that has never run needs a founder.
+        let is_new = !self.has_run();
+        let bootstrap = spec.nodes.iter().find(|node| is_new && node.kind.serves()).map(|node| node.id);
+        // A host checks its file strictly. It learns the entries of lost nodes from the cluster.
+        let valid = spec.without_orphans();
+        let text = &if valid == *spec { text.to_owned() } else { text_of(text, &valid)? };
         let mut hosts = Vec::new();
         for node in &spec.nodes {
             let home = self.host(&node.name);
@@ -131,11 +143,13 @@ impl ClusterFolder {
             write(&home.join("client.toml"), &client_toml(spec, "credentials/", "node")?, PLAIN)?;
             let config = home.join("node.toml");
             if !config.exists() {
-                write(
-                    &config,
-                    &node_toml(spec, node, Some(node.id) == bootstrap, self.lists_instances),
-                    PLAIN,
-                )?;
+                let own = node_toml(
+                    spec,
+                    node,
+                    Some(node.id) == bootstrap,
+                    self.lists_instances && spec.media.enabled,
+                );
+                write(&config, &(own + &self.inherit(spec, node)?), PLAIN)?;
             }
             hosts.push((node.clone(), home));
         }
@@ -150,11 +164,50 @@ impl ClusterFolder {
         write(&config, &(kept.join("\n") + "\n"), PLAIN)
     }
 
+    /// Moves a host's metrics listener to the address of its new machine.
+    pub fn move_host(&self, name: &NodeName, from: IpAddr, to: IpAddr) -> Result<(), ClusterFolderError> {
+        let config = self.host(name).join("node.toml");
+        let Ok(mut document) = read(&config)?.parse::<toml_edit::DocumentMut>() else { return Ok(()) };
+        let listen = document
+            .get("metrics")
+            .and_then(|metrics| metrics.get("listen")?.as_str()?.parse::<SocketAddr>().ok());
+        let Some(listen) = listen.filter(|listen| listen.ip() == from) else { return Ok(()) };
+        document["metrics"]["listen"] = toml_edit::value(SocketAddr::new(to, listen.port()).to_string());
+        write(&config, &document.to_string(), PLAIN)
+    }
+
+    /// Returns a node as the folder last knew it. The files of its host outlast its removal.
+    pub fn former_node(&self, name: &NodeName) -> Option<NodeSpec> {
+        let files = [self.spec_file(), self.host(name).join("cluster.toml")];
+        files.iter().find_map(|file| read_stored_cluster(file).ok()?.node_named(name).cloned())
+    }
+
+    /// Writes the members' addresses into each person's client file.
+    pub fn update_clients(&self, spec: &ClusterSpec) -> Result<(), ClusterFolderError> {
+        for person in fs::read_dir(self.people()).into_iter().flatten().flatten() {
+            let path = person.path().join("client.toml");
+            let Some(mut document) =
+                read(&path).ok().and_then(|text| text.parse::<toml_edit::DocumentMut>().ok())
+            else {
+                continue;
+            };
+            let members: Vec<_> = spec.nodes.iter().map(|node| node.api.to_string()).collect();
+            let listed = document.get("endpoints").and_then(|it| it.as_array()).into_iter().flatten();
+            let listed: Vec<_> = listed.filter_map(|it| it.as_str()).map(str::to_owned).collect();
+            // A file with one endpoint, or with tunnels, is the person's own choice.
+            if listed.len() > 1 && listed != members && listed.iter().any(|it| members.contains(it)) {
+                document["endpoints"] = toml_edit::value(toml_edit::Array::from_iter(members));
+                write(&path, &document.to_string(), PLAIN)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Saves the committed specification and the generation, which counts recoveries and restores.
     pub fn save_backup(&self, spec: &str, generation: Generation) -> Result<(), ClusterFolderError> {
         folder(&self.root)?;
         // Leave a file with the same values untouched, to keep its comments.
-        let says = |text: &str| spec::from_toml(text).ok();
+        let says = |text: &str| spec::stored_from_toml(text).ok();
         let present = read(&self.spec_file()).ok().as_deref().and_then(says);
         if present.is_none() || present != says(spec) {
             write(&self.spec_file(), spec, PLAIN)?;
@@ -164,10 +217,17 @@ impl ClusterFolder {
 
     /// Configures every host to start the next generation with an empty data directory. The first serving
     /// host bootstraps the cluster.
-    pub fn start_next_generation(&self, spec: &ClusterSpec) -> Result<Generation, ClusterFolderError> {
+    pub fn start_next_generation(
+        &self,
+        spec: &ClusterSpec,
+        after: Option<u64>,
+    ) -> Result<Generation, ClusterFolderError> {
         let path = self.root.join(GENERATION);
-        let last: u64 = read(&path)?.trim().parse().map_err(|_| ClusterFolderError::NoGeneration(path))?;
-        let next = Generation(last.saturating_add(1));
+        let last: u64 =
+            read(&path)?.trim().parse().map_err(|_| ClusterFolderError::NoGeneration(path.clone()))?;
+        let next = Generation(last.max(after.unwrap_or(0)).saturating_add(1));
+        // A later restore must not use this generation again.
+        write(&path, &format!("{next}\n"), PLAIN)?;
         let first = spec.nodes.iter().find(|node| node.kind.serves()).map(|node| node.id);
         for node in &spec.nodes {
             let config = self.host(&node.name).join("node.toml");
@@ -191,12 +251,12 @@ impl ClusterFolder {
         self.root.join("hosts").join(name.as_str())
     }
 
-    /// Returns a host's non-secret files with their names.
+    /// Returns a host's files with their names, except for the key and the certificate of its node.
     pub fn files_of(
         &self,
         spec: &ClusterSpec,
         name: &NodeName,
-    ) -> Result<Vec<(&'static str, String)>, ClusterFolderError> {
+    ) -> Result<Vec<(String, String)>, ClusterFolderError> {
         if spec.node_named(name).is_none() {
             let known: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
             let (root, known) = (self.root.clone(), known.join(", "));
@@ -205,7 +265,8 @@ impl ClusterFolder {
         let open = HOST_FILES.iter().map(|(file, _)| *file);
         // The joining host generates its own key and requests its certificate.
         let open = open.filter(|file| ![HOST_CERTIFICATE, HOST_KEY].contains(file));
-        open.map(|file| Ok((file, read(&self.host(name).join(file))?))).collect()
+        let files = open.map(str::to_owned).chain(self.secrets_of(name));
+        files.map(|file| read(&self.host(name).join(&file)).map(|text| (file, text))).collect()
     }
 
     /// Loads the certificate authority, or creates one.
@@ -309,6 +370,11 @@ impl ClusterFolder {
     }
 }
 
+/// Returns the text of a specification, with the comments of an earlier text if possible.
+pub(crate) fn text_of(earlier: &str, spec: &ClusterSpec) -> Result<String, ClusterFolderError> {
+    update_text(earlier, spec).map_or_else(|| spec::to_toml(spec).map_err(ClusterFolderError::Spec), Ok)
+}
+
 /// Returns a node's peer and API addresses.
 pub(super) fn addresses(node: &NodeSpec) -> Vec<IpAddr> {
     let mut addresses = vec![node.peer.ip(), node.api.ip()];
@@ -329,6 +395,7 @@ fn client_toml(spec: &ClusterSpec, folder: &str, name: &str) -> Result<String, t
             key: at(&format!("{name}.key")),
         },
         dial: DialMap::default(),
+        members_file: None,
     })
 }
 
@@ -398,20 +465,4 @@ pub(super) fn read(path: &Path) -> Result<String, ClusterFolderError> {
 pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), ClusterFolderError> {
     write_atomically(path, text, mode)
         .map_err(|source| ClusterFolderError::File { path: path.to_owned(), source })
-}
-
-/// Writes a file atomically. It has the given mode from the moment of its creation.
-pub(crate) fn write_atomically(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let new = path.with_file_name(name);
-    // A leftover temporary file may have other permissions.
-    match fs::remove_file(&new) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file: File = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&new, path)
 }

@@ -144,7 +144,7 @@ impl Invitation {
         self,
         authority: &CertificateAuthority,
         node: &NodeSpec,
-        files: Vec<(&'static str, String)>,
+        files: Vec<(String, String)>,
         timeout: Duration,
     ) -> Result<(SocketAddr, String), InvitationError> {
         let guests = async {
@@ -199,7 +199,7 @@ impl Invitation {
         request: Request,
         authority: &CertificateAuthority,
         node: &NodeSpec,
-        files: &[(&'static str, String)],
+        files: &[(String, String)],
     ) -> io::Result<Option<String>> {
         let given = URL_SAFE_NO_PAD.decode(&request.secret).unwrap_or_default();
         // Compare hashes, so that the timing does not leak the secret.
@@ -207,7 +207,7 @@ impl Invitation {
         let reply = if is_right {
             match authority.sign(&request.request, &Principal::Node(node.id), &addresses(node)) {
                 Ok(certificate) => {
-                    let files = files.iter().map(|(name, text)| ((*name).to_owned(), text.clone()));
+                    let files = files.iter().cloned();
                     Reply::Files(files.chain([(HOST_CERTIFICATE.to_owned(), certificate)]).collect())
                 }
                 Err(error) => Reply::Refused(error.to_string()),
@@ -308,7 +308,7 @@ mod tests {
     async fn the_invited_host_gets_its_files_once() {
         let (authority, node, invitation) = invited().await;
         let token: InvitationToken = invitation.token().to_string().parse().unwrap();
-        let files = vec![("node.toml", "node = \"sbg-1\"".to_owned())];
+        let files = vec![("node.toml".to_owned(), "node = \"sbg-1\"".to_owned())];
         let _idle = [(); 3].map(|()| std::net::TcpStream::connect(token.at).unwrap());
         let waiting = invitation.wait(&authority, &node, files, SOON);
         let (served, files) = tokio::join!(waiting, accept(&token));

@@ -1,13 +1,13 @@
-//! The upstreams, routes and probes that `init` writes for each meeting service.
+//! The upstreams, routes and probes that `init` writes for each kind of service.
 
 use super::draft::SiteValues;
 use clap::ValueEnum;
 use std::fmt::Write;
 use std::net::SocketAddr;
 
-/// The meeting service behind the cluster.
+/// The service behind the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-pub enum MeetingService {
+pub enum ServiceKind {
     /// edumeet 3 or multiparty-meeting: each instance serves pages, signalling and media
     #[default]
     #[value(name = "edumeet-3")]
@@ -15,6 +15,8 @@ pub enum MeetingService {
     /// edumeet 4: each instance is a room server, and the other components run on its host
     #[value(name = "edumeet-4")]
     Edumeet4,
+    /// Any HTTP or WebSocket service
+    Web,
 }
 
 /// A component of edumeet 4 beside the room server.
@@ -37,7 +39,7 @@ const COMPONENTS: [Component; 4] = [
     Component { name: "tracker", port: 8_000, upstream: "health = { probe = \"tcp\" }\n" },
 ];
 
-impl MeetingService {
+impl ServiceKind {
     /// Whether the instances receive media, and thus read their announced address from a node.
     pub(crate) fn instances_announce(self) -> bool {
         self == Self::Edumeet3
@@ -61,6 +63,7 @@ impl MeetingService {
         for site in sites {
             match self {
                 Self::Edumeet3 => write("meet", site, &site.members, "")?,
+                Self::Web => write("web", site, &site.members, "")?,
                 Self::Edumeet4 => {
                     write("room", site, &site.members, "")?;
                     for component in &COMPONENTS {
@@ -74,8 +77,10 @@ impl MeetingService {
 
     /// Returns the routes and `[health]`.
     pub(super) fn routes(self, sites: &[SiteValues<SocketAddr>]) -> String {
-        if self == Self::Edumeet3 {
-            return EDUMEET_3.to_owned();
+        match self {
+            Self::Edumeet3 => return EDUMEET_3.to_owned(),
+            Self::Web => return WEB.to_owned(),
+            Self::Edumeet4 => {}
         }
         let list = |kind: &str| {
             let count = |site: &SiteValues<SocketAddr>| {
@@ -107,6 +112,17 @@ fn on_each_host(site: &SiteValues<SocketAddr>, port: u16) -> Vec<SocketAddr> {
     }
     addresses
 }
+
+const WEB: &str = r#"
+# Each client address stays with one upstream. An upstream is healthy if it responds to /health, also with 404.
+[[route]]
+name = "all"
+path = "/*"
+balance = "ip_hash"
+
+[media]
+enabled = false
+"#;
 
 const EDUMEET_3: &str = r#"
 # All participants of a room must reach the same instance. The query names the room.

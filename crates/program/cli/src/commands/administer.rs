@@ -5,6 +5,8 @@ pub(crate) mod certificates;
 pub(crate) mod certificates_arguments;
 mod certificates_withdraw;
 pub(crate) mod members;
+pub(crate) mod new_hosts;
 pub(crate) mod recover;
 pub(crate) mod restore_guard;
+pub(crate) mod retire;
 pub(crate) mod server_certificates;

@@ -130,6 +130,7 @@ pub struct NodeArguments {
 #[command(after_help = "Examples:
   twinsite check --config node.toml
   twinsite check --config node.toml --network      once the other nodes are running
+  twinsite check --all                             from any machine, for the hosts of a running cluster
   twinsite check --timing --profile wan")]
 pub struct CheckArguments {
     /// Node configuration file to check
@@ -144,9 +145,12 @@ pub struct CheckArguments {
     /// Timing profile to check when --config is not given: lan or wan
     #[arg(long, default_value = "wan")]
     pub profile: String,
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
+    /// Ask all running nodes about their hosts, and list the differences between them
+    #[arg(long, conflicts_with_all = ["config", "timing"])]
+    pub all: bool,
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
 }
 
 /// `recover`.

@@ -3,23 +3,26 @@
 mod files;
 mod findings;
 mod host;
+mod hosts;
 mod network;
 mod redis;
 mod user;
 
 use super::arguments::CheckArguments;
+use super::connect::at_cluster;
 use crate::error::{CliError, Exit};
 use findings::Findings;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
-use twinsite_floating_ip::preflight_check_routed;
 use twinsite_floating_ip::{
-    ClientPath, HostFinding, client_path, packets_are_not_forwarded, preflight_check,
+    ClientPath, ExpectedHolder, HostFinding, client_path, packets_are_not_forwarded, preflight_check,
+    preflight_check_routed,
 };
 use twinsite_model::spec::{DnsProviderKind, validate};
 use twinsite_model::timing::Inequality;
-use twinsite_model::{FloatingIpName, InterfaceName, Profile, Timing};
+use twinsite_model::{FloatingIpName, InterfaceName, NodeId, Profile, Timing};
 use twinsite_node::tasks::{ProviderClients, TlsProbe, destination, may_hold};
 use twinsite_node_config::config::{self, HostConfig};
 use twinsite_node_config::identity::TlsCredentials;
@@ -32,6 +35,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Checks the configuration, or only the timings of a profile.
 pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
+    if arguments.all {
+        return at_cluster(&arguments.client, hosts::run(&arguments.client));
+    }
     let Some(path) = &arguments.config else {
         let timing = Timing::of(profile(&arguments.profile)?);
         return show(arguments, None, &timing, &Findings::default(), None);
@@ -40,12 +46,13 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     let credentials = live_credentials::load(&loaded)?;
     let mut found = check_certificate(&loaded, &credentials)?;
     let fits = found.problems.is_empty();
+    let owners = crate::runtime::runtime()?.block_on(network::owners(&loaded, &credentials));
     let unreachable = validate::unreachable_announcements(&loaded.spec);
     for finding in validate::warnings(&loaded.spec) {
         let list = if unreachable.contains(&finding) { &mut found.problems } else { &mut found.warnings };
         list.push(finding.to_string());
     }
-    for (ip, HostFinding { forbids, what }) in check_floating_ips(&loaded) {
+    for (ip, HostFinding { forbids, what }) in check_floating_ips(&loaded, &owners) {
         let list = if forbids { &mut found.problems } else { &mut found.warnings };
         list.push(format!("floating IP `{ip}`: {what}"));
     }
@@ -92,7 +99,7 @@ fn show(
 ) -> Result<Exit, CliError> {
     let rules = timing.inequalities();
     let holds = problems.is_empty() && rules.iter().all(|rule| rule.holds);
-    if arguments.json {
+    if arguments.client.json {
         let rules: Vec<_> = rules.iter().map(to_json).collect();
         let wait_ms = timing.wait().as_secs_f64() * 1e3;
         let round_trip_max_ms = timing.round_trip_max().as_secs_f64() * 1e3;
@@ -143,9 +150,17 @@ fn check_certificate(loaded: &HostConfig, credentials: &TlsCredentials) -> Resul
 }
 
 /// Returns the host settings that interfere with the floating IPs that this node may hold.
-fn check_floating_ips(loaded: &HostConfig) -> Vec<(FloatingIpName, HostFinding)> {
+fn check_floating_ips(
+    loaded: &HostConfig,
+    owners: &BTreeMap<String, NodeId>,
+) -> Vec<(FloatingIpName, HostFinding)> {
     let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip));
     let found = held.flat_map(|ip| {
+        let holder = match owners.get(ip.name.as_str()) {
+            Some(owner) if *owner == loaded.me.id => ExpectedHolder::ThisHost,
+            Some(_) => ExpectedHolder::AnotherHost,
+            None => ExpectedHolder::NoHost,
+        };
         let mut found: Vec<_> = if ip.provider.is_routed() {
             let lacks =
                 preflight_check_routed(ip.address, loaded.node.permanent_interface(ip).as_ref()).err();
@@ -154,7 +169,7 @@ fn check_floating_ips(loaded: &HostConfig) -> Vec<(FloatingIpName, HostFinding)>
             loaded
                 .node
                 .interface(ip)
-                .map(|interface| preflight_check(ip.address, &interface))
+                .map(|interface| preflight_check(ip.address, &interface, holder))
                 .unwrap_or_default()
         };
         let path = path_finding(client_path(

@@ -3,7 +3,8 @@
 use super::arguments::ClientArguments;
 use crate::bootstrap::ClusterFolder;
 use crate::client_file::{ClientFile, client};
-use crate::error::CliError;
+use crate::error::{CliError, Exit};
+use crate::runtime::block_on;
 use std::path::Path;
 use twinsite_api::{ApiError, Client, ErrorReason};
 use twinsite_model::spec::{self, ClusterSpec};
@@ -37,7 +38,23 @@ pub(super) fn client_file(folder: &ClusterFolder, named: Option<&Path>) -> Resul
 
 /// Returns the cluster's committed specification.
 pub(super) async fn agreed_spec(client: &Client) -> Result<ClusterSpec, CliError> {
-    let state = client.state().await?.state.unwrap_or_default();
-    spec::from_json(state.spec_json.as_bytes())
-        .map_err(|error| CliError::Usage(format!("cannot parse the cluster's specification: {error}")))
+    stored_spec(&client.state().await?.state.unwrap_or_default().spec_json)
+}
+
+/// Parses a specification that the cluster has sent.
+pub(super) fn stored_spec(json: &str) -> Result<ClusterSpec, CliError> {
+    spec::stored_from_json(json.as_bytes()).map_err(|error| {
+        CliError::Usage(format!(
+            "cannot parse the cluster's specification: {error}; use the cluster's version of twinsite"
+        ))
+    })
+}
+
+/// Runs a command that calls a cluster, in that cluster's network namespace.
+pub(super) fn at_cluster(
+    client: &ClientArguments,
+    command: impl Future<Output = Result<Exit, CliError>>,
+) -> Result<Exit, CliError> {
+    enter_cluster_namespace(client)?;
+    block_on(command)
 }

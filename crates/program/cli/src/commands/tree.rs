@@ -30,18 +30,41 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use std::path::PathBuf;
 
+/// The commands by task, on one screen. A test checks that every command is here.
+const HELP_TEMPLATE: &str = "{about}
+
+{usage-heading} {usage}
+
+Every day:
+  status       Show who serves, what is wrong, and whether a failover is possible now
+  explain      Give the reasons
+  console      Show both live in a browser
+  switchover   Move a floating IP as planned, without a failed request
+  failover     Move a floating IP away from an unhealthy owner
+  upstream     List, drain or undrain upstreams
+  apply        Change the specification
+  events       List the recent moves
+
+Look closer:   top, watch, rto, support-bundle
+Steer:         pause, resume, abort, breaker, sessions, redis
+Configure:     spec, certificate, notify, render, adapt, schema
+Hosts:         init, check, members, invite, join, credentials
+Disasters:     backup, recover, restore
+Rehearse:      demo, drill, lab, shadow, simulate-provider, sim
+Services:      node, guardian, redis-endpoint
+This program:  help, completion, --version{after-help}";
+
 /// High availability for a service that runs at two sites
 #[derive(Debug, Parser)]
 #[command(
     name = "twinsite",
     version,
     max_term_width = 110,
+    help_template = HELP_TEMPLATE,
     after_help = "Examples:
-  twinsite demo                                    run a whole cluster on this machine
-  twinsite drill run owner-killed                  kill the floating IP's owner and measure the outage
-  twinsite lab up                                  start a persistent test cluster (needs root)
-  twinsite status                                  show the owners and whether failover is possible
-  twinsite switchover --to sbg --plan              preview a planned move
+  twinsite demo                            run a whole cluster on this machine
+  twinsite switchover --to sbg --plan      preview a planned move
+  twinsite help status                     explain a command
 
 Exit codes: 0 success; 1 refused or failed; 2 invalid usage; 3 no quorum (the output is one node's stale
 view); 4 no node responded; 5 the machine stalled during a drill: run it again."
@@ -71,7 +94,7 @@ pub enum CliCommand {
     Invite(InviteArguments),
     /// Fetch this host's files with a token from `twinsite invite`
     Join(JoinArguments),
-    /// The former name of `certificates issue`
+    /// The former name of `credentials issue`
     #[command(hide = true)]
     Certify(CertifyArguments),
     /// Update the cluster folder with the data that `twinsite restore` needs
@@ -167,16 +190,18 @@ pub enum CliCommand {
     /// List, renew or import the HTTPS certificates that clients get
     #[command(
         subcommand,
-        after_help = "For the certificates of nodes and users, see `twinsite certificates`."
+        after_help = "For the certificates of nodes and users, see `twinsite credentials`."
     )]
     Certificate(ServerCertificateCommand),
     /// List, issue, renew, withdraw or install the certificates of nodes and users
     #[command(
         subcommand,
+        name = "credentials",
+        alias = "certificates",
         after_help = "For the HTTPS certificates that clients get, see `twinsite certificate`."
     )]
     Certificates(CertificatesCommand),
-    /// Check the configuration, host and timing before a node starts
+    /// Check a host before its node starts, or all hosts of a running cluster
     Check(CheckArguments),
     /// Send a test notification
     #[command(subcommand)]
@@ -214,4 +239,25 @@ pub enum CliCommand {
     /// Compare failover times with keepalived in a lab (used by `cargo xtask bench failover`)
     #[command(hide = true)]
     CompareFailover(CompareArguments),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_help_names_every_command_on_one_screen() {
+        let words: Vec<_> = HELP_TEMPLATE.split([' ', ',', '\n']).collect();
+        for command in CliArguments::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+            assert!(words.contains(&command.get_name()), "{}", command.get_name());
+        }
+        assert!(CliArguments::command().render_help().to_string().lines().count() <= 32);
+    }
+
+    #[test]
+    fn the_former_name_of_credentials_works() {
+        let parsed = CliArguments::try_parse_from(["twinsite", "certificates", "list"]).unwrap();
+        assert!(matches!(parsed.command, CliCommand::Certificates(_)));
+    }
 }

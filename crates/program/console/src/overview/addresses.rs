@@ -94,6 +94,9 @@ fn failover(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
     }
     match view.leader.and(view.forecast(&ip.name)) {
         None => Severity::Unknown.of("Unknown without the leader"),
+        Some(forecast) if !forecast.possible() && view.state.pause.is_some() => {
+            Severity::Warning.of("Not automatic during the pause")
+        }
         Some(forecast) if !forecast.possible() => {
             Severity::Warning.of(format!("Not possible: {}", forecast.why_not.join("; ")))
         }

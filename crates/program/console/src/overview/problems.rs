@@ -78,7 +78,7 @@ pub(super) fn all(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
     if !unhealthy.is_empty() {
         let (title, remedy) =
             (format!("Unhealthy: {unhealthy}"), "`twinsite upstream list` shows the evidence.");
-        found.push(problem(Severity::Warning, title, "An unhealthy upstream gets no new rooms.", remedy));
+        found.push(problem(Severity::Warning, title, "An unhealthy upstream gets no new clients.", remedy));
     }
     if let Some(pause) = &state.pause {
         let reason = if pause.reason.is_empty() { String::new() } else { format!(": {}", pause.reason) };

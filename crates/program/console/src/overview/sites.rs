@@ -90,6 +90,10 @@ fn site_names(state: &v1::State) -> Vec<&str> {
             names.push(name);
         }
     }
+    // A replaced node comes last among the nodes, and must not move its site.
+    names.sort_by_key(|name| {
+        (state.nodes.iter().any(|node| node.site == *name && node.kind == "witness"), *name)
+    });
     names
 }
 
@@ -106,7 +110,7 @@ fn node(view: &ClusterView<'_>, node: &v1::NodeState, counts: Option<&v1::NodeCo
         name: node.name.clone(),
         kind: node.kind.clone(),
         status,
-        rooms: counts.map(|counts| counts.rooms),
+        rooms: counts.filter(|_| !view.state.without_media).map(|counts| counts.rooms),
         connections: counts.map(|counts| counts.upstreams.iter().map(|it| it.connections).sum()),
     }
 }
@@ -196,7 +200,11 @@ pub(super) fn certificates(observations: &Observations, now_ms: u64) -> Vec<Fact
             if it.hosts.is_empty() { it.source.clone() } else { it.hosts.join(", ") }
         );
         match it.expires_ms {
-            Some(ends_ms) => expiry(subject, ends_ms, it.next_order_ms.is_some() && it.failures == 0),
+            Some(ends_ms) if it.failures > 0 => {
+                let Fact { severity, text } = expiry(subject, ends_ms, false);
+                severity.max(Severity::Warning).of(format!("{text}; its renewal failed: {}", it.error))
+            }
+            Some(ends_ms) => expiry(subject, ends_ms, it.next_order_ms.is_some()),
             None => Severity::Warning.of(format!("{subject}: {}", it.status)),
         }
     });

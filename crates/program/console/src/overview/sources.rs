@@ -13,6 +13,8 @@ pub(crate) struct Observations {
     pub nodes: BTreeMap<SocketAddr, Result<NodeView, String>>,
     pub node_certificates: Vec<v1::NodeCertificate>,
     pub server_certificates: Vec<v1::ServerCertificate>,
+    /// The last recent requests that each node has sent. Those of a dead node stay.
+    pub traffic: BTreeMap<SocketAddr, v1::GetTrafficResponse>,
     /// The events since the monitor started, the newest first.
     pub events: VecDeque<EventLine>,
 }

@@ -186,3 +186,27 @@ fn top_shows_the_address_the_problems_and_the_sites() {
         insta::assert_snapshot!("top", screen);
     });
 }
+
+#[test]
+fn the_last_state_stays_when_no_node_responds() {
+    let shown = overview([Err("refused".to_owned())]).with_last_state(overview([Ok(view(2, 2, 1))]));
+    assert!(!shown.is_reachable && !shown.has_quorum && shown.headline.text.starts_with("No node responds"));
+    assert_eq!((shown.sites.len(), shown.addresses[0].served.severity), (3, Severity::Unknown));
+}
+
+#[test]
+fn the_timeline_begins_with_the_detection() {
+    let mut leader = view(2, 2, 1);
+    let fence =
+        v1::StepRecord { step: v1::Step::Fence.into(), started_ms: 4_000, ..v1::StepRecord::default() };
+    let operation = v1::Operation {
+        steps: vec![fence],
+        detection_ms: 3_100,
+        ended_ms: 4_050,
+        ..v1::Operation::default()
+    };
+    leader.response.state.as_mut().unwrap().history.push(operation);
+    let entry = overview([Ok(leader)]).timeline.remove(0);
+    let phases: Vec<_> = entry.phases.iter().map(|phase| (phase.name, phase.offset_ms)).collect();
+    assert_eq!((entry.duration_ms, phases), (3_150, vec![("detect", 0), ("fence", 3_100)]));
+}

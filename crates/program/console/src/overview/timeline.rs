@@ -5,7 +5,7 @@ use serde::Serialize;
 use std::cmp::Reverse;
 use twinsite_api::view::ClusterView;
 use twinsite_api::{convert, v1};
-use twinsite_model::{DrillOutcome, OperationKind, Reason, Step};
+use twinsite_model::{DrillOutcome, Reason, Step};
 
 /// Number of entries in the timeline.
 const ENTRIES_MAX: usize = 6;
@@ -21,6 +21,8 @@ pub(crate) struct TimelineEntry {
     /// Duration so far.
     pub duration_ms: u64,
     pub is_running: bool,
+    /// Time for which new connections were not served, if that is known.
+    pub outage_ms: Option<u64>,
     pub phases: Vec<Phase>,
 }
 
@@ -61,25 +63,32 @@ pub(super) fn entries(view: &ClusterView<'_>, now_ms: u64) -> Vec<TimelineEntry>
 }
 
 fn of_move(operation: &v1::Operation, now_ms: u64) -> TimelineEntry {
-    let began_ms = operation.steps.first().map_or(0, |step| step.started_ms);
+    let began_ms =
+        operation.steps.first().map_or(0, |step| step.started_ms.saturating_sub(operation.detection_ms));
     let is_running = operation.ended_ms == 0;
     let ended_ms = if is_running { now_ms } else { operation.ended_ms };
-    let phases: Vec<_> = operation
-        .steps
-        .iter()
-        .map(|step| Phase {
-            name: convert::step(step.step()).map_or("step", Step::as_str),
-            offset_ms: step.started_ms.saturating_sub(began_ms),
-            duration_ms: if step.finished_ms == 0 { ended_ms } else { step.finished_ms }
-                .saturating_sub(step.started_ms),
-            detail: step.detail.clone(),
-        })
-        .collect();
-    let kind = convert::kind(operation.kind()).map_or("move", OperationKind::as_str);
-    let from = operation.from.as_ref().map(|owner| format!(" from {}", owner.node_name)).unwrap_or_default();
+    let detection = (operation.detection_ms > 0).then(|| Phase {
+        name: "detect",
+        offset_ms: 0,
+        duration_ms: operation.detection_ms,
+        detail: "until the fault was certain".to_owned(),
+    });
+    let steps = operation.steps.iter().map(|step| Phase {
+        name: convert::step(step.step()).map_or("step", Step::as_str),
+        offset_ms: step.started_ms.saturating_sub(began_ms),
+        duration_ms: if step.finished_ms == 0 { ended_ms } else { step.finished_ms }
+            .saturating_sub(step.started_ms),
+        detail: step.detail.clone(),
+    });
+    let phases: Vec<_> = detection.into_iter().chain(steps).collect();
+    let from = operation.from.as_ref().map_or("", |owner| &owner.node_name);
     let reason = convert::reason(operation.reason()).map_or("unknown reason", Reason::as_str);
     TimelineEntry {
-        title: format!("{}: {kind}{from} to {}", operation.floating_ip, operation.target_name),
+        title: format!(
+            "{}: {}",
+            operation.floating_ip,
+            movement(operation.title(), from, &operation.target_name)
+        ),
         evidence: [format!("{reason}, by {}", operation.by)]
             .into_iter()
             .chain(operation.evidence.clone())
@@ -95,17 +104,25 @@ fn of_move(operation: &v1::Operation, now_ms: u64) -> TimelineEntry {
         began_ms,
         duration_ms: ended_ms.saturating_sub(began_ms),
         is_running,
+        outage_ms: operation.outage_ms,
         phases,
+    }
+}
+
+fn movement(kind: &str, from: &str, to: &str) -> String {
+    match from {
+        "" => format!("{kind} to {to}"),
+        _ if from == to => format!("back at {to}"),
+        _ => format!("{kind} from {from} to {to}"),
     }
 }
 
 fn of_switch(switch: &v1::RedisMove) -> TimelineEntry {
     let duration_ms = switch.ended_ms.saturating_sub(switch.began_ms);
-    let from = if switch.from.is_empty() { String::new() } else { format!(" from {}", switch.from) };
     let loss =
         switch.loss.as_ref().map(|loss| format!("the new primary may lack {}", convert::redis_loss(loss)));
     TimelineEntry {
-        title: format!("Redis: switch{from} to {}", switch.to),
+        title: format!("Redis: {}", movement("switch", &switch.from, &switch.to)),
         outcome: if loss.is_some() {
             Severity::Warning.of("data may be lost")
         } else {
@@ -115,6 +132,7 @@ fn of_switch(switch: &v1::RedisMove) -> TimelineEntry {
         began_ms: switch.began_ms,
         duration_ms,
         is_running: false,
+        outage_ms: None,
         phases: vec![Phase { name: Step::Move.as_str(), offset_ms: 0, duration_ms, detail: String::new() }],
     }
 }

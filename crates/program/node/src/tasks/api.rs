@@ -5,6 +5,7 @@ mod certificates;
 pub(crate) mod convert;
 pub(crate) mod headline;
 pub(crate) mod health;
+mod hosts;
 mod members;
 mod reported;
 mod voters;
@@ -25,9 +26,10 @@ use twinsite_consensus::{LogIndex, ReadError, TokioRuntime, TransferError};
 use twinsite_controller::report::report_interval;
 use twinsite_controller::{NodeReport, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use twinsite_model::{
-    DrillId, FloatingIpName, Format, MoveRequest, NodeId, NodeName, OperationId, Refusal, Revision, RoomKey,
-    State, UpstreamName, Verdict,
+    ClusterSpec, DrillId, FloatingIpName, Format, MoveRequest, NodeId, NodeName, OperationId, Refusal,
+    Revision, RoomKey, State, UpstreamName, Verdict,
 };
+use twinsite_node_config::config::NodeConfig;
 use voters::Voters;
 
 /// Maximum wait for this node's state to catch up with a quorum.
@@ -44,14 +46,17 @@ pub(super) struct NodeBackend {
     pub(super) shared: Arc<NodeShared>,
     access: Arc<ClusterAccess>,
     drills: Arc<DrillRunner>,
+    config: Arc<NodeConfig>,
+    /// Held while this host is inspected.
+    host_check: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl NodeBackend {
     /// Creates the backend. `access` lets the node call its own cluster, to forward calls and to run drills.
-    pub(super) fn new(shared: Arc<NodeShared>, access: ClusterAccess) -> Self {
+    pub(super) fn new(shared: Arc<NodeShared>, access: ClusterAccess, config: NodeConfig) -> Self {
         let access = Arc::new(access);
         let drills = Arc::new(DrillRunner::new(Arc::clone(&shared), Arc::clone(&access)));
-        Self { shared, access, drills }
+        Self { shared, access, drills, config: Arc::new(config), host_check: Arc::default() }
     }
 
     /// Returns the error for a node that does not lead. An unreachable last known leader is not named,
@@ -445,12 +450,24 @@ impl ApiBackend for NodeBackend {
         places
     }
 
+    fn traffic(&self) -> v1::GetTrafficResponse {
+        self.shared.traffic_history.response()
+    }
+
+    async fn check_hosts(
+        &self,
+        request: v1::CheckHostsRequest,
+        wanted: Option<ClusterSpec>,
+    ) -> Vec<v1::HostCheck> {
+        self.ask_hosts(request, wanted).await
+    }
+
     fn connections(&self) -> v1::ListConnectionsResponse {
         let state = self.shared.raft.state();
         let nodes =
             self.shared.sessions.connections().into_iter().map(|(node, counts)| v1::NodeConnections {
                 node: node.0,
-                node_name: convert::node_name(&state, node),
+                node_name: state.node_name(node),
                 rooms: u32::try_from(counts.rooms.len()).unwrap_or(u32::MAX),
                 upstreams: counts
                     .upstreams

@@ -17,7 +17,7 @@ use super::shared::NodeShared;
 use super::shutdown::shut_down;
 use super::traffic::announcing::{AnnouncementHandle, ExternalProbeReceiver};
 use super::traffic::media::{MediaForwarder, RoomReconnector};
-use super::traffic::redis::{HostRedisStatus, LocalRedisDriver, publish_settings, serve_endpoint};
+use super::traffic::redis::{HostRedisStatus, LocalRedisDriver, serve_endpoint};
 use super::traffic::restarting::InstanceRestarter;
 use crate::error::NodeError;
 use crate::incident::{IncidentSender, LocalIncarnation};
@@ -102,6 +102,10 @@ pub(super) async fn run_until_stopped(
     let follower = StateReconciler::new(shared.context(), shared.quorum.clone(), here);
     let mut following =
         tokio::spawn(supervisor.transient("the state reconciler", follower.run(follow_stop.clone())));
+    tasks.spawn(
+        super::known_spec::keep_stored(loaded.node.clone(), shared.raft.clone(), shared.quorum.clone())
+            .boxed(),
+    );
     let redis = start_redis(&loaded, &shared, &mut tasks, &stop);
     tasks.spawn(
         supervisor.permanent("the task that writes the rules for media", media.clone().run(stop.clone())),
@@ -180,6 +184,7 @@ pub(super) async fn run_until_stopped(
     if let Some(proxy) = shared.proxy.clone() {
         let reviewing = super::monitor::traffic_faults::run(Arc::clone(&shared), proxy.clone(), stop.clone());
         tasks.spawn(supervisor.permanent("the review of real traffic", reviewing));
+        tasks.spawn(shared.traffic_history.clone().record(proxy.clone()).boxed());
         let checking = super::traffic::file_roots::run(Arc::clone(&shared), stop.clone());
         tasks.spawn(supervisor.permanent("the check of file roots", checking));
         let passive = super::traffic::passive::run(
@@ -249,9 +254,6 @@ fn start_redis(
     stop: &CancellationToken,
 ) -> (Option<PermitIssuer>, HostRedisStatus) {
     let context = shared.context();
-    tasks.spawn(
-        publish_settings(loaded.node.data.clone(), shared.raft.clone(), shared.quorum.clone()).boxed(),
-    );
     if loaded.me.kind.serves() {
         let control = LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone());
         tasks.spawn(context.redis_task(control, shared.redis.beside.clone(), stop));

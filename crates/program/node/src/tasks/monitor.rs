@@ -12,3 +12,4 @@ pub(crate) mod peer_diagnosis;
 pub(crate) mod readiness;
 pub(crate) mod tls_probe;
 pub(crate) mod traffic_faults;
+pub(crate) mod traffic_history;

@@ -4,8 +4,8 @@ use super::address::floating_ip_deps;
 use super::address::provider_clients::ProviderClients;
 use super::assembly::{GUARDIAN_TIMEOUT, run_until_stopped};
 use super::monitor::faults::Faults;
-use super::servers::NodeListeners;
-use super::servers::renewal;
+use super::monitor::traffic_history::TrafficHistory;
+use super::servers::{NodeListeners, renewal};
 use super::shared::NodeShared;
 use super::traffic::redis::HostRedisStatus;
 use super::traffic::rooms::{self, GrpcPeerGossip, ProxyRooms};
@@ -30,8 +30,8 @@ use twinsite_node_config::checksum_file::ChecksumFileError;
 use twinsite_node_config::config::{self, HostConfig};
 use twinsite_node_config::identity::TlsCredentials;
 use twinsite_node_config::live_credentials::{self, LiveCredentials};
-use twinsite_node_config::telemetry::LogFormat;
-use twinsite_node_config::{recovery_note, service_manager, telemetry};
+use twinsite_node_config::telemetry::{self, LogFormat};
+use twinsite_node_config::{recovery_note, service_manager};
 use twinsite_proxy::{Descriptors, Proxy, ProxyOptions};
 use twinsite_rooms::{Sessions, SessionsOptions};
 
@@ -143,6 +143,7 @@ async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(),
         closing: CancellationToken::new(),
         report_soon: Arc::default(),
         faults: Faults::default(),
+        traffic_history: TrafficHistory::default(),
         redis: HostRedisStatus::default(),
         peers_heard,
         alarm_tracker: super::SharedAlarmTracker::default(),

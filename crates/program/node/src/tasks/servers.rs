@@ -125,7 +125,7 @@ pub(super) fn start(
 
     let access =
         ClusterAccess { cluster, credentials: shared.credentials.clone(), dial: loaded.node.dial.clone() };
-    let backend = Arc::new(NodeBackend::new(Arc::clone(shared), access));
+    let backend = Arc::new(NodeBackend::new(Arc::clone(shared), access, loaded.node.clone()));
     let (health, health_service) = tonic_health::server::health_reporter();
     let health_service = health_service.max_decoding_message_size(NAME_REQUEST_BYTES_MAX);
     let reporting =

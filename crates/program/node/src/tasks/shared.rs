@@ -5,6 +5,7 @@ use super::address::guardian_handle::GuardianHandle;
 use super::address::provider_clients::ProviderClients;
 use super::monitor::faults::Faults;
 use super::monitor::notifications::SharedAlarmTracker;
+use super::monitor::traffic_history::TrafficHistory;
 use super::traffic::redis::HostRedisStatus;
 use crate::peer::{CertificateDeps, PeerClient};
 use parking_lot::Mutex;
@@ -54,6 +55,7 @@ pub(super) struct NodeShared {
     pub closing: CancellationToken,
     /// Notified of changes that need an immediate report.
     pub report_soon: Arc<Notify>,
+    pub traffic_history: TrafficHistory,
     /// This node's lesser faults.
     pub faults: Faults,
     /// Status of this host's Redis server and endpoint.

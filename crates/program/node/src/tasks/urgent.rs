@@ -86,7 +86,7 @@ pub(super) async fn prepare_consensus(
     Ok((prepared.await.map_err(|error| startup_error(&error))??, transport))
 }
 
-/// Returns the timing from the local file, because heartbeats and elections are needed before any committed
+/// Returns the last known timing, because heartbeats and elections are needed before any committed
 /// state can be read.
 fn configured_timing(loaded: &HostConfig) -> Timing {
     loaded.spec.timing()

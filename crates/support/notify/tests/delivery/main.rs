@@ -16,6 +16,7 @@ const SOON: Duration = Duration::from_secs(20);
 
 fn message() -> Message {
     Message {
+        part_of: None,
         version: Message::VERSION,
         cluster: "meet".parse().unwrap(),
         node: "wit-1".parse().unwrap(),

@@ -90,6 +90,15 @@ impl RequestStats {
     }
 }
 
+/// Sums of all requests of a route or an upstream.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RequestTotals {
+    pub requests: u64,
+    /// Responses with a status of 500 or more.
+    pub errors: u64,
+    pub microseconds: u64,
+}
+
 /// The statistics of all routes or all upstreams, by name. They outlive tables.
 #[derive(Debug, Default)]
 pub(crate) struct StatsRegistry(Mutex<BTreeMap<String, Arc<RequestStats>>>);
@@ -109,6 +118,18 @@ impl StatsRegistry {
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<RequestStats>>> {
         self.0.lock()
+    }
+
+    pub(crate) fn totals(&self) -> BTreeMap<String, RequestTotals> {
+        let totals = |stats: &RequestStats| {
+            let classes @ [.., errors] = stats.answers();
+            RequestTotals {
+                requests: classes.iter().sum(),
+                errors,
+                microseconds: stats.sum(|slot| &slot.microseconds),
+            }
+        };
+        self.all().clone().into_iter().map(|(name, stats)| (name, totals(&stats))).collect()
     }
 
     /// Renders the Prometheus text format, version 0.0.4. `kind` is `route` or `upstream`.

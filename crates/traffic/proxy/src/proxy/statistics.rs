@@ -3,6 +3,7 @@
 use super::Proxy;
 use crate::accept::group::ConnectionCounts;
 use crate::observe::metrics_page::MetricsPage;
+use crate::observe::request_stats::RequestTotals;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use twinsite_model::UpstreamName;
@@ -28,6 +29,11 @@ impl Proxy {
             .iter()
             .map(|upstream| (&upstream.name, upstream.load.tunnels.load(Ordering::Acquire)));
         counts.filter(|(_, count)| *count > 0).map(|(name, count)| (name.clone(), count)).collect()
+    }
+
+    /// Returns the totals of each route, and those of each upstream.
+    pub fn request_totals(&self) -> [BTreeMap<String, RequestTotals>; 2] {
+        [self.inner.stats.routes.totals(), self.inner.stats.upstreams.totals()]
     }
 
     /// Adds the statistics of routes and upstreams, and the open counts.

@@ -49,12 +49,20 @@ pub(crate) fn lookup_failure_message(interface: &str, error: &io::Error) -> Stri
     }
 }
 
+/// The host that holds an address according to the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExpectedHolder {
+    NoHost,
+    ThisHost,
+    AnotherHost,
+}
+
 /// Checks whether this host could hold the address on the interface.
-pub fn preflight_check(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding> {
+pub fn preflight_check(ip: IpAddr, interface: &InterfaceName, expected: ExpectedHolder) -> Vec<HostFinding> {
     let mut findings = Vec::new();
     match state_of(ip, interface.as_str()) {
         Ok(state) => {
-            if let Some(holder) = state.answered_by {
+            if let Some(holder) = state.answered_by.filter(|_| expected != ExpectedHolder::AnotherHost) {
                 let what = format!(
                     "{ip} is answered for by the host with the hardware address {holder}: remove the address from that host, unless it is the node that owns it now"
                 );
@@ -73,7 +81,7 @@ pub fn preflight_check(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding
                 // A node cannot remove a foreign assignment, and refuses to start.
                 let what = format!("{ip} is on this host now: {what}");
                 findings.push(HostFinding { forbids: true, what });
-            } else if state.has_address {
+            } else if state.has_address && expected != ExpectedHolder::ThisHost {
                 let what = format!(
                     "{ip} is on this host now: unless a twinsite node holds it here, remove it from the network configuration"
                 );
@@ -162,9 +170,13 @@ mod tests {
     #[test]
     fn reports_blocking_and_non_blocking_findings() {
         let ip = "192.0.2.7".parse().unwrap();
-        let missing = preflight_check(ip, &InterfaceName::new("nothing7").unwrap());
+        let missing = preflight_check(ip, &InterfaceName::new("nothing7").unwrap(), ExpectedHolder::NoHost);
         assert!(missing[0].forbids && missing[0].what.contains("no interface `nothing7`"), "{missing:?}");
-        let loopback = preflight_check("127.0.0.1".parse().unwrap(), &InterfaceName::new("lo").unwrap());
+        let loopback = preflight_check(
+            "127.0.0.1".parse().unwrap(),
+            &InterfaceName::new("lo").unwrap(),
+            ExpectedHolder::NoHost,
+        );
         let warns_about =
             |part: &str| loopback.iter().any(|finding| finding.what.contains(part) && !finding.forbids);
         assert!(warns_about("no Ethernet address"), "{loopback:?}");

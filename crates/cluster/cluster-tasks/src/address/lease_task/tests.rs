@@ -102,6 +102,7 @@ impl LeaseFixture {
                 from: owner.map(|owner| owner.token),
                 target: self.lead.spec.nodes[0].id,
                 target_incarnation: INCARNATION,
+                detection: Duration::ZERO,
                 overrides: Vec::new(),
             };
             match self.lead.propose(begin).await {

@@ -89,6 +89,7 @@ impl RunnerFixture {
                 from: None,
                 target: me,
                 target_incarnation: INCARNATION,
+                detection: Duration::ZERO,
                 overrides: Vec::new(),
             })
             .await;
@@ -235,6 +236,7 @@ async fn cancelled_or_revoked_calls_are_not_made() {
             from: Some(away.token()),
             target: away.lead.spec.nodes[0].id,
             target_incarnation: INCARNATION,
+            detection: Duration::ZERO,
             overrides: Vec::new(),
         })
         .await;

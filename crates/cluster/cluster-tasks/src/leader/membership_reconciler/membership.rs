@@ -5,6 +5,7 @@ use crate::leader::transfer_leadership::transfer_leadership;
 use crate::runtime::NodeRuntime;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_consensus::{MemberRole, RaftStatus};
+use twinsite_controller::Controller;
 use twinsite_model::{ClusterSpec, DisabledRule, DisabledRules, NodeId};
 
 /// Maximum lag, in log entries, at which a learner is promoted to voter.
@@ -18,6 +19,15 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             Ok(()) => tracing::info!("interrupted membership change completed"),
             Err(error) => tracing::debug!(%error, "interrupted membership change still incomplete"),
         }
+    }
+
+    /// Whether a learner and the running voters reach each other. Otherwise its vote would lower the tolerance.
+    async fn is_connected(&self, learner: NodeId, status: &RaftStatus) -> bool {
+        let state = self.raft.state();
+        let read = move |controller: &Controller| controller.reports(M::boot_now(), M::wall_now(), &state);
+        let reports = self.controller_task.inspect(read).await.unwrap_or_default();
+        let heard = reports.into_iter().map(|report| (report.node, report.peers_heard)).collect();
+        reach_each_other(learner, self.me, status.voters(), &heard)
     }
 
     /// Reconciles the membership with the specification. A round changes at most one voter, and any number of edge nodes.
@@ -42,7 +52,9 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                 Some(member) if member.role == MemberRole::Learner && node.kind.votes() => {
                     let known = member.matched.map(|index| index.0);
                     let newest = status.last_log.map_or(0, |index| index.0);
-                    if known.is_none_or(|known| known + CAUGHT_UP < newest) {
+                    if known.is_none_or(|known| known + CAUGHT_UP < newest)
+                        || !self.is_connected(*id, status).await
+                    {
                         continue;
                     }
                     self.raft.promote(*id).await
@@ -76,5 +88,40 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                 Err(error) => tracing::debug!(node = %id, %error, "member not removed yet"),
             }
         }
+    }
+}
+
+/// `heard` has the peers that each reporting node reaches. A voter without a report is down, and no obstacle.
+fn reach_each_other(
+    learner: NodeId,
+    leader: NodeId,
+    mut voters: impl Iterator<Item = NodeId>,
+    heard: &BTreeMap<NodeId, BTreeSet<NodeId>>,
+) -> bool {
+    let Some(by_learner) = heard.get(&learner).filter(|peers| peers.contains(&leader)) else { return false };
+    voters.all(|voter| {
+        heard.get(&voter).is_none_or(|peers| peers.contains(&learner) && by_learner.contains(&voter))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_learner_needs_both_directions_to_each_running_voter() {
+        let is_promoted = |heard: &[(u64, &[u64])]| {
+            let heard = heard
+                .iter()
+                .map(|(node, peers)| (NodeId(*node), peers.iter().copied().map(NodeId).collect()));
+            reach_each_other(NodeId(4), NodeId(1), (1..=3).map(NodeId), &heard.collect())
+        };
+        assert!(is_promoted(&[(1, &[2, 4]), (2, &[1, 4]), (4, &[1, 2])]), "voter 3 is down");
+        assert!(!is_promoted(&[(1, &[2, 4]), (2, &[1, 4])]), "the leader's firewall drops its reports");
+        assert!(!is_promoted(&[(1, &[2, 4]), (2, &[1, 4]), (4, &[1])]), "another firewall drops its calls");
+        assert!(
+            !is_promoted(&[(1, &[2, 4]), (2, &[1]), (4, &[1, 2])]),
+            "its own firewall drops a voter's calls"
+        );
     }
 }

@@ -1,9 +1,11 @@
 //! Node ids and withdrawn certificates.
 
 use super::specification::changed;
-use super::{Cluster, Command, Effect, Event, Format, NodeId, Refusal, samples};
+use super::{Cluster, Command, Effect, Event, Format, NodeId, Proposal, Refusal, samples};
 use crate::certificates::{REASON_LENGTH_MAX, WITHDRAWN_MAX};
-use crate::spec::NodeSpec;
+use crate::spec::{self, ClusterSpec, NodeSpec, RedisServerSpec};
+use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// Returns another machine with the id of the first node.
 fn copied() -> NodeSpec {
@@ -63,4 +65,76 @@ fn a_withdrawal_is_idempotent_and_permanent() {
 
     let mut older = Cluster::new();
     older.refused(withdraw("a1"), &Refusal::FormatTooNew(Format::AVAILABILITY));
+}
+
+#[test]
+fn a_removed_node_keeps_its_name() {
+    for (format, name) in [(Format::GATEWAY, "node 2"), (Format::RECORDS, "gra-2")] {
+        let mut cluster = Cluster::new();
+        cluster.state.format = format;
+        cluster.done(Command::RetireNode { node: NodeId(2) });
+        assert_eq!(cluster.state.node_name(NodeId(2)), name);
+    }
+}
+
+/// Returns a command that changes the members or their Redis servers. The cluster may refuse it.
+fn member_command(known: &ClusterSpec, step: u64, (kind, pick): (u8, usize)) -> (Command, &'static str) {
+    let first = samples::spec().nodes;
+    let model = &first[pick % first.len()];
+    let member = known.nodes.get(pick % known.nodes.len().max(1)).unwrap_or(model);
+    let mut spec = known.clone();
+    match kind {
+        0 => return (Command::RetireNode { node: member.id }, "admin ada"),
+        // A forced recovery removes nodes without validation.
+        1 if known.nodes.len() > 1 => return (Command::RetireNode { node: member.id }, "node sbg-1"),
+        1 | 2 => {
+            return (
+                Command::PutNode { node: NodeSpec { id: NodeId(100 + step), ..model.clone() } },
+                "admin ada",
+            );
+        }
+        3 => {
+            let address = SocketAddr::new(member.peer.ip(), 6_380);
+            spec.redis.servers.push(RedisServerSpec { node: member.name.clone(), address });
+        }
+        4 => drop(spec.redis.servers.pop()),
+        _ => spec.policy.failovers_max = u32::try_from(pick % 5).unwrap(),
+    }
+    // The API validates a specification before it proposes it.
+    let spec =
+        spec::successor_from_json(&spec::to_json(&spec), Some(known)).unwrap_or_else(|_| known.clone());
+    (Command::ApplySpec { spec: Arc::new(spec) }, "admin ada")
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(48))]
+
+    #[test]
+    fn a_shown_specification_parses_and_applies_without_a_change(
+        steps in proptest::collection::vec((0..6_u8, 0..60_usize), 1..16),
+    ) {
+        let mut cluster = Cluster::new();
+        cluster.state.format = Format::NEWEST;
+        for (step, choice) in (0..).zip(steps) {
+            let (command, by) = member_command(cluster.state.wanted_spec().unwrap(), step, choice);
+            let proposal = Proposal { by: by.to_owned(), ..Proposal::by_controller(cluster.state.wall, command) };
+            cluster.apply(&proposal);
+
+            let agreed = Arc::clone(cluster.state.wanted_spec().unwrap());
+            let shown = spec::to_toml(&spec::stored_from_json(&spec::to_json(&*agreed)).unwrap()).unwrap();
+            let sent = spec::to_json(&spec::successor_from_toml(&shown, Some(&agreed)).unwrap());
+            let received = spec::successor_from_json(&sent, Some(&agreed)).unwrap();
+            cluster.unchanged(Command::ApplySpec { spec: Arc::new(received) });
+        }
+    }
+}
+
+#[test]
+fn only_the_cluster_may_leave_a_server_without_its_node() {
+    let mut lost = samples::spec();
+    let address = "127.0.9.9:6380".parse().unwrap();
+    lost.redis.servers.push(RedisServerSpec { node: "gra-9".parse().unwrap(), address });
+    let text = spec::to_toml(&lost).unwrap();
+    assert!(spec::successor_from_toml(&text, Some(&samples::spec())).is_err(), "a misspelt name");
+    assert_eq!(spec::successor_from_toml(&text, Some(&lost)).unwrap().without_orphans(), samples::spec());
 }

@@ -117,6 +117,7 @@ impl Draft {
                 },
                 target: node,
                 target_incarnation: incarnation,
+                detection: Duration::ZERO,
                 overrides: Vec::new(),
             },
             9 => Command::StartStep {

@@ -213,6 +213,7 @@ fn a_graceful_stop_does_not_count_as_a_failure() {
         from,
         target,
         target_incarnation,
+        detection: Duration::ZERO,
         overrides: overrides.clone(),
     };
     for (reason, counted) in [(crate::Reason::OwnerStopped, 0), (crate::Reason::OwnerReleased, 1)] {

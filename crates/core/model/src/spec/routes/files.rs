@@ -17,6 +17,7 @@ pub struct FilesSpec {
     pub try_files: Vec<Template>,
     /// Names of the files that stand for their directory.
     #[serde(default = "default_index", skip_serializing_if = "is_default_index")]
+    #[schemars(extend("default" = default_index()))]
     pub index: Vec<String>,
     /// Encodings for which a compressed copy may lie beside a file, as `app.js.br` does beside `app.js`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

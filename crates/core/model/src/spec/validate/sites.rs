@@ -20,6 +20,9 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         "give each site its own public address",
         findings,
     );
+    if spec.media.forward && !spec.media.enabled {
+        findings.add("media.forward", "`media.enabled` is false", "remove one of the two keys");
+    }
     if !spec.sites.is_empty() && spec.sites.iter().all(|site| site.witness) {
         findings.add("site", "every site is a witness", "remove `witness` from the sites that serve traffic");
     }
@@ -30,7 +33,10 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             Some(_) if site.witness => {
                 findings.add(announced, "a witness site serves no traffic", "remove it, or remove `witness`");
             }
-            None if has_upstreams && !site.witness => findings.add(
+            Some(_) if !spec.media.enabled => {
+                findings.add(announced, "`media.enabled` is false", "remove one of the two keys");
+            }
+            None if has_upstreams && !site.witness && spec.media.enabled => findings.add(
                 announced,
                 "it is missing, and the site has upstreams",
                 "write the public address that they announce for media",
@@ -55,6 +61,10 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                 let problem = format!("`{}` is not the name of a host", name.escape_debug());
                 findings.add(place, problem, "write a name, as in `media.example.org`, or remove it");
             }
+        }
+        if site.announce == AnnounceMode::Floating && !spec.media.enabled {
+            let place = key("site", index, &site.name, "announce");
+            findings.add(place, "`media.enabled` is false", "remove one of the two keys");
         }
         let may_own = spec.floating_ips.iter().any(|ip| spec.owner_sites(ip).contains(&&site.name));
         if site.announce == AnnounceMode::Floating && !site.witness && !may_own {

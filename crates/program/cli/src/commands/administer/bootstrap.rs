@@ -1,13 +1,13 @@
-//! `twinsite init`, `invite`, `join` and `certificates issue`: creates a cluster and adds hosts and users to it.
+//! `twinsite init`, `invite`, `join` and `credentials issue`: creates a cluster and adds hosts and users to it.
 
 use super::certificates_arguments::CertifyArguments;
 use crate::bootstrap::{
-    ClusterFolder, FloatingIpDraft, GeneratedFiles, HOST_FILES, Invitation, InvitationToken, MeetingService,
-    SiteValues, SpecDraft, accept, update_text, write_atomically,
+    ClusterFolder, FloatingIpDraft, GeneratedFiles, Invitation, InvitationToken, ServiceKind, SiteValues,
+    SpecDraft, accept, mode_of, text_of, write_atomically,
 };
 use crate::client_file::client;
 use crate::commands::arguments::{ClientArguments, duration};
-use crate::commands::connect::{client_file, connect};
+use crate::commands::connect::{client_file, stored_spec};
 use crate::error::{CliError, Exit};
 use crate::output;
 use clap::{Args, ValueEnum};
@@ -17,12 +17,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use twinsite_api::Client;
 use twinsite_diagnostics::shell_path;
-use twinsite_model::spec::{self, ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
+use twinsite_model::spec::{ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
 use twinsite_model::{ClusterName, Generation, InterfaceName, NodeName, PersonName, Principal, Profile};
-use twinsite_node_config::config::{parse_cluster, read_cluster, read_cluster_text};
+use twinsite_node_config::config::{parse_cluster, read_cluster_text, read_stored_cluster};
 
 /// Default port on which an invitation listens.
 const INVITATION_PORT: u16 = 7_109;
+
+const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 
 /// `init`.
 #[derive(Debug, Args)]
@@ -33,6 +35,8 @@ const INVITATION_PORT: u16 = 7_109;
     --floating-ip 203.0.113.10 --interface eth0 --https meet.example.org
   twinsite init --site gra=10.1.0.1 --site sbg=10.2.0.1 --witness wit=10.3.0.1 --floating-ip 198.51.100.7 \\
     --provider ovh --server gra=ns3000001.ip-203-0-113.eu --server sbg=ns3000002.ip-203-0-113.eu
+  twinsite init --cluster shop --service web --site a=10.1.0.1 --site b=10.2.0.1 --witness c=10.3.0.1 \\
+    --instance a=10.1.0.1:3000 --instance b=10.2.0.1:3000 --floating-ip 203.0.113.10 --interface eth0
   twinsite init --spec meet/cluster.toml             after editing the file
 
 Run it on the operator's machine, and protect the folder: its CA key can grant cluster membership. Running
@@ -47,7 +51,7 @@ pub struct InitArguments {
     /// Witness at a third location; it votes but serves no traffic
     #[arg(long, value_name = "SITE=IP")]
     pub witness: Option<SiteValues<IpAddr>>,
-    /// Meeting instances of a site; repeat for each site
+    /// Instances of the service at a site; repeat for each site
     #[arg(long = "instance", value_name = "SITE=IP:PORT,...")]
     pub instances: Vec<SiteValues<SocketAddr>>,
     /// Public address that a site's instances announce for media; repeat for each site
@@ -68,9 +72,12 @@ pub struct InitArguments {
     /// Serve these host names by HTTPS, with certificates from Let's Encrypt; this accepts its terms of service
     #[arg(long, value_name = "HOST,...", value_delimiter = ',', requires = "floating_ip")]
     pub https: Vec<String>,
-    /// Meeting service that the routes and probes are written for
+    /// Order the certificates at another authority: its directory's URL, or `staging` for Let's Encrypt's test authority
+    #[arg(long, value_name = "URL", requires = "https")]
+    pub acme_directory: Option<String>,
+    /// Service that the routes and probes are written for
     #[arg(long, value_enum, default_value_t, requires = "instances")]
-    pub service: MeetingService,
+    pub service: ServiceKind,
     /// Redis that stores room placement [default: the cluster's replicated state]
     #[arg(long, value_name = "URL")]
     pub redis: Option<String>,
@@ -177,6 +184,9 @@ pub struct RestoreArguments {
     /// Cluster folder as saved by the last `twinsite backup`
     #[arg(long, value_name = "FOLDER", default_value = "meet")]
     pub folder: PathBuf,
+    /// The cluster's last generation, if `twinsite recover` ran after the last backup [default: that of the backup]
+    #[arg(long, value_name = "NUMBER")]
+    pub last_generation: Option<u64>,
 }
 
 pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
@@ -245,6 +255,10 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
         redis: arguments.redis.clone(),
         service: arguments.service,
         https: arguments.https.clone(),
+        acme_directory: arguments
+            .acme_directory
+            .clone()
+            .map(|url| if url == "staging" { STAGING.to_owned() } else { url }),
     }
 }
 
@@ -280,8 +294,8 @@ fn print_next_steps(file: &Path, spec: &ClusterSpec, founded: &GeneratedFiles) -
 
 /// `twinsite backup`.
 pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
-    let client = connect(&arguments.client)?;
     let folder = ClusterFolder::at(&arguments.folder);
+    let client = client(&client_file(&folder, arguments.client.client.as_deref())?)?;
     let (spec, revision) = sync_folder(&folder, &client).await?;
     output::line(&format!(
         "{} now holds the specification of cluster {} at revision {revision}; keep a copy of {} outside the cluster's sites",
@@ -295,14 +309,16 @@ pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
 /// `twinsite restore`.
 pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
-    let spec = read_folder_spec(&folder)?;
-    let text = read_cluster_text(&folder.spec_file())?;
+    let text =
+        text_of(&read_cluster_text(&folder.spec_file())?, &read_folder_spec(&folder)?.without_orphans())?;
+    let spec = parse_cluster(&folder.spec_file(), &text)?;
+    folder.store_spec(&text)?;
     let founded = folder.generate(
         &spec,
         &text,
         &PersonName::new("admin").map_err(|error| CliError::Usage(error.to_string()))?,
     )?;
-    let generation = folder.start_next_generation(&spec)?;
+    let generation = folder.start_next_generation(&spec, arguments.last_generation)?;
     output::line(&format!("cluster {} starts again in generation {generation}.\n", spec.cluster))?;
     output::line("Every host must have an empty /var/lib/twinsite. Then:\n")?;
     print_next_steps(&folder.spec_file(), &spec, &founded)?;
@@ -313,11 +329,12 @@ pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
 pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     let mut spec = read_folder_spec(&folder)?;
-    if spec.node_named(&arguments.node).is_none()
+    // Before the first start, no node responds, and the wait for that would be in vain.
+    if (folder.has_run() || spec.node_named(&arguments.node).is_none())
         && let Ok(client) = client_file(&folder, None).and_then(|file| client(&file))
         && let Ok((known, _)) = sync_folder(&folder, &client).await
     {
-        spec = known; // the node was added to the cluster, but not to the folder
+        spec = known;
     }
     hand_over_files(&folder, &spec, &arguments.node, arguments.listen, arguments.patience).await
 }
@@ -325,15 +342,10 @@ pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
 /// Updates the folder to the cluster's committed specification.
 pub async fn sync_folder(folder: &ClusterFolder, client: &Client) -> Result<(ClusterSpec, u64), CliError> {
     let state = client.state().await?.state.unwrap_or_default();
-    let spec =
-        spec::from_json(state.spec_json.as_bytes()).map_err(|error| CliError::Usage(error.to_string()))?;
-    let text = spec::to_toml(&spec)
-        .map_err(|error| CliError::Usage(format!("TOML cannot hold this specification: {error}")))?;
-    let text = read_cluster_text(&folder.spec_file())
-        .ok()
-        .and_then(|known| update_text(&known, &spec))
-        .unwrap_or(text);
+    let spec = stored_spec(&state.spec_json)?;
+    let text = text_of(&read_cluster_text(&folder.spec_file()).unwrap_or_default(), &spec)?;
     folder.save_backup(&text, Generation(state.generation))?;
+    folder.update_clients(&spec)?;
     Ok((spec, state.revision))
 }
 
@@ -386,9 +398,8 @@ pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
         .and_then(|()| fs::remove_file(&probe))
         .map_err(|source| write(to, source))?;
     let files = accept(&arguments.token).await?;
-    // The file names come from another machine, so write only the known ones.
-    for (name, mode) in HOST_FILES {
-        if let Some(text) = files.get(name) {
+    for (name, text) in &files {
+        if let Some(mode) = mode_of(name) {
             let path = to.join(name);
             write_atomically(&path, text, mode).map_err(|source| write(&path, source))?;
         }
@@ -402,7 +413,7 @@ pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// `twinsite certificates issue`.
+/// `twinsite credentials issue`.
 pub fn certify(arguments: &CertifyArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     let spec = read_folder_spec(&folder)?;
@@ -418,7 +429,7 @@ pub fn certify(arguments: &CertifyArguments) -> Result<Exit, CliError> {
 }
 
 pub(crate) fn read_folder_spec(folder: &ClusterFolder) -> Result<ClusterSpec, CliError> {
-    Ok(read_cluster(&folder.spec_file())?)
+    Ok(read_stored_cluster(&folder.spec_file())?)
 }
 
 /// Returns the shell command that copies a host's files to it.

@@ -1,4 +1,4 @@
-//! `twinsite certificates`: renewal, installation and listing.
+//! `twinsite credentials`: renewal, installation and listing.
 
 use super::certificates_arguments::{
     CertificateListArguments, CertificatesCommand, InstallArguments, RenewArguments,
@@ -15,11 +15,11 @@ use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::{Principal, WallTime};
 use twinsite_node_config::certificate_status::{CertificateStatus, day};
-use twinsite_node_config::config::{read_cluster, read_node};
+use twinsite_node_config::config::{read_node, read_stored_cluster};
 use twinsite_node_config::identity::TlsCredentials;
 use twinsite_node_config::live_credentials::{self, CredentialFiles};
 
-/// `twinsite certificates`.
+/// `twinsite credentials`.
 pub(crate) async fn run(command: &CertificatesCommand) -> Result<Exit, CliError> {
     match command {
         CertificatesCommand::List(arguments) => list(arguments).await,
@@ -41,7 +41,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
                 "warning: {error}; using the nodes listed in {}",
                 folder.spec_file().display()
             );
-            read_cluster(&folder.spec_file())?
+            read_stored_cluster(&folder.spec_file())?
         }
     };
     let (authority, renewed) = folder.renew(&spec, &arguments.names)?;
@@ -73,7 +73,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
 
 /// Returns the shell commands that copy the files to a host and install them in its running node.
 fn manual_install_commands(home: &Path, host: std::net::IpAddr) -> String {
-    format!("{} && ssh root@{host} twinsite certificates install", super::bootstrap::copy_command(home, host))
+    format!("{} && ssh root@{host} twinsite credentials install", super::bootstrap::copy_command(home, host))
 }
 
 type InstallResult = Option<Result<(), String>>;
@@ -148,7 +148,7 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
         .collect();
     if let Some(folder) = &arguments.folder {
         let folder = ClusterFolder::at(folder);
-        for issued in folder.issued(&read_cluster(&folder.spec_file())?)? {
+        for issued in folder.issued(&read_stored_cluster(&folder.spec_file())?)? {
             if !listed.iter().any(|known| known.serial == issued.serial) {
                 let (serial, holder, ends) = (issued.serial, issued.holder, Some(issued.ends));
                 listed.push(CertificateRow { serial, holder, ends, note: String::new() });
@@ -205,7 +205,7 @@ pub(crate) async fn expiry_warnings(client: &Client, file: Option<&Path>) -> Vec
     let Some((first, _)) = ending.first() else { return Vec::new() };
     let names: Vec<_> = ending.iter().map(|(_, name)| name.as_str()).collect();
     vec![format!(
-        "CERTIFICATES expire, the first on {} ({}): run `twinsite certificates renew` on the machine with the cluster's folder",
+        "CERTIFICATES expire, the first on {} ({}): run `twinsite credentials renew` on the machine with the cluster's folder",
         day(*first),
         names.join(", ")
     )]

@@ -1,4 +1,4 @@
-//! Arguments of `twinsite certificates`.
+//! Arguments of `twinsite credentials`.
 
 use crate::commands::arguments::ClientArguments;
 use clap::{Args, Subcommand};
@@ -10,8 +10,8 @@ use twinsite_model::{PersonName, Role};
 pub enum CertificatesCommand {
     /// List certificates that nodes use, that the cluster folder issued, or that were withdrawn
     #[command(after_help = "Examples:
-  twinsite certificates list
-  twinsite certificates list --folder meet         include user certificates from the cluster folder")]
+  twinsite credentials list
+  twinsite credentials list --folder meet         include user certificates from the cluster folder")]
     List(CertificateListArguments),
     /// Issue a client certificate for a user or program, as viewer, operator or admin
     Issue(CertifyArguments),
@@ -23,7 +23,7 @@ pub enum CertificatesCommand {
     Install(InstallArguments),
 }
 
-/// `certificates list`.
+/// `credentials list`.
 #[derive(Debug, Args)]
 pub struct CertificateListArguments {
     /// Connection options
@@ -35,11 +35,11 @@ pub struct CertificateListArguments {
     pub folder: Option<PathBuf>,
 }
 
-/// `certificates renew`.
+/// `credentials renew`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite certificates renew --folder meet          all nodes and users
-  twinsite certificates renew gra-1 ada --folder meet
+  twinsite credentials renew --folder meet          all nodes and users
+  twinsite credentials renew gra-1 ada --folder meet
 
 Run it on the machine with the cluster folder; the CA key never leaves it. `twinsite status` warns 60 days
 before the first certificate expires. The old certificates stay valid until they expire.")]
@@ -55,14 +55,14 @@ pub struct RenewArguments {
     pub folder: PathBuf,
 }
 
-/// `certificates withdraw`.
+/// `credentials withdraw`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite certificates withdraw ada --reason 'stolen laptop'
-  twinsite certificates list --folder meet           shows serial numbers
-  twinsite certificates withdraw 4f1c09ab...         only this certificate
+  twinsite credentials withdraw ada --reason 'stolen laptop'
+  twinsite credentials list --folder meet           shows serial numbers
+  twinsite credentials withdraw 4f1c09ab...         only this certificate
 
-This cannot be undone. Issue a new certificate with `twinsite certificates issue` or `twinsite certificates renew
+This cannot be undone. Issue a new certificate with `twinsite credentials issue` or `twinsite credentials renew
 NAME`.")]
 pub struct WithdrawArguments {
     /// Connection options
@@ -82,10 +82,10 @@ pub struct WithdrawArguments {
     pub force: bool,
 }
 
-/// `certificates install`.
+/// `credentials install`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite certificates install                      as root, after copying files to /etc/twinsite/credentials
+  twinsite credentials install                      as root, after copying files to /etc/twinsite/credentials
 
 systemd passes credentials to a service only at start-up. This command loads newer ones without a restart.")]
 pub struct InstallArguments {
@@ -94,12 +94,12 @@ pub struct InstallArguments {
     pub config: PathBuf,
 }
 
-/// `certificates issue`.
+/// `credentials issue`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite certificates issue eva --role viewer --folder meet     has read-only access
-  twinsite certificates issue ada --role operator --folder meet   may move addresses, drain, pause, rehearse
-  twinsite certificates issue bob --role admin --folder meet      may also change specification and members
+  twinsite credentials issue eva --role viewer --folder meet     has read-only access
+  twinsite credentials issue ada --role operator --folder meet   may move addresses, drain, pause, rehearse
+  twinsite credentials issue bob --role admin --folder meet      may also change specification and members
 
 Give the printed folder to the user, who passes `--client FOLDER/client.toml` to every command.")]
 pub struct CertifyArguments {

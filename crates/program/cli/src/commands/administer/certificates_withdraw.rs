@@ -1,4 +1,4 @@
-//! `twinsite certificates withdraw`. The cluster knows only the certificates of its nodes; its folder lists the others.
+//! `twinsite credentials withdraw`. The cluster knows only the certificates of its nodes; its folder lists the others.
 
 use super::certificates_arguments::WithdrawArguments;
 use crate::bootstrap::ClusterFolder;
@@ -102,7 +102,7 @@ impl KnownCertificates {
             && let Some(node) = nodes.find(|node| serials.iter().any(|serial| serial.as_str() == node.serial))
         {
             return Err(CliError::Refused(format!(
-                "{0} uses this certificate now and would be cut off: run `twinsite certificates renew {0}` and then withdraw {1}, or use --force",
+                "{0} uses this certificate now and would be cut off: run `twinsite credentials renew {0}` and then withdraw {1}, or use --force",
                 node.node_name, node.serial
             )));
         }
@@ -112,7 +112,7 @@ impl KnownCertificates {
 
     fn serial(&self, target: &str, force: bool) -> Result<CertificateSerial, CliError> {
         let remedy = if self.has_folder {
-            "copy it from `twinsite certificates list --folder FOLDER`"
+            "copy it from `twinsite credentials list --folder FOLDER`"
         } else {
             "name the cluster's folder with --folder"
         };

@@ -1,36 +1,27 @@
 //! `twinsite members`: lists, adds, removes and replaces members.
 
-use super::bootstrap::{hand_over_files, read_folder_spec, sync_folder};
-use crate::bootstrap::ClusterFolder;
-use crate::client_file::client;
+use super::new_hosts::{add_at_site, put_node, replace};
+use super::retire::{ASK_EVERY, retire};
 use crate::commands::arguments::QueryArguments;
 use crate::commands::confirm::confirm;
-use crate::commands::connect::{agreed_spec, client_file, connect};
+use crate::commands::connect::connect;
 use crate::commands::inspect::quorum::read;
-use crate::commands::operate::maintenance_arguments::{
-    AddArguments, MembersCommand, RemoveArguments, ReplaceArguments,
-};
+use crate::commands::operate::maintenance_arguments::{AddArguments, MembersCommand, RemoveArguments};
 use crate::commands::outcome::{done, node_id};
 use crate::error::{CliError, Exit};
 use crate::output;
 use serde_json::{Value, json};
-use std::fs;
-use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_api::client::MoveReceipt;
 use twinsite_api::{Client, v1};
 use twinsite_diagnostics::read_toml;
 use twinsite_model::spec::NodeSpec;
-use twinsite_model::{MoveKind, NodeId, Revision};
+use twinsite_model::{MoveKind, NodeId};
 use twinsite_node_config::config::FILE_BYTES_MAX;
 
-/// Time allowed for the Raft membership to reflect a removal.
-const FOLLOW_MAX: Duration = Duration::from_secs(60);
 /// Longest wait for a planned move.
 const MOVE_MAX: Duration = Duration::from_secs(30);
-/// Polling interval.
-const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// `twinsite members remove`.
 pub(crate) async fn remove(arguments: &RemoveArguments) -> Result<Exit, CliError> {
@@ -77,105 +68,6 @@ async fn move_away(client: &Client, ip: &str) {
         }
         sleep(ASK_EVERY).await;
     }
-}
-
-/// Removes a member and waits until it has left the Raft membership.
-async fn retire(client: &Client, node: NodeId, name: &str) -> Result<Revision, CliError> {
-    let deadline = Instant::now() + FOLLOW_MAX;
-    loop {
-        let answer = client.retire_node(node).await?;
-        if answer.done || !is_member(client, node).await {
-            return Ok(Revision(answer.revision));
-        }
-        if Instant::now() >= deadline {
-            return Err(CliError::Refused(format!(
-                "{name} is removed from the specification, but is still a Raft member: `twinsite members \
-                 list` shows which nodes are not heard"
-            )));
-        }
-        sleep(ASK_EVERY).await;
-    }
-}
-
-/// Whether the leader counts a node as a member. Needed because older versions do not report that a removal is done.
-async fn is_member(client: &Client, node: NodeId) -> bool {
-    let health = client.state().await.ok().and_then(|answer| answer.health);
-    health.is_none_or(|health| health.members.iter().any(|member| member.id == node.0))
-}
-
-/// `twinsite members replace`.
-pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliError> {
-    let folder = ClusterFolder::at(&arguments.folder);
-    // Check the CA key before changing the cluster, because the new certificate needs it.
-    folder.existing_authority(&read_folder_spec(&folder)?)?;
-    let client = client(&client_file(&folder, arguments.client.client.as_deref())?)?;
-    let known = agreed_spec(&client).await?;
-    let former = known.node_named(&arguments.node).cloned();
-    // A node removed by an interrupted run of this command is still in the folder.
-    let of_folder = || read_folder_spec(&folder).ok()?.node_named(&arguments.node).cloned();
-    let Some(model) = former.clone().or_else(of_folder) else {
-        let names: Vec<_> = known.nodes.iter().map(|node| node.name.as_str()).collect();
-        let problem = format!("there is no node `{}`; known nodes: {}", arguments.node, names.join(", "));
-        return Err(CliError::Usage(problem));
-    };
-    let new = match former {
-        Some(former) if has_never_started(&client, former.id).await? => former,
-        former => {
-            if let Some(former) = former {
-                remove_former(&client, &former, arguments.yes).await?;
-            }
-            let new = successor(model, client.next_node_id().await?, arguments.address);
-            let json = serde_json::to_string(&new).map_err(|error| CliError::Usage(error.to_string()))?;
-            client.put_node(json).await?;
-            output::line(&format!("{} has the new id {}", new.name, new.id))?;
-            new
-        }
-    };
-    let (spec, _) = sync_folder(&folder, &client).await?;
-    folder.generate_hosts(&spec, &fs::read_to_string(folder.spec_file()).unwrap_or_default())?;
-    folder.join_only(&new.name)?;
-    match arguments.listen {
-        Some(listen) => hand_over_files(&folder, &spec, &new.name, listen, arguments.patience).await,
-        None => {
-            output::line(&format!(
-                "Install the package on the new host, copy its files to it, and start it:\n\n\
-                 \x20 {}\n\
-                 \x20 systemctl enable --now twinsite-guardian twinsite-node",
-                super::bootstrap::copy_command(&folder.host(&new.name), new.peer.ip())
-            ))?;
-            Ok(Exit::Done)
-        }
-    }
-}
-
-async fn remove_former(client: &Client, former: &NodeSpec, yes: bool) -> Result<(), CliError> {
-    let health = client.state().await?.health.unwrap_or_default();
-    let is_heard = health.members.iter().any(|member| member.id == former.id.0 && member.heard == Some(true));
-    if is_heard && !yes {
-        return Err(CliError::Refused(format!(
-            "{0} responds, so its host is still running: stop it first (`systemctl disable --now \
-             twinsite-node twinsite-guardian` on that host), or use --yes",
-            former.name
-        )));
-    }
-    retire(client, former.id, former.name.as_str()).await?;
-    output::line(&format!("{} with id {} is removed", former.name, former.id))
-}
-
-/// Whether a member was added but its host never joined. An interrupted replacement then resumes.
-async fn has_never_started(client: &Client, node: NodeId) -> Result<bool, CliError> {
-    let nodes = client.state().await?.state.unwrap_or_default().nodes;
-    Ok(nodes.iter().any(|known: &v1::NodeState| known.id == node.0 && known.version.is_empty()))
-}
-
-/// Returns the node's specification with the new id and address.
-fn successor(mut node: NodeSpec, id: NodeId, address: Option<IpAddr>) -> NodeSpec {
-    node.id = id;
-    if let Some(address) = address {
-        let places = [&mut node.peer, &mut node.api].into_iter().chain(&mut node.http).chain(&mut node.https);
-        places.for_each(|place| *place = SocketAddr::new(address, place.port()));
-    }
-    node
 }
 
 /// `twinsite members`.
@@ -241,14 +133,19 @@ async fn add_member(arguments: &AddArguments) -> Result<Exit, CliError> {
     struct Fragment {
         node: Vec<NodeSpec>,
     }
-    let path = arguments.file.display();
+    let Some(file) = &arguments.file else {
+        let wanted = arguments.site.as_ref().zip(arguments.address);
+        let (site, address) =
+            wanted.ok_or_else(|| CliError::Usage("write --site and --address".to_owned()))?;
+        return add_at_site(arguments, site, address).await;
+    };
+    let path = file.display();
     let fragment: Fragment =
-        read_toml(&arguments.file, FILE_BYTES_MAX).map_err(|error| CliError::Usage(error.to_string()))?;
+        read_toml(file, FILE_BYTES_MAX).map_err(|error| CliError::Usage(error.to_string()))?;
     let [node] = fragment.node.as_slice() else {
         return Err(CliError::Usage(format!("{path}: write exactly one [[node]] table, as in cluster.toml")));
     };
-    let json = serde_json::to_string(node).map_err(|error| CliError::Usage(format!("{path}: {error}")))?;
-    let revision = connect(&arguments.client)?.put_node(json).await?;
+    let revision = put_node(&connect(&arguments.client)?, node).await?;
     let text = format!(
         "{} is in the specification. Start it; it receives the log first, and becomes a voter when it has caught up",
         node.name

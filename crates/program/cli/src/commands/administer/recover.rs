@@ -62,8 +62,9 @@ pub(crate) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
             ))?;
         }
         output::line(
-            "Start it now. Nodes of the older generation stop when they learn of the new one: give each a \
-             new id and an empty data directory, then run `twinsite members add`.",
+            "Start it now. Nodes of the older generation stop when they learn of the new one: bring each \
+             host back with `twinsite members replace NAME` and an empty data directory. That, or `twinsite backup`, \
+             also records the generation for a later restore.",
         )?;
     }
     Ok(Exit::Done)

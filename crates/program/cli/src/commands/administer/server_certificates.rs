@@ -1,6 +1,7 @@
 //! `twinsite certificate`: the HTTPS certificates that clients get.
 
 use crate::commands::arguments::{ClientArguments, QueryArguments};
+use crate::commands::confirm;
 use crate::commands::connect::connect;
 use crate::error::{CliError, Exit};
 use crate::{format, output};
@@ -14,6 +15,7 @@ use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_diagnostics::{one_line, read_text};
 use twinsite_model::acme::HostNames;
+use twinsite_node_config::certificate_status::is_self_signed;
 
 /// Maximum size of an imported file, in bytes.
 const FILE_BYTES_MAX: usize = 48 * 1024;
@@ -87,7 +89,17 @@ pub(crate) async fn run(command: &ServerCertificateCommand) -> Result<Exit, CliE
         ServerCertificateCommand::Renew(arguments) => renew(&client, arguments).await?,
         ServerCertificateCommand::Import(arguments) => {
             let read = |path: &Path| read_text(path, FILE_BYTES_MAX);
-            client.import_server_certificate(read(&arguments.chain)?, read(&arguments.key)?).await?;
+            let chain = read(&arguments.chain)?;
+            if is_self_signed(&chain) {
+                anstream::eprintln!(
+                    "warning: {} is self-signed, so browsers will reject it; `twinsite certificate renew` replaces it",
+                    arguments.chain.display()
+                );
+                if confirm::is_interactive() && !confirm::ask("Serve it anyway?")? {
+                    return Err(CliError::Refused("cancelled; the certificates are unchanged".to_owned()));
+                }
+            }
+            client.import_server_certificate(chain, read(&arguments.key)?).await?;
         }
     }
     let list = client.server_certificates().await?;

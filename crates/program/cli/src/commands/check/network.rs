@@ -3,6 +3,7 @@
 mod link_quality;
 
 use crate::commands::inspect::status::SEGMENT_ONLY;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +14,9 @@ use tokio::time::timeout;
 use twinsite_api::{Client, ClientOptions, ClientTls, v1};
 use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _};
 use twinsite_consensus::{RedbDisk, TokioRuntime};
+use twinsite_floating_ip::is_local;
 use twinsite_model::NodeId;
+use twinsite_model::spec::NodeSpec;
 use twinsite_node::peer::{PeerClient, PeerError};
 use twinsite_node::tasks::{LARGE_PACKETS_LOST, TlsProbe, another_disk, refused};
 use twinsite_node_config::config::HostConfig;
@@ -85,7 +88,7 @@ pub(super) async fn probe_all(loaded: &HostConfig, credentials: &TlsCredentials)
             (place, way, refusal, findings)
         });
     }
-    let states = local_states(loaded, credentials).await;
+    let states = local_states(loaded, credentials, &loaded.spec.nodes).await;
     found.problems.extend(known_with_another_disk(loaded, &states));
     let truths = states.iter().filter_map(|answer| answer.health.as_ref()).flat_map(|health| &health.truths);
     let unprobed = truths.filter(|truth| truth.segment_only);
@@ -142,17 +145,31 @@ async fn lost_large_packets(handshake: Option<&TlsProbe>, place: &PortTarget) ->
 }
 
 /// Returns the local state of every node that responds.
-async fn local_states(loaded: &HostConfig, credentials: &TlsCredentials) -> Vec<v1::GetStateResponse> {
+async fn local_states(
+    loaded: &HostConfig,
+    credentials: &TlsCredentials,
+    of: &[NodeSpec],
+) -> Vec<v1::GetStateResponse> {
     let tls = ClientTls {
         ca: credentials.ca().to_vec(),
         cert: credentials.cert().to_vec(),
         key: credentials.key().to_vec(),
     };
-    let endpoints = loaded.spec.nodes.iter().map(|node| node.api).collect();
+    let endpoints = of.iter().map(|node| node.api).collect();
     let mut options = ClientOptions::new(endpoints, tls, server_name(&loaded.spec.cluster));
     options.dial = loaded.node.dial.clone();
     let Ok(client) = Client::new(options) else { return Vec::new() };
     client.local_states().await.into_iter().filter_map(|(_, answer)| answer.ok()).collect()
+}
+
+/// Returns the owner of each address, if this host's node runs and knows of a quorum.
+pub(super) async fn owners(loaded: &HostConfig, credentials: &TlsCredentials) -> BTreeMap<String, NodeId> {
+    // Files that are checked on another machine cause no call.
+    let own = is_local(loaded.me.api.ip()).unwrap_or(false).then(|| loaded.me.clone());
+    let states =
+        local_states(loaded, credentials, own.as_slice()).await.into_iter().filter(|it| it.has_quorum);
+    let addresses = states.filter_map(|it| it.state).flat_map(|state| state.floating_ips);
+    addresses.filter_map(|ip| Some((ip.name, NodeId(ip.owner?.node)))).collect()
 }
 
 /// Checks whether the cluster already knows this node although its data directory is empty. The cluster

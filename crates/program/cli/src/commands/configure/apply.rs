@@ -4,7 +4,7 @@ use super::reverted::{self, RevertedChange, SpecHistoryEntry};
 use super::spec_arguments::ApplyArguments;
 use crate::commands::arguments::ClientArguments;
 use crate::commands::confirm;
-use crate::commands::connect::connect;
+use crate::commands::connect::{agreed_spec, connect, stored_spec};
 use crate::commands::outcome::done;
 use crate::error::{CliError, Exit};
 use crate::format::ago;
@@ -12,19 +12,36 @@ use crate::output;
 use serde_json::json;
 use twinsite_api::{ApiError, Client, ErrorReason, v1};
 use twinsite_model::spec::diff::{Change, changes};
-use twinsite_model::spec::{self, ClusterSpec, validate};
+use twinsite_model::spec::{self, ClusterSpec, SpecError, validate};
 use twinsite_model::{Format, Revision, WallTime};
-use twinsite_node_config::config::read_cluster;
+use twinsite_node_config::config::read_cluster_text;
 
 /// Maximum number of attempts at a cluster without object revisions, when unrelated state changes keep advancing the revision.
 const TRIES: usize = 10;
 
 /// Shows the changes and applies them, unless this is a dry run.
 pub(crate) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
-    let wanted = read_cluster(&arguments.file)?;
+    let wanted = read_wanted(arguments).await?;
     let client = connect(&arguments.client)?;
-    let proposed = SpecProposal { wanted: &wanted, undoes: RevertPolicy::ByAccident { ask: !arguments.yes } };
+    let proposed = SpecProposal {
+        wanted: &wanted,
+        undoes: RevertPolicy::ByAccident { ask: !arguments.yes },
+        force: arguments.force,
+    };
     propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
+}
+
+/// Reads the file. An error that the cluster's own specification has too is no obstacle: the loss of a node can leave one.
+async fn read_wanted(arguments: &ApplyArguments) -> Result<ClusterSpec, CliError> {
+    let text = read_cluster_text(&arguments.file)?;
+    let mut parsed = spec::from_toml(&text);
+    if matches!(parsed, Err(SpecError::Invalid(_)))
+        && let Ok(client) = connect(&arguments.client)
+        && let Ok(agreed) = agreed_spec(&client).await
+    {
+        parsed = spec::successor_from_toml(&text, Some(&agreed));
+    }
+    Ok(parsed.map_err(|error| error.in_file(arguments.file.display(), &text))?)
 }
 
 /// A specification that an operator wants to apply.
@@ -32,6 +49,8 @@ pub(crate) struct SpecProposal<'a> {
     pub wanted: &'a ClusterSpec,
     /// Whether it may undo earlier changes.
     pub undoes: RevertPolicy,
+    /// Whether the nodes need not be able to serve it.
+    pub force: bool,
 }
 
 /// How to treat changes that undo an earlier one.
@@ -67,7 +86,7 @@ pub(crate) async fn propose_spec(
     };
     let warnings: Vec<_> = validate::warnings(wanted).iter().map(ToString::to_string).collect();
     if dry_run {
-        let checked = client.check_spec(&json_of(wanted)).await?;
+        let checked = client.check_spec(&json_of(wanted), proposed.force).await?;
         let refusal = Some(checked.refusal).filter(|refusal| !refusal.is_empty());
         // An older cluster returns only the refusal.
         let (found, warnings) = if checked.spec_revision == 0 {
@@ -85,7 +104,7 @@ pub(crate) async fn propose_spec(
             return Err(CliError::Refused("cancelled; the specification is unchanged".to_owned()));
         }
     }
-    let applied = apply(client, &former, wanted, seen).await?;
+    let applied = apply(client, &former, proposed, seen).await?;
     done(arguments, applied, &format!("applied: {}", format_change_count(&found)))
 }
 
@@ -99,8 +118,7 @@ struct ReadRevisions {
 /// Returns the committed specification and the revisions at which it was read.
 async fn committed_spec(client: &Client) -> Result<(ClusterSpec, ReadRevisions), CliError> {
     let state = client.state().await?.state.unwrap_or_default();
-    let spec = spec::from_json(state.spec_json.as_bytes())
-        .map_err(|error| CliError::Usage(format!("cannot parse the cluster's specification: {error}")))?;
+    let spec = stored_spec(&state.spec_json)?;
     let own = (state.format >= Format::API.0).then_some(Revision(state.spec_revision));
     Ok((spec, ReadRevisions { state: Revision(state.revision), spec: own }))
 }
@@ -110,7 +128,7 @@ async fn committed_spec(client: &Client) -> Result<(ClusterSpec, ReadRevisions),
 async fn earlier_specs(client: &Client) -> Vec<SpecHistoryEntry> {
     let specs = client.specs().await.unwrap_or_default();
     let read = |earlier: v1::EarlierSpec| {
-        let spec = spec::from_json(earlier.spec_json.as_bytes()).ok()?;
+        let spec = spec::stored_from_json(earlier.spec_json.as_bytes()).ok()?;
         Some(SpecHistoryEntry { spec, replaced_by: earlier.replaced_by, until: WallTime(earlier.until_ms) })
     };
     specs.earlier.into_iter().filter_map(read).collect()
@@ -181,17 +199,17 @@ fn format_change_count(found: &[Change]) -> String {
 async fn apply(
     client: &Client,
     former: &ClusterSpec,
-    wanted: &ClusterSpec,
+    proposed: &SpecProposal<'_>,
     seen: ReadRevisions,
 ) -> Result<Revision, CliError> {
-    let json = json_of(wanted);
+    let json = json_of(proposed.wanted);
     let overtaken = || {
         let problem = "someone else changed the specification meanwhile, so your changes were not \
                        applied; review them with --dry-run and apply again";
         CliError::Usage(problem.to_owned())
     };
     if let Some(revision) = seen.spec {
-        let applied = client.replace_spec(json, revision).await;
+        let applied = client.replace_spec(json, revision, proposed.force).await;
         return applied.map_err(|error| if is_stale(&error) { overtaken() } else { error.into() });
     }
     let mut revision = seen.state;

@@ -2,6 +2,8 @@
 
 use clap_mangen::roff::{Roff, bold, roman};
 use serde_json::Value;
+use twinsite_model::spec::HumanDuration;
+use twinsite_model::{Profile, Timing};
 
 /// A TOML table and its keys.
 struct KeyTable {
@@ -13,7 +15,7 @@ struct KeyTable {
 
 struct KeyEntry {
     name: String,
-    /// The default in TOML, `required` or `none`.
+    /// The default in TOML, `required` or `not set`.
     default: String,
     /// Description, followed by the allowed words.
     description: String,
@@ -61,12 +63,35 @@ fn collect(root: &Value, table: KeyTable, path: &str, schema: &Value, tables: &m
             schema["required"].as_array().is_some_and(|keys| keys.iter().any(|key| key == name));
         let default = match &property["default"] {
             _ if is_required => "required".to_owned(),
-            Value::Null => "none".to_owned(),
+            Value::Null if path == "timing" => profile_defaults(name),
+            Value::Null if property["type"] == "array" => "`[]`".to_owned(),
+            Value::Null if property["type"] == "boolean" => "`false`".to_owned(),
+            Value::Null => "not set".to_owned(),
             default => format!("`{default}`"),
         };
         let parts: Vec<_> = [description(property)].into_iter().chain(alternatives(element)).collect();
         tables[index].keys.push(KeyEntry { name: name.clone(), default, description: parts.join(" ") });
     }
+}
+
+/// Returns the value of a timing in each profile.
+fn profile_defaults(key: &str) -> String {
+    let value = |profile: Profile| {
+        let timing = Timing::of(profile);
+        let duration = match key {
+            "heartbeat" => timing.heartbeat,
+            "election_min" => timing.election_min,
+            "election_max" => timing.election_max,
+            "renew" => timing.renew,
+            "lease" => timing.lease,
+            "slack" => timing.slack,
+            "provider_call" => timing.provider_call,
+            "drift_ppm" => return format!("{profile}: `{}`", timing.drift_ppm),
+            _ => return format!("{profile}: its own"),
+        };
+        format!("{profile}: `\"{}\"`", HumanDuration(duration))
+    };
+    [Profile::Wan, Profile::Lan].map(value).join(", ")
 }
 
 fn tables(schema: &Value) -> Vec<KeyTable> {
@@ -133,6 +158,9 @@ mod tests {
         for expected in [
             "### `[[floating_ip]]`",
             "| `failovers_max` | `2` |",
+            "| `retry_percent` | `20` |",
+            "| `eject_for` | `\"5s\"` |",
+            "| `lease` | wan: `\"3s\"`, lan: `\"300ms\"` |",
             "| `ports` | required |",
             "`\"ip_hash\"`: ",
         ] {

@@ -22,6 +22,9 @@ pub struct ApplyArguments {
     /// Apply without confirmation, even if the file reverts changes applied since it was written
     #[arg(long, short)]
     pub yes: bool,
+    /// Apply it even if no node could then serve a floating IP
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// `spec`.
@@ -74,6 +77,9 @@ pub struct RollbackArguments {
     /// Revision to restore, as listed by `twinsite spec history` [default: the previous specification]
     #[arg(long, value_name = "REVISION")]
     pub revision: Option<u64>,
+    /// Apply it even if no node could then serve a floating IP
+    #[arg(long)]
+    pub force: bool,
     /// Only show the changes
     #[arg(long)]
     pub dry_run: bool,

@@ -3,14 +3,13 @@
 use super::apply::{RevertPolicy, SpecProposal, propose_spec};
 use super::spec_arguments::{RollbackArguments, SpecArguments, SpecCommand};
 use crate::commands::arguments::QueryArguments;
-use crate::commands::connect::connect;
+use crate::commands::connect::{connect, stored_spec};
 use crate::commands::inspect::quorum::read;
 use crate::error::{CliError, Exit};
 use crate::format::ago;
 use crate::output;
 use serde_json::{Value, json};
 use twinsite_api::v1;
-use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{self, diff};
 
 /// Runs `twinsite spec`.
@@ -28,7 +27,7 @@ async fn show(arguments: &SpecArguments) -> Result<Exit, CliError> {
         Some(revision) if revision != specs.spec_revision => &find(&specs, revision)?.spec_json,
         _ => &specs.spec_json,
     };
-    let spec = parse(json)?;
+    let spec = stored_spec(json)?;
     if arguments.client.json {
         output::line(&twinsite_diagnostics::printable_document(&String::from_utf8_lossy(&spec::to_json(
             &spec,
@@ -64,7 +63,7 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
     let mut next = specs.spec_json.clone();
     let mut rows = Vec::new();
     for earlier in specs.earlier.iter().rev() {
-        let changed = diff::changes(&parse(&earlier.spec_json)?, &parse(&next)?);
+        let changed = diff::changes(&stored_spec(&earlier.spec_json)?, &stored_spec(&next)?);
         let first = changed.first().map(|change| change.key.clone()).unwrap_or_default();
         let more = changed.len().saturating_sub(1);
         let what = if more == 0 { first } else { format!("{first} and {more} more") };
@@ -92,7 +91,11 @@ async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
             )
         })?,
     };
-    let proposed = SpecProposal { wanted: &parse(&wanted.spec_json)?, undoes: RevertPolicy::OnPurpose };
+    let proposed = SpecProposal {
+        wanted: &stored_spec(&wanted.spec_json)?,
+        undoes: RevertPolicy::OnPurpose,
+        force: arguments.force,
+    };
     propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
 }
 
@@ -102,9 +105,4 @@ fn find(specs: &v1::ListSpecsResponse, revision: u64) -> Result<&v1::EarlierSpec
             "--revision {revision}: the cluster has no specification with this revision; see `twinsite spec history`"
         ))
     })
-}
-
-fn parse(json: &str) -> Result<ClusterSpec, CliError> {
-    spec::from_json(json.as_bytes())
-        .map_err(|error| CliError::Usage(format!("cannot parse a specification from the cluster: {error}")))
 }

@@ -29,6 +29,9 @@ pub(crate) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> 
     let mut had_quorum = true;
     while let Some(message) = messages.recv().await {
         let is_first_warning = std::mem::replace(&mut had_quorum, message != WatchMessage::NoQuorum);
+        if let WatchMessage::Change { events, .. } = &message {
+            names.follow(&client, events).await;
+        }
         match message {
             WatchMessage::Snapshot(state) => {
                 names = NodeNames::of(&state);
@@ -106,13 +109,19 @@ pub(crate) fn operation_text(operation: &v1::Operation) -> String {
     let mut text = format!(
         "{}  {} {} of {}: {from} -> {} ({}{by}), {}",
         format::time(operation.steps.first().map_or(0, |step| step.started_ms)),
-        format::kind(operation.kind()),
+        operation.title(),
         operation.id,
         operation.floating_ip,
         operation.target_name,
         format::reason(operation.reason()),
         format::outcome(operation.outcome()),
     );
+    if let Some(outage) = operation.outage_ms {
+        text.push_str(&format!("\n    outage   {outage} ms"));
+        if operation.detection_ms > 0 {
+            text.push_str(&format!(", of which {} ms until the fault was certain", operation.detection_ms));
+        }
+    }
     for line in &operation.evidence {
         text.push_str(&format!("\n    saw      {line}"));
     }
@@ -147,6 +156,9 @@ pub(crate) fn operation_json(operation: &v1::Operation) -> Value {
         "floating_ip": operation.floating_ip,
         "kind": format::kind(operation.kind()),
         "reason": format::reason(operation.reason()),
+        "planned": operation.planned,
+        "detection_ms": operation.detection_ms,
+        "outage_ms": operation.outage_ms,
         "evidence": operation.evidence,
         "from": operation.from.as_ref().map(|owner| owner.node_name.clone()),
         "to": operation.target_name,

@@ -31,7 +31,9 @@ pub(crate) async fn run(arguments: &ExplainArguments) -> Result<Exit, CliError> 
         for explanation in &all {
             output::line(&text(explanation))?;
         }
-        output::line(&announced_text(&state.upstreams))?;
+        if !state.without_media {
+            output::line(&announced_text(&state.upstreams))?;
+        }
     }
     Ok(exit)
 }

@@ -32,6 +32,7 @@ fn row_json(row: &v1::LedgerRow) -> Value {
         "way": format::trigger(row.way()),
         "steps": steps.collect::<Vec<_>>(),
         "handover": spread_json(row.handover.as_ref()),
+        "outage": spread_json(row.outage.as_ref()),
         "whole": spread_json(row.whole.as_ref()),
     })
 }
@@ -54,7 +55,11 @@ fn text(rows: &[v1::LedgerRow]) -> String {
     for row in rows {
         let way = format::trigger(row.way());
         let steps = row.steps.iter().map(|step| (format::step(step.step()), step.spread.as_ref()));
-        let sums = [("= handover", row.handover.as_ref()), ("= whole", row.whole.as_ref())];
+        let sums = [
+            ("= handover", row.handover.as_ref()),
+            ("= outage", row.outage.as_ref()),
+            ("= whole", row.whole.as_ref()),
+        ];
         for (phase, spread) in steps.chain(sums) {
             let Some(spread) = spread else { continue };
             let ms = |ms: u64| format!("{ms} ms");
@@ -71,7 +76,8 @@ fn text(rows: &[v1::LedgerRow]) -> String {
     }
     format!(
         "{table}\n\n\
-         handover: from the fence until the new owner holds the address; whole: from the decision to the external verification.\n\
+         handover: from the fence until the new owner holds the address; outage: that and the detection;\n\
+         whole: from the decision to the external verification.\n\
          planned: the owner released the address; released: its process had ended; silent: its lease expired first; attested: by an operator."
     )
 }
@@ -88,6 +94,7 @@ mod tests {
             way: v1::MoveWay::Released.into(),
             steps: vec![fence],
             handover: spread(9),
+            outage: spread(12),
             whole: spread(70),
         };
         let text = text(std::slice::from_ref(&row));

@@ -45,19 +45,24 @@ pub(crate) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
 
 async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliError> {
     let (mut views, notice) = fetch_views(client, arguments.local).await?;
-    let mut certificates = Vec::new();
+    let (mut certificates, mut hosts) = (Vec::new(), Vec::new());
     if notice.is_none()
         && let Some(view) = views.iter_mut().max_by_key(|view| (view.leads(), view.recency()))
         && view.response.has_quorum
     {
-        certificates = expiry_warnings(client, arguments.client.client.as_deref()).await;
+        let checks = client.check_hosts(v1::CheckHostsRequest::default(), Duration::ZERO);
+        let (warnings, checks) =
+            tokio::join!(expiry_warnings(client, arguments.client.client.as_deref()), checks);
+        // An older node lacks the call.
+        (certificates, hosts) = (warnings, checks.unwrap_or_default().differences);
         for ip in view.response.state.iter().flat_map(|state| &state.floating_ips) {
             // The explanation is optional, so it is omitted during a leader change.
             view.explanations.extend(client.explain(Some(&ip.name)).await.ok());
         }
     }
-    let screen = StatusScreen::of(&views, notice, certificates)
+    let screen = StatusScreen::of(&views, notice)
         .ok_or_else(|| CliError::Unreachable("no node has sent its state; try again".to_owned()))?;
+    let screen = StatusScreen { certificates, hosts, ..screen };
     if arguments.client.json {
         output::json(&screen.json())?;
     } else {
@@ -88,12 +93,21 @@ struct StatusScreen<'a> {
     notice: Option<String>,
     /// Warnings about certificates that expire soon.
     certificates: Vec<String>,
+    /// Differences between the hosts.
+    hosts: Vec<String>,
 }
 
 impl<'a> StatusScreen<'a> {
-    fn of(views: &'a [NodeView], notice: Option<String>, certificates: Vec<String>) -> Option<Self> {
+    fn of(views: &'a [NodeView], notice: Option<String>) -> Option<Self> {
         let view = ClusterView::of(views)?;
-        Some(Self { state: view.state, health: view.health()?, view, notice, certificates })
+        Some(Self {
+            state: view.state,
+            health: view.health()?,
+            view,
+            notice,
+            certificates: Vec::new(),
+            hosts: Vec::new(),
+        })
     }
 
     fn json(&self) -> Value {
@@ -119,6 +133,7 @@ impl<'a> StatusScreen<'a> {
             "tolerated_failures": self.health.tolerated_failures,
             "paused_until_ms": self.state.pause.as_ref().map(|pause| pause.until_ms),
             "certificates_due": self.certificates,
+            "host_differences": self.hosts,
             "drill": self.state.drill.as_ref().map(live_text::drill_json),
             "redis": self.state.redis.as_ref().map(crate::commands::operate::redis::redis_json),
             "last_drill": self.state.last_drill.as_ref().map(live_text::drill_json),
@@ -229,6 +244,9 @@ impl<'a> StatusScreen<'a> {
         for alarm in &self.health.alarms {
             text.push_str(&format!("  ALARM      {}\n", twinsite_diagnostics::one_line(&alarm.title)));
         }
+        for line in &self.hosts {
+            text.push_str(&format!("  HOST       {}\n", twinsite_diagnostics::one_line(line)));
+        }
         for line in &self.certificates {
             text.push_str(&format!("{line}\n"));
         }
@@ -259,7 +277,7 @@ impl<'a> StatusScreen<'a> {
         text.push('\n');
         text.push_str(&self.nodes_text());
         text.push_str("\n\n");
-        text.push_str(&upstreams_text(&self.state.upstreams));
+        text.push_str(&upstreams_text(self.state));
         text
     }
 
@@ -317,7 +335,9 @@ impl<'a> StatusScreen<'a> {
             let address = if address.is_empty() { "unknown" } else { address };
             format!("{address} at {site} ({count})")
         });
-        text.push_str(&format!("  announced  {}\n", list(announced.collect(), "nothing")));
+        if !self.state.without_media {
+            text.push_str(&format!("  announced  {}\n", list(announced.collect(), "nothing")));
+        }
         let media = truth.media.iter().map(|probe| {
             let lost = probe.lost.iter().map(|lost| format!("{}: {}", lost.upstream, lost.detail));
             let lost = std::iter::once(format!("{} reached", probe.reached)).chain(lost).collect::<Vec<_>>();
@@ -427,7 +447,7 @@ mod tests {
         let response =
             v1::GetStateResponse { revision, has_quorum: true, state, health, ..Default::default() };
         let views = [NodeView { explanations: vec![explanation], ..response.into() }];
-        StatusScreen::of(&views, None, Vec::new()).unwrap().text()
+        StatusScreen::of(&views, None).unwrap().text()
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Upstreams with their verdicts, as a table and as JSON.
 
 use crate::{format, output};
+use comfy_table::ColumnConstraint;
 use serde_json::{Value, json};
 use twinsite_api::v1;
 
@@ -14,10 +15,13 @@ pub(crate) fn announcement(upstream: &v1::UpstreamState) -> String {
 }
 
 /// Formats the upstreams with their verdicts and the evidence.
-pub(crate) fn upstreams_text(upstreams: &[v1::UpstreamState]) -> String {
+pub(crate) fn upstreams_text(state: &v1::State) -> String {
     let mut table =
         output::table(&["UPSTREAM", "SITE", "ADDRESS", "VERDICT", "FOR", "ANNOUNCES", "EVIDENCE"]);
-    for upstream in upstreams {
+    if let Some(column) = table.column_mut(5).filter(|_| state.without_media) {
+        column.set_constraint(ColumnConstraint::Hidden);
+    }
+    for upstream in &state.upstreams {
         let verdict = format::verdict(upstream.verdict());
         let since = format::ago(upstream.since_ms);
         // Without the leader, the evidence is that of the last change of the verdict.

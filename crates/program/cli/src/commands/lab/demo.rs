@@ -5,6 +5,7 @@ use crate::commands::inspect::console;
 use crate::error::{CliError, Exit};
 use crate::local_cluster::{self, LocalCluster};
 use crate::progress::ProgressLine;
+use crate::runtime::block_on;
 use crate::signals::Interrupts;
 use crate::{output, scenarios};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub(crate) fn run(arguments: &DemoArguments) -> Result<Exit, CliError> {
     }
     let console = console::bind(0)?;
     let lab = enter_lab(arguments)?;
-    crate::commands::block_on(run_cluster(arguments, lab, console))
+    block_on(run_cluster(arguments, lab, console))
 }
 
 /// Creates the lab, if requested, and enters its client namespace. Must run before the runtime starts threads.

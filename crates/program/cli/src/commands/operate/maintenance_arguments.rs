@@ -5,8 +5,8 @@ use crate::commands::arguments::{ClientArguments, QueryArguments, duration};
 use clap::{Args, Subcommand};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use twinsite_model::spec::HumanDuration;
-use twinsite_model::{NodeName, UpstreamName};
+use twinsite_model::spec::{HumanDuration, ServerName};
+use twinsite_model::{NodeName, SiteName, UpstreamName};
 
 /// `upstream`.
 #[derive(Debug, Subcommand)]
@@ -57,7 +57,7 @@ pub enum MembersCommand {
   twinsite members list
   twinsite members list --json")]
     List(QueryArguments),
-    /// Add a node; it joins as a learner and becomes a voter once it has caught up
+    /// Add a node; it gets its vote when it has caught up and reaches the voters
     Add(AddArguments),
     /// Remove a node permanently; its id cannot be reused
     #[command(after_help = "Examples:
@@ -89,13 +89,36 @@ impl MembersCommand {
 /// `members add`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite members add node.toml-fragment.toml     a file with one [[node]] table as in cluster.toml")]
+  twinsite members add --site gra --address 10.1.0.2 --listen 10.1.0.9     the new host fetches its files
+  twinsite members add node.toml     a file with one [[node]] table as in cluster.toml
+
+With --site, run it on the machine with the cluster folder. The node gets the next free id and name, and the
+kind, ports, notifications and secrets of another node of its site.")]
 pub struct AddArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
     /// File with one [[node]] table, as in cluster.toml
-    pub file: PathBuf,
+    #[arg(required_unless_present = "site", conflicts_with = "site")]
+    pub file: Option<PathBuf>,
+    /// Site of the new host
+    #[arg(long, value_name = "SITE", requires = "address")]
+    pub site: Option<SiteName>,
+    /// Address of the new host
+    #[arg(long, value_name = "IP", requires = "site")]
+    pub address: Option<IpAddr>,
+    /// Routing provider's name for the new host
+    #[arg(long, value_name = "NAME", requires = "site")]
+    pub server: Option<ServerName>,
+    /// Cluster folder created by `twinsite init`
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+    /// Wait on this local address for the new host to join and fetch its files [default port: 7109]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = invitation_address, requires = "site")]
+    pub listen: Option<SocketAddr>,
+    /// Time to wait for the new host to join
+    #[arg(long = "for", value_name = "TIME", default_value = "15m", value_parser = duration)]
+    pub patience: HumanDuration,
 }
 
 /// `members remove`.

@@ -171,7 +171,8 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
         twinsite_api::view::prediction_basis(plan.predicted_from_moves)
     ));
     if let (Some(rooms), Some(tunnels)) = (plan.rooms, plan.tunnels) {
-        lines.push(format!("  people    {tunnels} connections in {rooms} rooms would reconnect"));
+        let places = if rooms > 0 { format!(" in {rooms} rooms") } else { String::new() };
+        lines.push(format!("  people    {tunnels} connections{places} would reconnect"));
         lines.extend(CALL_EFFECTS.iter().filter(|_| rooms > 0).map(ToString::to_string));
     }
     if !plan.refusal.is_empty() {

@@ -15,11 +15,11 @@ pub(crate) async fn upstream(command: &UpstreamCommand) -> Result<Exit, CliError
         UpstreamCommand::List(arguments) => {
             let (answer, exit) =
                 read(&connect(&arguments.client)?, async |client| client.state().await).await?;
-            let upstreams = answer.state.unwrap_or_default().upstreams;
+            let state = answer.state.unwrap_or_default();
             if arguments.client.json {
-                output::json(&Value::Array(upstreams.iter().map(upstream_json).collect()))?;
+                output::json(&Value::Array(state.upstreams.iter().map(upstream_json).collect()))?;
             } else {
-                output::line(&upstreams_text(&upstreams))?;
+                output::line(&upstreams_text(&state))?;
             }
             Ok(exit)
         }

@@ -42,6 +42,8 @@ pub struct RenderHostArguments {
 #[derive(Debug, Args)]
 pub struct RenderArguments {
     /// Cluster specification [default: the one that --config names, ./cluster.toml, /etc/twinsite/cluster.toml]
+    ///
+    /// On a host whose node has run, the default is the specification that the cluster has agreed on.
     #[arg(long, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
     /// Node configuration file to take the host's paths and ports from

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{MediaPlan, NodeSpec, UpstreamSpec};
 use twinsite_node_config::config::{NodeConfig, read_cluster, read_node};
+use twinsite_node_config::known_spec::KnownSpec;
 
 /// A generated file.
 pub(super) struct Fragment {
@@ -37,7 +38,15 @@ impl RenderInput {
             let here = PathBuf::from("cluster.toml");
             if here.exists() { here } else { PathBuf::from("/etc/twinsite/cluster.toml") }
         });
-        let spec = read_cluster(&cluster_file)?;
+        // On a host, the last known specification replaces the file, unless that was named.
+        let of_host = || {
+            cluster_file.is_absolute().then(|| read_node(&cluster_file.with_file_name("node.toml")).ok())?
+        };
+        let host = source.cluster.is_none().then(|| node.clone().or_else(of_host)).flatten();
+        let spec = match host.and_then(|host| KnownSpec::current(&host)) {
+            Some(known) => known.spec,
+            None => read_cluster(&cluster_file)?,
+        };
         let config_file = source.config.as_deref().map(std::path::absolute).transpose();
         let config_file =
             config_file.map_err(|source| CliError::System { what: "find the current folder", source })?;

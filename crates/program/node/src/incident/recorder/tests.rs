@@ -32,6 +32,7 @@ fn operation(kind: OperationKind, outcome: Outcome) -> Operation {
         target: NodeId(2),
         target_incarnation: Incarnation(1),
         by: "controller".to_owned(),
+        detection: Duration::ZERO,
         overrides: Vec::new(),
         fence: Some(Fence::Released),
         token: (outcome != Outcome::Aborted).then(|| Token::new(1, 2)),

@@ -68,7 +68,7 @@ fn not_withdrawn(state: &State, certificates: &[CertificateDer<'_>]) -> Result<(
     let Some(serial) = certificates.first().and_then(serial) else { return Ok(()) };
     let Some(withdrawal) = state.withdrawn_certificates.get(&serial) else { return Ok(()) };
     let problem = format!(
-        "certificate {serial} was withdrawn by {}: run `twinsite certificates issue` on the host that has the cluster's folder to issue a new one",
+        "certificate {serial} was withdrawn by {}: run `twinsite credentials issue` on the host that has the cluster's folder to issue a new one",
         withdrawal.by
     );
     Err(ApiError::new(ErrorReason::PermissionDenied, problem))

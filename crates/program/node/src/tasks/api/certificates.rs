@@ -13,7 +13,7 @@ impl NodeBackend {
             let certificate = report.certificate?;
             Some(v1::NodeCertificate {
                 node: report.node.0,
-                node_name: super::convert::node_name(&state, report.node),
+                node_name: state.node_name(report.node),
                 serial: certificate.serial.to_string(),
                 ends_ms: certificate.ends.0,
                 authority_ends_ms: certificate.authority_ends.0,

@@ -8,12 +8,6 @@ use twinsite_controller::{
 };
 use twinsite_model::{NodeId, Refusal, State};
 
-/// Returns a node's name, or its number if it is no longer in the specification.
-pub(crate) fn node_name(state: &State, node: NodeId) -> String {
-    let known = state.spec.as_ref().and_then(|spec| spec.node(node));
-    known.map_or_else(|| format!("node {node}"), |node| node.name.to_string())
-}
-
 /// Converts an explanation.
 pub(crate) fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
     v1::Explanation {
@@ -28,7 +22,7 @@ pub(crate) fn explanation(state: &State, explained: &Explanation) -> v1::Explana
             kind: kind_to_pb(moving.kind).into(),
             reason: reason_to_pb(moving.reason).into(),
             target: moving.target.0,
-            target_name: node_name(state, moving.target),
+            target_name: state.node_name(moving.target),
             step: moving.step.map_or(v1::Step::Unspecified, step_to_pb).into(),
             waiting_for: moving.waiting_for.clone(),
         }),
@@ -39,7 +33,7 @@ pub(crate) fn explanation(state: &State, explained: &Explanation) -> v1::Explana
             .iter()
             .map(|candidate| v1::Candidate {
                 node: candidate.node.0,
-                node_name: node_name(state, candidate.node),
+                node_name: state.node_name(candidate.node),
                 rank: candidate.rank,
                 unfit: candidate.unfit.clone().unwrap_or_default(),
                 grade: candidate.grade.as_str().to_owned(),
@@ -168,7 +162,7 @@ fn forecast(state: &State, forecast: &Forecast) -> v1::Forecast {
         Forecast::Possible { target, after_crash, after_silence } => v1::Forecast {
             possible: Some(true),
             target: target.0,
-            target_name: node_name(state, *target),
+            target_name: state.node_name(*target),
             after_crash_ms: millis(after_crash.about),
             after_silence_ms: millis(after_silence.about),
             why_not: Vec::new(),
@@ -180,7 +174,7 @@ fn forecast(state: &State, forecast: &Forecast) -> v1::Forecast {
 
 /// Converts the plan of a move.
 pub(crate) fn plan(state: &State, plan: &Plan) -> v1::Plan {
-    let name = |node: Option<NodeId>| node.map(|node| node_name(state, node)).unwrap_or_default();
+    let name = |node: Option<NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();
     v1::Plan {
         floating_ip: plan.ip.to_string(),
         kind: kind_to_pb(plan.kind).into(),

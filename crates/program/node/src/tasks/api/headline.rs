@@ -1,6 +1,5 @@
 //! The headline of the cluster as this node knows it, for the API, the metrics and the notifications.
 
-use super::convert::node_name;
 use crate::tasks::monitor::alarm_text::describe_alarm;
 use crate::tasks::shared::NodeShared;
 use std::sync::Arc;
@@ -48,8 +47,8 @@ pub(crate) fn headline(state: &State, has_quorum: bool, summary: Option<&Summary
 fn text(state: &State, headline: &Headline) -> String {
     match headline {
         Headline::NotServed(ip) => format!("{ip} is not served"),
-        Headline::Moving(ip, to) => format!("{ip} is moving to {}", node_name(state, *to)),
-        Headline::Alarm(alarm) => describe_alarm(alarm, &|node| node_name(state, node)).0,
+        Headline::Moving(ip, to) => format!("{ip} is moving to {}", state.node_name(*to)),
+        Headline::Alarm(alarm) => describe_alarm(alarm, &|node| state.node_name(node)).0,
         Headline::Lossy(ip) => format!("{ip} is served only in part: many probes fail"),
         Headline::Unconfirmed => "No external probe confirms the service now".to_owned(),
         Headline::NoFailover => "Served, but a failover is not possible now".to_owned(),

@@ -1,7 +1,6 @@
 //! Health in the public API: this node's view of the cluster, and the standard gRPC health service.
 
 use super::NodeBackend;
-use super::convert::node_name;
 use super::{headline, reported};
 use crate::tasks::monitor::alarm_text::{NodeNameLookup, consequence, describe_alarm};
 use std::sync::Arc;
@@ -24,7 +23,7 @@ impl NodeBackend {
         let state = self.shared.raft.state();
         let summary = headline::summary(&self.shared.controller_task, Arc::clone(&state)).await;
         let status = self.shared.raft.status().borrow().clone();
-        let name = |node: NodeId| node_name(&state, node);
+        let name = |node: NodeId| state.node_name(node);
         let members = status.members.iter().map(|(node, member)| v1::Member {
             id: node.0,
             name: name(*node),

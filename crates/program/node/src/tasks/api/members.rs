@@ -112,7 +112,7 @@ impl NodeBackend {
 
     fn cannot_remove(&self, node: NodeId, obstacle: &Obstacle) -> ApiError {
         let state = self.shared.raft.state();
-        let name = |node: &NodeId| super::convert::node_name(&state, *node);
+        let name = |node: &NodeId| state.node_name(*node);
         let names = |nodes: &[NodeId]| nodes.iter().map(name).collect::<Vec<_>>().join(", ");
         let node = name(&node);
         match obstacle {

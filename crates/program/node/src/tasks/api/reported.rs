@@ -20,7 +20,7 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
         |node| Some(reports.iter().find(|report| report.node == node)?.redis.server_version.clone());
     let server = |(node, server): &(NodeId, RedisServerView)| v1::RedisServer {
         node: node.0,
-        node_name: convert::node_name(state, *node),
+        node_name: state.node_name(*node),
         primary: leads(server.part),
         linked: match server.part {
             RedisRole::Primary { replicas } => replicas > 0,
@@ -81,11 +81,7 @@ fn media(state: &State, report: &NodeReport, media: &MediaView) -> v1::MediaProb
     let lost = media.lost.iter();
     let lost = lost
         .map(|(upstream, detail)| v1::LostMedia { upstream: upstream.to_string(), detail: detail.clone() });
-    v1::MediaProbe {
-        asked_by: convert::node_name(state, report.node),
-        reached: media.reached,
-        lost: lost.collect(),
-    }
+    v1::MediaProbe { asked_by: state.node_name(report.node), reached: media.reached, lost: lost.collect() }
 }
 
 /// Returns the holder of each address, according to each node's kernel and to the external probes.
@@ -98,17 +94,17 @@ pub(super) fn truths(
     let truth = |ip: &FloatingIpName| {
         let views = || reports.iter().filter_map(move |report| Some((report, report.floating_ips.get(ip)?)));
         let held_by = views().filter_map(|(report, view)| {
-            let node_name = convert::node_name(state, report.node);
+            let node_name = state.node_name(report.node);
             Some(v1::Holder { node: report.node.0, node_name, token: Some(pb(view.held?)) })
         });
         let outside = views().filter_map(|(report, view)| {
-            let asked_by = convert::node_name(state, report.node);
+            let asked_by = state.node_name(report.node);
             let (beyond_router, lossy) = (view.observer.beyond_router, view.observer.quality.is_lossy());
             let probe = v1::OutsideProbe { asked_by, beyond_router, lossy, ..v1::OutsideProbe::default() };
             Some(match view.outside.as_ref()? {
                 OutsideView::Answered { node, token } => v1::OutsideProbe {
                     node: Some(node.0),
-                    node_name: convert::node_name(state, *node),
+                    node_name: state.node_name(*node),
                     token: Some(pb(*token)),
                     ..probe
                 },
@@ -122,15 +118,11 @@ pub(super) fn truths(
             };
             let node = view.routing.as_ref().and_then(|seen| seen.to);
             Some(v1::ProviderSight {
-                asked_by: convert::node_name(state, report.node),
+                asked_by: state.node_name(report.node),
                 node: node.map(|node| node.0),
-                node_name: node.map(|node| convert::node_name(state, node)).unwrap_or_default(),
+                node_name: node.map(|node| state.node_name(node)).unwrap_or_default(),
                 answered: view.routing.as_ref().is_some_and(twinsite_controller::RoutingView::is_current),
-                read_by: view
-                    .routing
-                    .as_ref()
-                    .map(|seen| convert::node_name(state, seen.by))
-                    .unwrap_or_default(),
+                read_by: view.routing.as_ref().map(|seen| state.node_name(seen.by)).unwrap_or_default(),
                 age_ms: view.routing.as_ref().map(|seen| convert::millis(seen.age)),
                 busy: view.routing.as_ref().is_some_and(|seen| seen.busy),
                 trouble: failure,
@@ -139,7 +131,7 @@ pub(super) fn truths(
         let unable = summary.iter().flat_map(|summary| &summary.unable).filter(|(of, ..)| of == ip);
         let unable = unable.map(|(_, node, why)| v1::UnableNode {
             node: node.0,
-            node_name: convert::node_name(state, *node),
+            node_name: state.node_name(*node),
             why: why.clone(),
         });
         v1::FloatingIpTruth {

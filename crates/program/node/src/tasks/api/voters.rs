@@ -1,6 +1,5 @@
 //! Voters that this node reaches: whether they can form a quorum, and which are missing.
 
-use super::convert::node_name;
 use crate::tasks::shared::NodeShared;
 use std::collections::BTreeSet;
 use twinsite_api::{ApiError, ErrorReason};
@@ -37,7 +36,7 @@ impl Voters {
         let state = shared.raft.state();
         ApiError::new(
             ErrorReason::NoQuorum,
-            self.describe(shared.name.as_str(), &|node| node_name(&state, node)),
+            self.describe(shared.name.as_str(), &|node| state.node_name(node)),
         )
     }
 

@@ -34,7 +34,7 @@ pub(crate) const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::RequestsFail { .. } => "Users get errors, or no response.",
         Alarm::RedisImpaired { .. } => "Logins and other changes of sessions may fail.",
         Alarm::MediaLost { .. } => "Participants on those instances have no audio or video.",
-        Alarm::SiteUnhealthy { .. } => "Meetings can run only at the other site.",
+        Alarm::SiteUnhealthy { .. } => "Only the upstreams of the other site serve.",
         Alarm::RedisMissing => "Requests that need a session fail.",
         Alarm::CertificateNotRenewed { .. } => "Browsers reject the service without a valid certificate.",
         Alarm::CertificateEnds { .. } => "After that day, the nodes reject each other and the cluster stops.",
@@ -124,7 +124,7 @@ pub(crate) fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String
                 "Certificates of the cluster expire on {}",
                 twinsite_node_config::certificate_status::day(*day)
             ),
-            "Run `twinsite certificates renew` on the host that has the cluster's folder.",
+            "Run `twinsite credentials renew` on the host that has the cluster's folder.",
         ),
         Alarm::RedisAlone { node } => (
             format!("The local Redis of {} has no replica: its data is lost if it fails", name(*node)),

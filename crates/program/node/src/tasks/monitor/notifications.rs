@@ -2,22 +2,24 @@
 
 mod alarm_tracker;
 mod begun_moves;
+mod host_loss;
 pub mod notification_text;
 mod voter_targets;
 
 pub use alarm_tracker::SharedAlarmTracker;
 
 use crate::tasks::Raft;
-use crate::tasks::api::convert::node_name;
 use crate::tasks::api::headline;
 use crate::tasks::shared::NodeShared;
 use begun_moves::BegunMoves;
 use futures_util::FutureExt;
 use futures_util::future::join4;
+use host_loss::HeldMoves;
 use notification_text::Notification;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
@@ -25,7 +27,7 @@ use twinsite_api::v1::Headline;
 use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Alarm, Controller, Notice};
-use twinsite_model::{ClusterName, Event, NodeName, State};
+use twinsite_model::{ClusterName, Event, NodeName, Outcome, State};
 use twinsite_notify::{
     HeartbeatConfig, LocalTargets, Message, NotificationDispatcher, NotificationTarget, NotificationUrgency,
     NotifyConfig, send_heartbeat,
@@ -71,6 +73,7 @@ pub fn test_message(cluster: ClusterName, me: NodeName) -> Message {
         about: "test".to_owned(),
         title: "This is a test".to_owned(),
         text: "An operator ran `twinsite notify test`. No action is needed.".to_owned(),
+        part_of: None,
     }
 }
 
@@ -87,11 +90,11 @@ impl Notifier {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Alarms since the last comparison, which may already have cleared.
         let mut raised = Vec::new();
-        let mut moves = BegunMoves::default();
+        let (mut moves, mut held) = (BegunMoves::default(), HeldMoves::default());
         loop {
             tokio::select! {
                 biased;
-                _ = ticks.tick() => self.compare_alarms(std::mem::take(&mut raised)).await,
+                _ = ticks.tick() => self.compare_alarms(std::mem::take(&mut raised), &mut held).await,
                 notice = notices.recv() => match notice {
                     Ok(Notice::AlarmRaised(alarm)) => raised.push(alarm),
                     Ok(Notice::AlarmCleared(_)) => {}
@@ -105,7 +108,7 @@ impl Notifier {
                 change = changes.next() => match change {
                     Ok(change) => {
                         for event in &change.events {
-                            self.event(event, &change.state, &mut moves).await;
+                            self.event(event, &change.state, &mut moves, &mut held).await;
                         }
                     }
                     Err(_) => changes = raft.subscribe().1,
@@ -115,7 +118,7 @@ impl Notifier {
     }
 
     /// Sends the messages that make the last message about each alarm true.
-    async fn compare_alarms(&self, raised: Vec<Alarm>) {
+    async fn compare_alarms(&self, mut alarms: Vec<Alarm>, held: &mut HeldMoves) {
         if self.dispatcher.is_idle() {
             return;
         }
@@ -124,13 +127,17 @@ impl Notifier {
         let Ok((term, active)) = controller_task.inspect(read).await else { return };
         let headline = headline::of_leader(&self.shared).await;
         let (state, timing, now) = (raft.state(), timing(raft), TokioRuntime::boot_now());
-        let name = |node| node_name(&state, node);
-        let word = |alarm| (notification_text::subject(alarm), notification_text::raised(alarm, &name));
-        let active = raised.iter().chain(&active).map(word).collect();
+        alarms.extend(active);
         let has_quorum = quorum.is_known::<TokioRuntime>(&timing);
         let mut tracker = alarm_tracker.lock();
         if tracker.set_term(term, now) {
             self.dispatcher.withdraw_alarms();
+        }
+        let is_announced = tracker.has_raised(notification_text::HOSTS_MISSING);
+        let (active, moves) =
+            held.combine(&alarms, &state, &self.shared.reachable_nodes(), is_announced, now);
+        for message in moves.into_iter().filter_map(|it| self.message(&state, it, headline.as_ref())) {
+            self.dispatcher.send(&message);
         }
         for (subject, notification) in tracker.compare(&active, has_quorum, timing.lease, now) {
             if let Some(message) = self.message(&state, notification, headline.as_ref()) {
@@ -163,11 +170,11 @@ impl Notifier {
 
     async fn notice(&self, notice: &Notice) {
         let state = self.shared.raft.state();
-        let notification = notification_text::of_notice(notice, &|node| node_name(&state, node));
+        let notification = notification_text::of_notice(notice, &|node| state.node_name(node));
         self.send(&state, notification).await;
     }
 
-    async fn event(&self, event: &Event, state: &State, moves: &mut BegunMoves) {
+    async fn event(&self, event: &Event, state: &State, moves: &mut BegunMoves, held: &mut HeldMoves) {
         let Event::OperationEnded { ip, operation, outcome } = event else { return };
         moves.end(ip);
         // Every node sees the same changes, so only the leader notifies.
@@ -175,8 +182,15 @@ impl Notifier {
             return;
         }
         let Some(ended) = state.history.iter().rev().find(|known| known.id == *operation) else { return };
-        let notification = notification_text::ended(ip, ended, *outcome, &|node| node_name(state, node));
-        self.send(state, notification).await;
+        let notification = notification_text::ended(ip, ended, *outcome, &|node| state.node_name(node));
+        let former =
+            ended.from.as_ref().filter(|_| *outcome == Outcome::Verified && !self.dispatcher.is_idle());
+        match (former, notification) {
+            (Some(former), Some(notification)) => {
+                held.hold(former.node, notification, TokioRuntime::boot_now());
+            }
+            (_, notification) => self.send(state, notification).await,
+        }
     }
 
     async fn send(&self, state: &State, notification: Option<Notification>) {
@@ -202,6 +216,7 @@ impl Notifier {
             about: notification.about,
             title: notification.title,
             text: notification.text + &overall.unwrap_or_default(),
+            part_of: notification.part_of.map(str::to_owned),
         })
     }
 }

@@ -3,38 +3,32 @@
 use crate::redis_protocol::{
     LINE_BYTES_MAX, REPORT_INTERVAL, RedisEndpointMessage, RedisRouteMessage, socket,
 };
-use crate::tasks::Raft;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{
-    LocalRedisStatus, PermitIssuer, QuorumWatch, RedisControl, RedisEndpointStatus, RedisObservation,
-    RedisPosition, RedisRoleChange, timing,
+    LocalRedisStatus, PermitIssuer, RedisControl, RedisEndpointStatus, RedisObservation, RedisPosition,
+    RedisRoleChange,
 };
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::report::{RedisAccessFailure, RedisCondition};
 use twinsite_controller::{RedisRole, RedisServerView, RedisView};
 use twinsite_model::RedisIncarnation;
 use twinsite_node_config::config::NodeConfig;
-use twinsite_node_config::redis_settings::EndpointSettings;
 use twinsite_redis_endpoint::RedisEndpointStats;
 use twinsite_rooms::{
     RedisAdmin, RedisCredentials, RedisServer, RedisServerInfo, SecretSource, StoreDownReason,
 };
 
-/// Time between two comparisons of the specification with the endpoint's settings.
-const SETTINGS_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause after the settings could not be written.
-const SETTINGS_RETRY: Duration = Duration::from_secs(10);
 /// Response timeout of a probe. It equals the endpoint's, so that both judge a slow path alike.
 const PROBE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A probe's connection is closed after this time without use, because its server has left the specification.
@@ -111,28 +105,6 @@ pub fn failure(why: StoreDownReason) -> String {
         _ => "see `journalctl -u redis-server@twinsite` on its host",
     };
     format!("{why}; {remedy}")
-}
-
-/// Keeps the endpoint's settings in sync with the committed specification.
-pub(crate) async fn publish_settings(data: PathBuf, raft: Raft, quorum: QuorumWatch) {
-    let mut stored = None;
-    loop {
-        tokio::time::sleep(SETTINGS_INTERVAL).await;
-        let state = raft.state();
-        // Until it knows of a quorum, a starting node may have an older state than the file.
-        if stored == Some(state.spec_changed()) || !quorum.is_known::<TokioRuntime>(&timing(&raft)) {
-            continue;
-        }
-        let Some(spec) = &state.spec else { continue };
-        let (settings, data) = (EndpointSettings::of(spec), data.clone());
-        let store = tokio::task::spawn_blocking(move || EndpointSettings::store(settings.as_ref(), &data));
-        if let Ok(Err(error)) = store.await {
-            tracing::warn!(%error, "Redis endpoint settings could not be written");
-            tokio::time::sleep(SETTINGS_RETRY).await;
-        } else {
-            stored = Some(state.spec_changed());
-        }
-    }
 }
 
 /// Inspects and controls the local Redis server, and probes all servers.

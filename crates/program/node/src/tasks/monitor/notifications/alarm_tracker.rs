@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::notification_text::{Notification, cleared};
+use super::notification_text::{HOSTS_MISSING, Notification, cleared};
 use crate::peer::OpenAlarm;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
@@ -76,6 +76,8 @@ struct AlarmRecord {
     changed: BootTime,
     /// Number of changes since the last message.
     changes: u32,
+    /// Set while people have not got a message about this alarm, because another one covers it.
+    part_of: Option<&'static str>,
 }
 
 impl AlarmTracker {
@@ -117,6 +119,11 @@ impl AlarmTracker {
                 .or_insert_with(|| AlarmRecord::new(&alarm.about, &alarm.title, now));
         }
         let absence = ABSENCE_MIN.max(3 * lease);
+        // The message about missing hosts covers their alarms until its end is due, because those end a little later.
+        let is_covered = self.records.iter().any(|(subject, record)| {
+            record.name == HOSTS_MISSING
+                && (active.contains_key(subject) || !matches!(record.last, LastMessage::Over { .. }))
+        });
         let mut messages = Vec::new();
         for (subject, record) in &mut self.records {
             let alarm = active.get(subject);
@@ -124,7 +131,10 @@ impl AlarmTracker {
             let is_too_early =
                 record.last == LastMessage::Unknown && now < elected + NEW_LEADER_FACTOR * absence;
             let message = match alarm {
-                Some(alarm) => record.while_active(alarm, now),
+                Some(alarm) => {
+                    let part_of = alarm.part_of.or(record.part_of.filter(|_| is_covered));
+                    record.while_active(&alarm.clone().part_of(part_of), now)
+                }
                 None if !has_quorum || is_too_early => None,
                 None => record.while_absent(absence, now),
             };
@@ -132,6 +142,13 @@ impl AlarmTracker {
         }
         self.records.retain(|_, record| record.is_open() || now < record.changed + FLAPPING_WINDOW);
         messages
+    }
+
+    /// Whether the last message about an alarm of this name raised it.
+    pub(super) fn has_raised(&self, name: &str) -> bool {
+        self.records
+            .values()
+            .any(|it| it.name == name && matches!(it.last, LastMessage::Raised | LastMessage::Flapping))
     }
 
     /// Closes the alarms whose end has reached every target.
@@ -195,6 +212,7 @@ impl AlarmRecord {
             observed: None,
             changed: now,
             changes: 0,
+            part_of: None,
         }
     }
 
@@ -215,6 +233,11 @@ impl AlarmRecord {
         let is_steady = now >= self.changed + STEADY_AFTER;
         let flaps = earlier().filter(|(at, _)| now < *at + FLAPPING_WINDOW).count() >= 2;
         let next = match self.last {
+            LastMessage::Raised | LastMessage::Flapping
+                if self.part_of.is_some() && alarm.part_of.is_none() =>
+            {
+                self.last
+            }
             LastMessage::Flapping if is_steady => LastMessage::Raised,
             LastMessage::Flapping if may_update && earlier().count() == 0 => LastMessage::Flapping,
             LastMessage::Flapping => return None,
@@ -222,7 +245,11 @@ impl AlarmRecord {
             LastMessage::Raised | LastMessage::Over { .. } if flaps => LastMessage::Flapping,
             LastMessage::Unknown | LastMessage::Raised | LastMessage::Over { .. } => LastMessage::Raised,
         };
-        let mut message = alarm.clone();
+        // People who know of an alarm also get its updates and its end.
+        let is_known =
+            self.part_of.is_none() && matches!(self.last, LastMessage::Raised | LastMessage::Flapping);
+        self.part_of = alarm.part_of.filter(|_| !is_known);
+        let mut message = alarm.clone().part_of(self.part_of);
         if next == LastMessage::Flapping {
             message.title = format!("Flapping: {}", alarm.title);
             message.text += "\nThis alarm comes and goes. The next message follows when it has been steady for 15 minutes.";
@@ -246,7 +273,7 @@ impl AlarmRecord {
         if now < self.changed + wait {
             return None;
         }
-        let mut message = cleared(&self.name, &self.title);
+        let mut message = cleared(&self.name, &self.title).part_of(self.part_of.take());
         if self.last == LastMessage::Flapping {
             message.text += &self.flapping_summary();
         }

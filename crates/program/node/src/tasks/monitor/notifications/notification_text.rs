@@ -1,9 +1,8 @@
 //! Selects and words notifications.
 
 use crate::tasks::monitor::alarm_text::{NodeNameLookup, consequence, describe_alarm};
-use std::time::Duration;
-use twinsite_controller::{Alarm, Drift, Notice};
-use twinsite_model::{FloatingIpName, Operation, OperationKind, Outcome};
+use twinsite_controller::{Alarm, Drift, FaultKind, Notice};
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, Operation, OperationKind, Outcome, Reason};
 use twinsite_notify::NotificationUrgency;
 
 /// The content of a notification.
@@ -17,18 +16,28 @@ pub struct Notification {
     pub title: String,
     /// The consequence, details and the remedy, on separate lines.
     pub text: String,
+    /// The subject of a message that covers this one for people.
+    pub part_of: Option<&'static str>,
 }
+
+/// The name of the alarm about missing hosts. Its message covers their loss's consequences.
+pub(super) const HOSTS_MISSING: &str = "redundancy-lost";
 
 impl Notification {
     fn new(urgency: NotificationUrgency, about: &str, title: String, text: impl Into<String>) -> Self {
-        Self { urgency, about: about.to_owned(), title, text: text.into() }
+        Self { urgency, about: about.to_owned(), title, text: text.into(), part_of: None }
+    }
+
+    pub(super) const fn part_of(mut self, subject: Option<&'static str>) -> Self {
+        self.part_of = subject;
+        self
     }
 }
 
 /// Returns the notification for a notice, if it needs one.
 pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notification> {
     match notice {
-        Notice::Decided(decision) if is_automatic(decision.kind) => Some(Notification::new(
+        Notice::Decided(decision) if is_automatic(decision.kind, decision.reason) => Some(Notification::new(
             NotificationUrgency::Note,
             "failover-begins",
             format!("{} moves to {}: {}", decision.ip, name(decision.target), decision.reason.as_str()),
@@ -36,7 +45,7 @@ pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notificati
                 "Clients reconnect once the address has arrived.\n{}\nAnother message reports the end. Then repair the cause; `twinsite status` shows it.",
                 decision.evidence.join("\n")
             ),
-        )),
+        ).part_of(Some("failover-ended"))),
         Notice::WouldHave(decision) => Some(Notification::new(
             NotificationUrgency::Note,
             "would-have-moved",
@@ -105,8 +114,23 @@ pub(super) fn subject(alarm: &Alarm) -> String {
     format!("{} {object}", alarm.as_str())
 }
 
-const fn is_automatic(kind: OperationKind) -> bool {
+/// Whether the loss of these nodes explains an alarm.
+pub(super) fn follows_from(alarm: &Alarm, missing: &[NodeId], spec: &ClusterSpec) -> bool {
+    match alarm {
+        Alarm::NoStandby { .. }
+        | Alarm::RedisAlone { .. }
+        | Alarm::NodeDegraded { kind: FaultKind::PeerLink, .. } => true,
+        Alarm::SiteUnhealthy { site } => {
+            spec.nodes.iter().any(|node| node.site == *site && missing.contains(&node.id))
+        }
+        _ => false,
+    }
+}
+
+/// Whether a move happened without an operator. An operator who stops the owner knows of the move.
+fn is_automatic(kind: OperationKind, reason: Reason) -> bool {
     matches!(kind, OperationKind::Failover | OperationKind::Failback | OperationKind::Forced)
+        && reason != Reason::OwnerStopped
 }
 
 /// Returns the notification for the end of a move. A planned move gets one only if its verification failed.
@@ -117,15 +141,17 @@ pub fn ended(
     name: NodeNameLookup<'_>,
 ) -> Option<Notification> {
     let to = name(operation.target);
-    let began = operation.steps.first().map(|step| step.started);
-    let tenths = began.zip(operation.ended).map_or(0, |(from, (to, _))| to.0.saturating_sub(from.0) / 100);
-    let took = humantime::format_duration(Duration::from_millis(tenths * 100));
+    let from = operation.from.as_ref().map_or_else(|| "no node".to_owned(), |owner| name(owner.node));
+    let outage = operation.outage().unwrap_or_default().as_millis();
     match outcome {
-        Outcome::Verified if is_automatic(operation.kind) => Some(Notification::new(
+        Outcome::Verified if is_automatic(operation.kind, operation.reason) => Some(Notification::new(
             NotificationUrgency::Over,
             "failover-ended",
-            format!("{ip} is at {to} after {took}"),
-            "External probes reach the address there. `twinsite events` shows each step.",
+            format!("{ip} has moved from {from} to {to}, after an outage of {outage} ms"),
+            format!(
+                "Cause: {}.\nExternal probes reach the address there. Repair the cause; `twinsite events` shows each step.",
+                operation.evidence.join("; ")
+            ),
         )),
         Outcome::Unverified => Some(Notification::new(
             NotificationUrgency::Alarm,
@@ -133,7 +159,7 @@ pub fn ended(
             format!("{ip} was moved to {to}, but does not respond to external probes"),
             "Users may not reach the service.\nSee the line `outside` in `twinsite status` for the probe results.",
         )),
-        Outcome::Aborted if is_automatic(operation.kind) => Some(Notification::new(
+        Outcome::Aborted if is_automatic(operation.kind, operation.reason) => Some(Notification::new(
             NotificationUrgency::Alarm,
             "aborted",
             format!("The move of {ip} to {to} was aborted"),
@@ -147,7 +173,6 @@ pub fn ended(
 mod tests {
     use super::*;
     use twinsite_controller::Decision;
-    use twinsite_model::{NodeId, Reason};
 
     fn name(node: NodeId) -> String {
         format!("node-{node}")
@@ -164,20 +189,22 @@ mod tests {
 
     #[test]
     fn only_unplanned_moves_are_notified() {
-        let notify = |kind| {
+        let notify = |kind, reason| {
             let decision = Decision {
                 ip: "public".parse().unwrap(),
                 kind,
-                reason: Reason::OwnerSilent,
+                reason,
                 from: None,
                 target: NodeId(3),
                 evidence: vec!["node 1 was silent for 3 s".to_owned()],
             };
             of_notice(&Notice::Decided(decision), &name)
         };
-        let failover = notify(OperationKind::Failover).unwrap();
+        let failover = notify(OperationKind::Failover, Reason::OwnerSilent).unwrap();
         assert_eq!(failover.title, "public moves to node-3: owner-silent");
         assert!(failover.text.contains("silent for 3 s"));
-        assert_eq!(notify(OperationKind::Switchover), None);
+        assert_eq!(notify(OperationKind::Switchover, Reason::Operator), None);
+        assert_eq!(notify(OperationKind::Failover, Reason::OwnerStopped), None, "a planned restart");
+        assert!(notify(OperationKind::Failover, Reason::Unreachable).is_some());
     }
 }

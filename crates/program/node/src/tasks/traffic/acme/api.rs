@@ -3,7 +3,6 @@
 use super::keys::{self, serving_nodes};
 use super::link;
 use crate::tasks::api::NodeBackend;
-use crate::tasks::api::convert::node_name;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use twinsite_acme::{PrivateKey, read_chain};
@@ -35,7 +34,7 @@ impl NodeBackend {
         let (statuses, ordered) = (link::statuses(&self.shared).await, spec.acme_certificates());
         let missing_on = |has: &dyn Fn(&crate::peer::CertificateStatus) -> bool| {
             let nodes = serving_nodes(state).into_iter().filter(|node| !statuses.get(node).is_some_and(has));
-            nodes.map(|node| node_name(state, node)).collect()
+            nodes.map(|node| state.node_name(node)).collect()
         };
         let files = spec.certificates.iter().map(|file| {
             let copies = statuses.values().filter_map(|status| status.files.get(file.name.as_str()));
@@ -68,7 +67,7 @@ impl NodeBackend {
                     .unwrap_or_default(),
             }
         });
-        let issuer = state.acme.issuer.map(|node| node_name(state, node)).unwrap_or_default();
+        let issuer = state.acme.issuer.map(|node| state.node_name(node)).unwrap_or_default();
         let errors = state.acme.authority_errors.clone().into_iter();
         v1::ListServerCertificatesResponse {
             certificates: files.chain(managed).collect(),

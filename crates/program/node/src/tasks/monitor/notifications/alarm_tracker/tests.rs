@@ -27,6 +27,7 @@ struct Cluster {
 
 fn active(title: Option<&str>) -> BTreeMap<String, Notification> {
     let alarm = |title: &str| Notification {
+        part_of: None,
         urgency: NotificationUrgency::Alarm,
         about: "redundancy-lost".to_owned(),
         title: title.to_owned(),

@@ -1,0 +1,129 @@
+//! Compares what the nodes report about their hosts. A node that did not report counts for nothing.
+
+use crate::v1;
+use std::collections::{BTreeMap, BTreeSet};
+use twinsite_model::spec::NodeSpec;
+use twinsite_model::{ClusterSpec, NodeId};
+
+type Host<'a> = (&'a NodeSpec, &'a v1::HostCheck);
+
+fn reporting<'a>(spec: &'a ClusterSpec, checks: &'a [v1::HostCheck]) -> Vec<Host<'a>> {
+    let checks = checks.iter().filter(|check| check.error.is_empty());
+    checks.filter_map(|check| Some((spec.node(NodeId(check.node))?, check))).collect()
+}
+
+/// Returns a line for each host that differs from the others in what matters.
+pub(crate) fn differences(spec: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<String> {
+    let hosts = reporting(spec, checks);
+    let targets: BTreeSet<_> = hosts.iter().flat_map(|(_, check)| &check.notification_targets).collect();
+    let credentials: BTreeSet<_> = hosts.iter().flat_map(|(_, check)| &check.credentials).collect();
+    let version = most_common(hosts.iter().map(|(_, check)| &check.version));
+    let mut lines = Vec::new();
+    for (node, check) in &hosts {
+        let mut add = |what: String| lines.push(format!("{} {what}", node.name));
+        if let Some(usual) = version.filter(|usual| **usual != check.version) {
+            add(format!("runs version {}, and other hosts run {usual}; finish the upgrade", check.version));
+        }
+        for target in
+            targets.iter().filter(|it| node.kind.votes() && !check.notification_targets.contains(it))
+        {
+            add(format!("lacks the notification target `{target}`; add it to [notify] in its node.toml"));
+        }
+        for name in credentials.iter().filter(|it| node.kind.serves() && !check.credentials.contains(it)) {
+            // Any node calls a provider for the others, so one at each site is enough.
+            let is_at_site =
+                |(other, check): &Host<'_>| other.site == node.site && check.credentials.contains(name);
+            if !(name.starts_with("provider.") && hosts.iter().any(is_at_site)) {
+                add(format!("lacks `{name}`, which other hosts have; copy it from one of them"));
+            }
+        }
+        for (route, digest) in &check.route_files {
+            if most_common(hosts.iter().filter_map(|(_, check)| check.route_files.get(route))) != Some(digest)
+            {
+                add(format!("has other files for route `{route}` than other hosts; copy them to all hosts"));
+            }
+        }
+        for problem in &check.setup_problems {
+            add(problem.clone());
+        }
+    }
+    lines
+}
+
+/// Returns the most common value; in a tie, the one that comes first.
+fn most_common<'a>(values: impl Iterator<Item = &'a String>) -> Option<&'a String> {
+    let mut counts = BTreeMap::new();
+    for (position, value) in values.enumerate() {
+        counts.entry(value).or_insert((0, std::cmp::Reverse(position))).0 += 1;
+    }
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(value, _)| value)
+}
+
+/// Returns the refusal of a specification that would keep every reporting candidate from serving an address.
+pub(crate) fn unservable(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Option<String> {
+    let hosts = reporting(wanted, checks);
+    wanted.floating_ips.iter().find_map(|ip| {
+        let candidates = hosts.iter().filter(|(node, _)| wanted.candidates(ip).any(|it| it.id == node.id));
+        let obstacles =
+            candidates.map(|(node, check)| Some((&node.name, check.obstacles.get(ip.name.as_str())?)));
+        let (name, why) = *obstacles.collect::<Option<Vec<_>>>()?.first()?;
+        Some(format!(
+            "no node could serve `{}`, for example {name}: {why}; repair that first, or use --force",
+            ip.name
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the example cluster, and a report from each of gra-1, gra-2, sbg-1, sbg-2 and wit-1.
+    fn cluster() -> (ClusterSpec, Vec<v1::HostCheck>) {
+        let spec =
+            twinsite_model::spec::from_toml(include_str!("../../../../deploy/example/cluster.toml")).unwrap();
+        let check = |node: &NodeSpec| v1::HostCheck {
+            node: node.id.0,
+            version: "1.0".into(),
+            notification_targets: vec!["webhook chat".into()],
+            route_files: [("site".to_owned(), "a".to_owned())].into(),
+            ..v1::HostCheck::default()
+        };
+        let checks = spec.nodes.iter().map(check).collect();
+        (spec, checks)
+    }
+
+    #[test]
+    fn each_host_that_differs_is_named() {
+        let (spec, mut checks) = cluster();
+        assert_eq!(differences(&spec, &checks), [""; 0]);
+        checks[0].version = "0.9".into();
+        checks[0].credentials = vec!["provider.ovh".into()];
+        checks[1].route_files.insert("site".into(), "b".into());
+        checks[3] = v1::HostCheck { node: checks[3].node, error: "down".into(), ..v1::HostCheck::default() };
+        checks[4].notification_targets.clear();
+        let lines = differences(&spec, &checks);
+        let begins = [
+            "gra-1 runs version 0.9",
+            "gra-2 has other files",
+            "sbg-1 lacks `provider.ovh`",
+            "wit-1 lacks the notif",
+        ];
+        assert!(
+            lines.len() == 4 && lines.iter().zip(begins).all(|(line, it)| line.starts_with(it)),
+            "{lines:#?}"
+        );
+    }
+
+    #[test]
+    fn one_able_candidate_or_no_report_refuses_nothing() {
+        let (spec, mut checks) = cluster();
+        for check in &mut checks[..3] {
+            check.obstacles.insert("public".into(), "no interface".into());
+        }
+        assert_eq!(unservable(&spec, &checks), None, "sbg-2 can serve it");
+        checks[3].error = "down".into();
+        assert!(unservable(&spec, &checks).unwrap().contains("gra-1: no interface"));
+        assert_eq!(unservable(&spec, &[]), None);
+    }
+}

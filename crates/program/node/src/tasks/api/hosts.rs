@@ -1,0 +1,232 @@
+//! Checks this host, and asks the other nodes about theirs.
+
+use super::NodeBackend;
+use crate::tasks::address::preflight::{eligible_ips, taken_ports};
+use crate::tasks::monitor::notifications::{local_targets, test_message};
+use crate::tasks::shared::NodeShared;
+use futures_util::future::join_all;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+use twinsite_api::{Client, v1};
+use twinsite_floating_ip::{HostListener, HostListeners, obstacle};
+use twinsite_model::spec::NodeSpec;
+use twinsite_model::{ClusterSpec, NodeId};
+use twinsite_node_config::config::NodeConfig;
+use twinsite_notify::{NotificationTarget, send_heartbeat};
+use twinsite_proxy::{CertificateFinding, check_certificates};
+
+/// Time for a node's report. It is shorter than the time that the command line allows for one node.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same, if the node also sends notifications.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(40);
+/// Number of directory entries of a route that are compared. A larger tree is not compared.
+const ENTRIES_MAX: usize = 5_000;
+
+impl NodeBackend {
+    pub(super) async fn ask_hosts(
+        &self,
+        request: v1::CheckHostsRequest,
+        wanted: Option<ClusterSpec>,
+    ) -> Vec<v1::HostCheck> {
+        let Some(spec) = self.shared.raft.state().spec_as_written().cloned() else { return Vec::new() };
+        let limit = if request.test_notifications { NOTIFY_TIMEOUT } else { REPORT_TIMEOUT };
+        let (reachable, wanted) = (self.shared.reachable_nodes(), wanted.map(Arc::new));
+        let nodes = spec.nodes.iter().filter(|node| !request.local || node.id == self.shared.me);
+        let checks = nodes.map(async |node| {
+            let check = async {
+                if node.id == self.shared.me {
+                    self.check_host(Arc::clone(&spec), wanted.clone(), request.test_notifications).await
+                } else if reachable.contains(&node.id) {
+                    self.ask_host(node, &request, limit).await
+                } else {
+                    Err("it does not respond".to_owned())
+                }
+            };
+            let check =
+                timeout(limit, check).await.unwrap_or_else(|_| Err("it did not report in time".to_owned()));
+            let check = check.unwrap_or_else(|error| v1::HostCheck { error, ..v1::HostCheck::default() });
+            v1::HostCheck { node: node.id.0, node_name: node.name.to_string(), ..check }
+        });
+        join_all(checks).await
+    }
+
+    async fn ask_host(
+        &self,
+        node: &NodeSpec,
+        request: &v1::CheckHostsRequest,
+        limit: Duration,
+    ) -> Result<v1::HostCheck, String> {
+        let client = Client::new(self.access.options(vec![node.api])).map_err(|error| error.message)?;
+        let response =
+            client.check_hosts(v1::CheckHostsRequest { local: true, ..request.clone() }, limit).await;
+        response
+            .map_err(|error| error.message)?
+            .hosts
+            .pop()
+            .ok_or_else(|| "it has no specification yet".to_owned())
+    }
+
+    async fn check_host(
+        &self,
+        spec: Arc<ClusterSpec>,
+        wanted: Option<Arc<ClusterSpec>>,
+        notifies: bool,
+    ) -> Result<v1::HostCheck, String> {
+        // A hung file system keeps at most one thread.
+        let turn = Arc::clone(&self.host_check).lock_owned().await;
+        let (shared, config, known) = (Arc::clone(&self.shared), Arc::clone(&self.config), Arc::clone(&spec));
+        let inspected = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            inspect(&shared, &config, &known, wanted.as_deref())
+        });
+        let mut check = inspected.await.map_err(|error| error.to_string())?;
+        if notifies {
+            check.deliveries = self.send_tests(&spec).await;
+        }
+        Ok(check)
+    }
+
+    async fn send_tests(&self, spec: &ClusterSpec) -> Vec<v1::TestDelivery> {
+        let message = test_message(spec.cluster.clone(), self.shared.name.clone());
+        let delivery =
+            |target, error: Option<_>| v1::TestDelivery { target, error: error.unwrap_or_default() };
+        let sent = NotificationTarget::all(&self.config.notify).into_iter().map(async |target| {
+            delivery(target.name(), target.deliver(&message).await.err().map(|error| error.to_string()))
+        });
+        let beats = self.config.notify.heartbeat.iter().map(async |heartbeat| {
+            let error = send_heartbeat(heartbeat).await.err().map(|error| error.to_string());
+            delivery("the heartbeat monitor".to_owned(), error)
+        });
+        let (sent, beats) = tokio::join!(join_all(sent), join_all(beats));
+        [sent, beats].concat()
+    }
+}
+
+/// Reads this host's files and interfaces. It blocks.
+fn inspect(
+    shared: &NodeShared,
+    config: &NodeConfig,
+    spec: &ClusterSpec,
+    wanted: Option<&ClusterSpec>,
+) -> v1::HostCheck {
+    let now = obstacles(config, spec, shared.me);
+    let mut later = wanted.map(|wanted| obstacles(config, wanted, shared.me)).unwrap_or_default();
+    // A fault that exists already must not block a repair, or an unrelated change.
+    later.retain(|ip, why| now.get(ip) != Some(why));
+    let routes = spec.routes.iter().filter(|_| shared.proxy.is_some() && wanted.is_none());
+    let digests =
+        routes.filter_map(|route| Some((route.name.to_string(), digest(&route.files.as_ref()?.root)?)));
+    let heartbeat = config.notify.heartbeat.iter().map(|_| "heartbeat".to_owned());
+    let unable = now.iter().map(|(ip, why)| format!("floating IP `{ip}`: {why}"));
+    v1::HostCheck {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        notification_targets: local_targets(&config.notify).keys().into_iter().chain(heartbeat).collect(),
+        credentials: credentials(shared, config),
+        route_files: digests.collect(),
+        setup_problems: unusable_targets(shared, config, spec).chain(missing_vote(shared, spec)).collect(),
+        faults: unable.chain(shared.faults.all().into_values()).collect(),
+        obstacles: later.into_iter().collect(),
+        ..v1::HostCheck::default()
+    }
+}
+
+fn credentials(shared: &NodeShared, config: &NodeConfig) -> Vec<String> {
+    let (clients, sessions) = (&shared.provider_clients, &config.sessions);
+    let has_password = sessions.password_file.is_some() || sessions.default_password_file.is_some();
+    let all = [
+        ("provider.ovh", clients.ovh.is_some()),
+        ("provider.hetzner-robot", clients.hetzner_robot.is_some()),
+        ("provider.exec", clients.exec.is_some()),
+        ("provider.dns", clients.dns.is_some()),
+        ("redis.password", has_password),
+    ];
+    all.into_iter().filter(|(_, is_there)| *is_there).map(|(name, _)| name.to_owned()).collect()
+}
+
+fn unusable_targets(
+    shared: &NodeShared,
+    config: &NodeConfig,
+    spec: &ClusterSpec,
+) -> impl Iterator<Item = String> + use<> {
+    let message = test_message(spec.cluster.clone(), shared.name.clone());
+    NotificationTarget::all(&config.notify).into_iter().filter_map(move |target| {
+        let error = target.validate(&message).err()?;
+        Some(format!("cannot notify {}: {error}; repair that, and restart its node", target.name()))
+    })
+}
+
+/// Returns why a new node has no vote, if it does not reach the voters.
+fn missing_vote(shared: &NodeShared, spec: &ClusterSpec) -> Option<String> {
+    let (voters, reachable): (Vec<_>, _) =
+        (shared.raft.status().borrow().voters().collect(), shared.reachable_nodes());
+    let missing =
+        voters.iter().filter(|voter| !reachable.contains(voter)).filter_map(|voter| spec.node(*voter));
+    let missing: Vec<_> = missing.map(|node| node.name.as_str()).collect();
+    (spec.node(shared.me)?.kind.votes() && !voters.contains(&shared.me) && !missing.is_empty()).then(|| {
+        format!(
+            "has no vote yet, and does not reach {}; load `twinsite render firewall` again there",
+            missing.join(", ")
+        )
+    })
+}
+
+/// Returns what would keep this host from serving each address that its node may own.
+fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<String, String> {
+    let listeners = HostListeners::read().unwrap_or_default();
+    let unusable = check_certificates(&spec.certificates).into_iter().filter_map(|finding| match finding {
+        CertificateFinding::Unusable(why) => Some(why),
+        CertificateFinding::EndsSoon(_) => None,
+    });
+    let unusable: Vec<_> = unusable.collect();
+    let no_certificate =
+        unusable.first().filter(|_| spec.acme.is_none() && unusable.len() == spec.certificates.len());
+    let found = eligible_ips(spec, me).filter_map(|ip| {
+        let interface = config.interface(ip).and_then(|interface| obstacle(ip.address, &interface));
+        let port = || taken_ports(ip, &listeners, HostListener::program).into_iter().next();
+        let certificate = || no_certificate.filter(|_| !ip.tls_ports.is_empty()).cloned();
+        Some((ip.name.to_string(), interface.or_else(port).or_else(certificate)?))
+    });
+    found.collect()
+}
+
+/// Returns a digest of the names and sizes of the files below a directory; `None` if it is unreadable or too large.
+fn digest(root: &Path) -> Option<String> {
+    let (mut folders, mut files, mut entries) = (vec![root.to_owned()], BTreeMap::new(), 0);
+    while let Some(folder) = folders.pop() {
+        for entry in folder.read_dir().ok()?.flatten() {
+            entries += 1;
+            let metadata = entry.metadata().ok().filter(|_| entries <= ENTRIES_MAX)?;
+            if metadata.is_dir() {
+                folders.push(entry.path());
+            } else {
+                files.insert(entry.path().strip_prefix(root).ok()?.to_owned(), metadata.len());
+            }
+        }
+    }
+    Some(format!("{:08x}", crc32c::crc32c(&serde_json::to_vec(&files).ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn a_digest_follows_names_and_sizes_in_any_place() {
+        let of = |files: &[(&str, &str)]| {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir(root.path().join("js")).unwrap();
+            for (name, text) in files {
+                fs::write(root.path().join(name), text).unwrap();
+            }
+            digest(root.path()).unwrap()
+        };
+        let usual = of(&[("index.html", "a"), ("js/app.js", "b")]);
+        assert_eq!(of(&[("js/app.js", "b"), ("index.html", "a")]), usual);
+        assert_ne!(of(&[("index.html", "a"), ("js/app.js", "longer")]), usual);
+        assert_ne!(of(&[("index.html", "a")]), usual);
+    }
+}

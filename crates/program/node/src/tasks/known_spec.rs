@@ -1,0 +1,40 @@
+//! Stores the agreed specification in the data directory: for the next start, the guardian and the Redis endpoint.
+
+use super::Raft;
+use std::sync::Arc;
+use std::time::Duration;
+use twinsite_cluster_tasks::{QuorumWatch, timing};
+use twinsite_consensus::TokioRuntime;
+use twinsite_node_config::config::NodeConfig;
+use twinsite_node_config::known_spec::KnownSpec;
+use twinsite_node_config::redis_settings::EndpointSettings;
+
+/// Interval between two comparisons with the agreed state.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Pause after a failed write.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+/// Follows the agreed specification. Never returns.
+pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWatch) {
+    let (config, mut stored) = (Arc::new(config), None);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let state = raft.state();
+        // Until it knows of a quorum, a starting node may have an older state than the files.
+        if stored == Some(state.spec_changed()) || !quorum.is_known::<TokioRuntime>(&timing(&raft)) {
+            continue;
+        }
+        let Some(spec) = state.spec_as_written().cloned() else { continue };
+        let (config, me) = (Arc::clone(&config), raft.node());
+        let store = tokio::task::spawn_blocking(move || {
+            EndpointSettings::store(EndpointSettings::of(&spec).as_ref(), &config.data)?;
+            KnownSpec::store(&config, me, &spec)
+        });
+        if let Ok(Err(error)) = store.await {
+            tracing::warn!(%error, "the agreed specification could not be stored");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        } else {
+            stored = Some(state.spec_changed());
+        }
+    }
+}
