@@ -77,7 +77,10 @@ impl CertificateIssuer {
             let mut attempt = attempt(hosts);
             return match attempt.run(&plan).await {
                 Ok(()) => record_authority_error(&*self.cluster, &plan.authority.directory, None).await,
-                Err(error) => record_failure(attempt, &plan.authority.directory, error).await,
+                Err(error) => {
+                    let had_account = state.acme.accounts.contains_key(&plan.authority.directory);
+                    record_failure(attempt, &plan.authority.directory, had_account, error).await
+                }
             };
         }
         let unreviewed = self.certificates.iter().find_map(|hosts| {
@@ -138,6 +141,7 @@ async fn record_authority_error(
 async fn record_failure(
     mut attempt: Attempt<'_>,
     authority: &str,
+    had_account: bool,
     error: OrderError,
 ) -> Result<(), CommitRefusal> {
     let (cluster, text) = (attempt.cluster, error.to_string());
@@ -156,6 +160,10 @@ async fn record_failure(
                 .commit(AcmeCommand::SetAccount { issuer: cluster.me(), authority, account: None })
                 .await?;
             attempt.end_order().await;
+            if had_account && attempt.record.failure.is_none() {
+                // The order stays due, and the next attempt creates an account. After a failure, that attempt waits as usual.
+                return attempt.commit().await;
+            }
         }
     }
     attempt.record.fail(attempt.acme, &text, node, cluster.now());

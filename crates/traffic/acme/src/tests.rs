@@ -3,6 +3,7 @@
 mod authority;
 mod cluster;
 
+use crate::authority::Authority;
 use crate::{CertificateIssuer, ClusterLink};
 use authority::{MockAuthority, problem};
 use cluster::MemoryCluster;
@@ -92,6 +93,18 @@ async fn an_unauthorized_order_discards_only_a_closed_account() {
         assert!(test.fail(2).await.contains("this profile is not permitted"));
         assert_eq!(test.authority.state().count("/first/new-account"), accounts, "{account:?}");
     }
+}
+
+#[tokio::test]
+async fn a_lost_account_is_replaced_before_the_first_failure() {
+    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    let acme = test.cluster.state().spec.as_ref().unwrap().acme.clone().unwrap();
+    assert!(Authority::connect(&*test.cluster, &acme, &acme.authorities()[0]).await.is_ok());
+    test.authority.state().overrides =
+        vec![("/first/new-order", problem(400, "accountDoesNotExist", "unknown"))];
+    // This authority rejects the new account too, which must end the retries.
+    test.fail(1).await;
+    assert_eq!(test.authority.state().count("/first/new-account"), 2);
 }
 
 #[tokio::test]
