@@ -44,6 +44,7 @@ async function inspect(page, state) {
   await page.evaluate(axe.source);
   for (const [width, viewport] of [["narrow", NARROW], ["wide", WIDE]]) {
     await page.setViewportSize(viewport);
+    await page.waitForFunction((isOpen) => [...document.querySelectorAll(".panel")].every((panel) => panel.open === isOpen), width === "wide");
     for (const colorScheme of ["dark", "light"]) {
       await page.emulateMedia({ colorScheme });
       const fullPage = !(await page.locator("dialog[open]").count());
@@ -95,6 +96,7 @@ async function joinMeetings() {
       socket.onclose = () => setTimeout(join, 200, peer);
     };
     for (let peer = 0; peer < 12; peer++) join(peer);
+    setInterval(() => fetch("/health").catch(() => {}), 250);
   });
 }
 
@@ -108,7 +110,12 @@ const steps = {
     await joinMeetings();
     await page.getByText("3 rooms · 12 connections").waitFor();
     await page.getByText("Cluster authority: expires in").waitFor();
+    await page.getByRole("columnheader", { name: "Route" }).waitFor();
     await inspect(page, "start");
+    await page.setViewportSize(NARROW);
+    await page.getByText("Cluster authority: expires in").waitFor({ state: "hidden" });
+    assert.ok(await page.evaluate(() => document.documentElement.scrollHeight < 1100), "the page does not fold");
+    await page.setViewportSize(WIDE);
   },
 
   async onlyItsOwnOriginAndSecret() {
@@ -175,6 +182,8 @@ const steps = {
     console.log(`the page showed the new owner ${seenAt - killedAt} ms after the kill`);
     assert.ok(seenAt >= killedAt && seenAt - killedAt <= 500);
     await page.locator(".entry").filter({ hasText: `failover from ${node}` }).filter({ hasText: "verified" }).waitFor();
+    // The leadership leaves the new owner, and the next leader raises the alarm again.
+    await page.locator("header").getByText(new RegExp(`^(?!${owner()})\\S+ leads`)).waitFor();
     await page.getByText("missing; one more failure").waitFor();
     await inspect(page, "failover");
   },
@@ -210,7 +219,14 @@ const steps = {
   },
 
   async repairByButton() {
-    await page.getByRole("region", { name: "Problems" }).getByRole("button", { name: "Resume…" }).click();
+    const node = owner();
+    process.kill(setup.pids[node], "SIGKILL");
+    delete setup.pids[node];
+    const remedy = page.locator("main button.primary");
+    await remedy.getByText("Resume…").waitFor();
+    assert.equal(await remedy.count(), 1);
+    await inspect(page, "outage");
+    await remedy.click();
     await confirmButton(page, "Resume").click();
     await page.getByRole("button", { name: "Pause…" }).waitFor();
   },
@@ -222,6 +238,13 @@ const steps = {
     // A move may have begun between the two kills.
     assert.ok(await page.getByRole("button", { name: /^(Switch over|Abort the move)…$/ }).isDisabled());
     await inspect(page, "no-quorum");
+  },
+
+  async noNode() {
+    Object.values(setup.pids).slice(2).forEach((pid) => process.kill(pid, "SIGKILL"));
+    await headline(page, "No node responds");
+    await page.getByRole("region", { name: "Sites" }).getByText("gra-meet-1").waitFor();
+    await inspect(page, "no-node");
   },
 };
 

@@ -1,6 +1,6 @@
 // Creates and updates elements. Strings always become text nodes, so no text from the cluster is parsed as HTML.
 
-const SVG_TAGS = new Set(["svg", "g", "rect", "line", "circle", "text"]);
+const SVG_TAGS = new Set(["svg", "g", "rect", "line", "circle", "text", "path"]);
 
 function h(tag, attributes, ...children) {
   const element = SVG_TAGS.has(tag) ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
@@ -25,7 +25,7 @@ function update(parent, ...children) {
     if (!old || keyOf(old) !== keyOf(node)) return parent.insertBefore(node, old ?? null);
     if (node.nodeType === Node.TEXT_NODE) return old.data === node.data || (old.data = node.data);
     for (const name of old.getAttributeNames()) if (name !== "open" && !node.hasAttribute(name)) old.removeAttribute(name);
-    for (const { name, value } of node.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+    for (const { name, value } of node.attributes) if (name !== "open" && old.getAttribute(name) !== value) old.setAttribute(name, value);
     update(old, [...node.childNodes]);
   });
   while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
@@ -34,7 +34,7 @@ function update(parent, ...children) {
 // Returns a statement with a mark. Screen readers get the severity as a word.
 function fact({ severity, text }) {
   const word = { warning: "Warning: ", critical: "Critical: " }[severity];
-  return h("span", { class: `fact ${severity}` }, h("span", {}, word && h("span", { class: "hidden" }, word), text));
+  return h("span", { class: `fact ${severity}` }, h("span", {}, word && h("span", { class: "hidden" }, word), withCommands(text)));
 }
 
 // Shows the parts of a text between backticks as commands.
@@ -44,6 +44,7 @@ const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
 const clock = (ms) => h("time", { datetime: new Date(ms).toISOString() }, new Date(ms).toLocaleString([], { dateStyle: "short", timeStyle: "medium" }));
 
 function duration(ms) {
+  if (ms >= 7200000) return `${Math.round(ms / 3600000)} h`;
   if (ms < 1000) return `${Math.round(ms)} ms`;
   return ms < 120000 ? `${Number((ms / 1000).toFixed(1))} s` : `${Math.round(ms / 60000)} min`;
 }

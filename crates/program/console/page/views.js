@@ -7,32 +7,41 @@ function render() {
   const headline = connectionError ? { severity: "unknown", text: connectionError } : (overview?.headline ?? { severity: "unknown", text: "Connecting…" });
   document.title = `${headline.text} · ${overview?.cluster || "twinsite"}`;
   update(byId("header"), h("h1", {}, overview?.cluster || "twinsite"), overview && !connectionError && fact(overview.quorum),
-    h("span", { class: "note" }, user && `${user.name}${mayOperate() ? "" : " · read-only"}`));
+    h("span", { class: "note" }, user && `${user.name.replace(/^(\S+) \1$/, "$1")}${mayOperate() ? "" : " · read-only"}`));
   update(byId("headline"), h("p", { class: `headline ${headline.severity}` }, fact(headline)));
-  byId("cluster").className = connectionError ? "stale" : "";
+  byId("cluster").className = connectionError || overview?.is_reachable === false ? "stale" : "";
   if (!overview) return;
-  update(byId("cluster"), overview.addresses.map(addressView), problemsView(overview), overview.is_reachable &&
+  update(byId("cluster"), overview.addresses.map(addressView), problemsView(overview), overview.sites.length > 0 &&
     h("div", { class: "columns" },
-      h("div", {}, sitesView(overview)),
+      h("div", {}, sitesView(overview), trafficView(overview)),
       h("div", {}, timelineView(overview), drillsView(overview), listView("Redis", overview.redis), listView("Certificates", overview.certificates), eventsView(overview))));
 }
 
 const mayOperate = () => page.user?.role !== "viewer";
 const section = (title, ...content) => h("section", { "data-key": title, "aria-label": title }, h("h2", {}, title), content);
 
+const NARROW = matchMedia("(max-width: 700px)");
+// Returns a section that folds. On a phone it begins folded, so that the address and the problems fit on the screen.
+const panel = (title, ...content) => h("section", { "data-key": title, "aria-label": title },
+  h("details", { class: "panel", open: !NARROW.matches && "" }, h("summary", {}, h("h2", {}, title)), content));
+NARROW.addEventListener("change", () => document.querySelectorAll(".panel").forEach((it) => (it.open = !NARROW.matches)));
+
 // Returns the button of an action. A viewer gets none, and no change is possible without a quorum.
-function button(label, action, target = "", name = null, key = action) {
+function button(label, action, target = "", name = null, key = action, helps = false) {
   const isOff = !page.overview.has_quorum || page.connectionError != null;
   return (mayOperate() || ACTIONS[action].isRead) && h("button",
-    { type: "button", "data-key": key, "data-action": action, "data-target": target, "aria-label": name, "aria-disabled": isOff && "true" }, label);
+    { type: "button", class: helps && "primary", "data-key": key, "data-action": action, "data-target": target, "aria-label": name, "aria-disabled": isOff && "true" }, label);
 }
 
 function addressView(address, index) {
   const item = (term, value) => h("div", {}, h("dt", {}, term), h("dd", {}, fact(value)));
+  // In an outage, the one button that helps stands out. A problem may have it already.
+  const isDown = address.owner.severity === "critical" || address.served.severity === "critical";
+  const isOffered = page.overview.problems.some((problem) => problem.action && problem.severity === "critical");
   const buttons = present([
+    isDown && button("Fail over…", "failover", address.name, null, "failover", !isOffered && page.overview.has_quorum),
     // One button has both tasks, so that it keeps the focus during a move.
     address.moving ? button("Abort the move…", "abort", address.name, null, "move") : button("Switch over…", "switchover", address.name, null, "move"),
-    address.owner.severity === "critical" && button("Fail over…", "failover", address.name),
     index === 0 && (page.overview.is_paused ? button("Resume…", "resume") : button("Pause…", "pause")),
   ]);
   return section(`${address.name} · ${address.address}`,
@@ -43,10 +52,11 @@ function addressView(address, index) {
 function problemsView({ problems, addresses }) {
   const labels = { resume: "Resume…", reset_breaker: "Reset the breaker…", failover: "Fail over…" };
   const unserved = addresses.find((address) => address.served.severity === "critical") ?? addresses[0];
+  const firstAid = problems.find((problem) => problem.action && problem.severity === "critical");
   return problems.length > 0 && section("Problems", h("ul", {}, problems.map((problem) =>
     h("li", { class: `problem row ${problem.severity}` },
       h("div", {}, h("h3", {}, fact({ severity: problem.severity, text: problem.title })), h("p", {}, problem.consequence, " ", withCommands(problem.remedy))),
-      problem.action && button(labels[problem.action], problem.action, unserved?.name)))));
+      problem.action && button(labels[problem.action], problem.action, unserved?.name, null, problem.action, problem === firstAid)))));
 }
 
 // Draws the sites and their links: the serving sites below, and the others above.
@@ -70,11 +80,16 @@ function mapView({ sites, links, addresses }) {
     const dot = ({ status }, index) => {
       const cx = x + (index - (site.nodes.length - 1) / 2) * step;
       return h("g", { class: status.severity }, h("circle", { cx, cy: y + 2, r: 8 }),
-        h("text", { class: "mark", x: cx, y: y + 6 }, { leader: "★", down: "✕" }[status.text] ?? "✓"));
+        h("text", { class: "mark", x: cx, y: y + 6 }, status.severity === "unknown" ? "?" : ({ leader: "★", down: "✕" }[status.text] ?? "✓")));
     };
-    const caption = owned.length > 1 ? `${owned.length} floating IPs` : owned[0] ? `has ${owned[0].name}` : serves(site) ? "standby" : site.nodes.length > 0 ? "witness" : "";
-    return h("g", {}, h("rect", { class: owned.length > 0 && "owner", x: x - BOX.width / 2, y: y - BOX.height / 2, rx: 9, ...BOX }),
-      h("text", { class: "name", x, y: y - 16 }, site.name), site.nodes.map(dot), h("text", { class: owned.length > 0 && "address", x, y: y + 28 }, caption));
+    const isDown = site.nodes.length > 0 && site.nodes.every((node) => node.status.text === "down");
+    const isServed = owned.length > 0 && owned.every((address) => address.served.severity === "good");
+    const isBroken = isDown || owned.some((address) => address.served.severity === "critical");
+    const held = owned.length > 1 ? `${owned.length} floating IPs` : owned[0]?.address.length > 18 ? owned[0].name : owned[0]?.address;
+    const caption = isDown ? "down" : isBroken ? "does not serve" : (held ?? (serves(site) ? "standby" : site.nodes.length > 0 ? "witness" : ""));
+    const state = isBroken ? "broken" : isServed && "owner";
+    return h("g", {}, h("rect", { class: state, x: x - BOX.width / 2, y: y - BOX.height / 2, rx: 9, ...BOX }),
+      h("text", { class: "name", x, y: y - 16 }, site.name), site.nodes.map(dot), h("text", { class: state, x, y: y + 28 }, caption));
   };
   const label = `Round trips: ${links.map((it) => `${it.sites.join(" to ")} ${it.status.text}`).join(", ")}`;
   return h("svg", { class: "map", role: "img", "aria-label": label, viewBox: `0 0 ${width} ${BOX.height + 4 + (rows.length - 1) * 116}` }, links.map(link), sites.map(box));
@@ -84,35 +99,63 @@ function sitesView(overview) {
   const row = (name, status, note, action) => h("li", { class: "row", "data-key": name },
     h("div", { class: "host" }, fact({ severity: status.severity, text: `${name}: ${status.text}` }), h("span", { class: "note" }, note)), action);
   const node = (it) => {
-    const owns = overview.addresses.filter((address) => address.owner_node === it.name).map((address) => `has ${address.name}`);
-    const load = it.rooms == null ? [] : [counted(it.rooms, "room"), counted(it.connections, "connection")];
-    return row(it.name, it.status, [it.kind, ...(owns.length > 2 ? [`has ${owns.length} floating IPs`] : owns), ...load].join(" · "));
+    const owns = overview.addresses.filter((address) => address.owner_node === it.name).map((address) => `owns ${address.address}`);
+    const load = present([it.rooms != null && counted(it.rooms, "room"), it.connections != null && counted(it.connections, "connection")]);
+    return row(it.name, it.status, [it.kind, ...(owns.length > 2 ? [`owns ${owns.length} floating IPs`] : owns), ...load].join(" · "));
   };
   const upstream = (it) => row(it.name, it.status, it.connections != null && counted(it.connections, "connection"),
     it.is_draining ? button("Undrain…", "undrain", it.name, `Undrain ${it.name}`) : button("Drain…", "drain", it.name, `Drain ${it.name}`));
   const site = (it) => h("div", { class: "site", "data-key": it.name }, h("h3", {}, it.name),
-    h("ul", { class: "rows" }, it.nodes.map(node), it.upstreams.map(upstream), it.upstream_count > it.upstreams.length &&
+    h("ul", { class: "rows", "aria-label": `Nodes at ${it.name}` }, it.nodes.map(node)),
+    it.upstreams.length > 0 && h("h4", { class: "note" }, "Upstreams"),
+    h("ul", { class: "rows upstreams", "aria-label": `Upstreams at ${it.name}` }, it.upstreams.map(upstream), it.upstream_count > it.upstreams.length &&
       h("li", { class: "note" }, withCommands(`${it.upstream_count - it.upstreams.length} more: \`twinsite upstream list\``))));
-  return section("Sites", mapView(overview), overview.sites.map(site));
+  return panel("Sites", mapView(overview), overview.sites.map(site));
 }
 
-const listView = (title, facts) => facts.length > 0 && section(title, h("ul", {}, facts.map((it) => h("li", {}, fact(it)))));
+const listView = (title, facts) => facts.length > 0 && panel(title, h("ul", {}, facts.map((it) => h("li", {}, fact(it)))));
+
+// Draws one small plot of the last 15 minutes, from zero to its own maximum. An interval without a value is a gap.
+function plot(values, tone, label) {
+  const top = Math.max(...values.map((value) => value ?? 0)) || 1;
+  const bars = values.map((value, x) => (value > 0 ? `M${x} 20v${-Math.max(1, (20 * value) / top)}h0.8V20z` : ""));
+  return h("td", {}, h("svg", { class: "plot", style: `--tone: var(--${tone})`, viewBox: `0 0 ${values.length} 20`, preserveAspectRatio: "none", "aria-hidden": "true" },
+    h("path", { d: bars.join("") })), label);
+}
+
+function trafficView({ traffic }) {
+  const row = ({ name, requests, errors, latency_ms, points }) => h("tr", { "data-key": name }, h("th", { scope: "row" }, name),
+    plot(points.map((it) => it.requests), "accent", requests.toLocaleString()),
+    plot(points.map((it) => it.errors), "critical", errors === 0 ? "none" : `${errors.toLocaleString()} (${Number(((100 * errors) / requests).toPrecision(2))} %)`),
+    plot(points.map((it) => (it.requests > 0 ? it.duration_us / it.requests : null)), "observe", latency_ms < 10 ? `${latency_ms.toFixed(1)} ms` : duration(latency_ms)));
+  const table = (kind, rows) => rows.length > 0 && h("table", { class: "traffic", "data-key": kind },
+    h("thead", {}, h("tr", {}, [kind, "Requests", "Errors", "Mean latency"].map((title) => h("th", { scope: "col", class: "note" }, title)))), h("tbody", {}, rows.map(row)));
+  return panel("Traffic, last 15 minutes", traffic.routes.length === 0 && h("p", { class: "note" }, "No requests."), table("Route", traffic.routes), table("Upstream", traffic.upstreams));
+}
+
+// Returns the phases of an entry without its drain. Clients are served during a drain, and it would dwarf the rest.
+function drawnPhases({ phases }) {
+  const drain = phases.find((phase) => phase.name === "drain" && phase !== phases.at(-1));
+  const shift = (phase) => (drain && phase.offset_ms >= drain.offset_ms + drain.duration_ms ? drain.duration_ms : 0);
+  return phases.filter((phase) => phase !== drain).map((phase) => ({ ...phase, offset_ms: phase.offset_ms - shift(phase) }));
+}
 
 // Draws all entries on one scale, which ends at a round time.
-function timelineView({ timeline }) {
-  if (timeline.length === 0) return section("Timeline", h("p", { class: "note" }, "No moves yet."));
-  const longest = Math.max(10, ...timeline.map((entry) => entry.duration_ms));
+function timelineView({ timeline, now_ms, has_media }) {
+  if (timeline.length === 0) return panel("Timeline", h("p", { class: "note" }, "No moves yet."));
+  const longest = Math.max(10, ...timeline.flatMap(drawnPhases).map((phase) => phase.offset_ms + phase.duration_ms));
   const scale = [1, 2, 4, 6, 10].map((factor) => factor * 10 ** Math.floor(Math.log10(longest))).find((end) => end >= longest);
   const tone = (name) => `--tone: var(--${name})`;
   const segment = (phase) => h("span", { title: `${phase.name}: ${duration(phase.duration_ms)}`,
     style: `${tone(phase.name)}; left: ${(100 * phase.offset_ms) / scale}%; width: ${(100 * phase.duration_ms) / scale}%` });
   const entry = (it) => h("li", { class: "entry", "data-key": `${it.began_ms} ${it.title}` },
-    h("details", {}, h("summary", {}, it.title, " ", h("span", { class: "note" }, duration(it.duration_ms), " · ", fact(it.outcome))),
-      h("ul", { class: "note" }, h("li", {}, clock(it.began_ms)), it.evidence.map((line) => h("li", {}, line)),
+    h("details", {}, h("summary", {}, it.title, " ", h("span", { class: "note" }, it.outage_ms == null ? duration(it.duration_ms) : `outage ${duration(it.outage_ms)}`, " · ", fact(it.outcome)),
+      h("span", { class: "note when" }, clock(it.began_ms), ` · ${duration(Math.max(1000, Math.round((now_ms - it.began_ms) / 1000) * 1000))} ago`)),
+      h("ul", { class: "note" }, it.evidence.map((line) => h("li", {}, line)),
         it.phases.map((phase) => h("li", {}, h("b", {}, `${phase.name} ${duration(phase.duration_ms)}`), " ", phase.detail)))),
-    h("div", { class: "bar", role: "img", "aria-label": it.phases.map((phase) => `${phase.name} ${duration(phase.duration_ms)}`).join(", ") }, it.phases.map(segment)));
-  const names = ["decide", "drain", "fence", "move", "observe", "announce", "verify"];
-  return section("Timeline", h("ul", {}, timeline.map(entry)),
+    h("div", { class: "bar", role: "img", "aria-label": it.phases.map((phase) => `${phase.name} ${duration(phase.duration_ms)}`).join(", ") }, drawnPhases(it).map(segment)));
+  const names = present(["detect", "fence", "move", "observe", has_media && "announce", "verify"]);
+  return panel("Timeline", h("ul", {}, timeline.map(entry)),
     h("div", { class: "axis note", "aria-hidden": "true" }, [0, 0.5, 1].map((share) => h("span", {}, duration(share * scale)))),
     h("ul", { class: "legend note", "aria-hidden": "true" }, names.map((name) => h("li", { style: tone(name) }, name))));
 }
@@ -125,11 +168,11 @@ function drillsView({ drills }) {
     it.is_running && progress && h("p", { id: "drill-progress" }, progress.aborting ? `Aborting: ${progress.aborting}. ` : "", progress.what, h("br", {}),
       h("span", { class: "note" }, `${progress.probes_ok} probes answered, ${progress.probes_failed} failed; longest gap ${duration(progress.gap_ms)}`)));
   const start = !drills.some((it) => it.is_running) && button("Run a drill…", "drill", page.overview.addresses[0]?.name);
-  return section("Drills", drills.length > 0 ? h("ul", { class: "rows" }, drills.map(drill)) : h("p", { class: "note" }, "No drills yet."),
+  return panel("Drills", drills.length > 0 ? h("ul", { class: "rows" }, drills.map(drill)) : h("p", { class: "note" }, "No drills yet."),
     start && h("div", { class: "buttons" }, start));
 }
 
 function eventsView({ events }) {
-  return events.length > 0 && section("Events", h("ul", { class: "events", tabindex: 0, "aria-label": "Events, the newest first" },
+  return events.length > 0 && panel("Events", h("ul", { class: "events", tabindex: 0, "aria-label": "Events, the newest first" },
     events.map((event) => h("li", {}, clock(event.at_ms), event.text))));
 }
