@@ -23,7 +23,7 @@ fn update_table(table: &mut dyn TableLike, before: &dyn TableLike, after: &dyn T
     let keys: BTreeSet<_> = before.iter().chain(after.iter()).map(|(key, _)| key.to_owned()).collect();
     for key in keys {
         match (before.get(&key), after.get(&key)) {
-            (Some(before), Some(after)) if before.to_string() == after.to_string() => {}
+            (Some(before), Some(after)) if whole_text(before) == whole_text(after) => {}
             (Some(before), Some(after)) if table.contains_key(&key) => {
                 if let Some(item) = table.get_mut(&key) {
                     update_item(item, before, after);
@@ -37,6 +37,13 @@ fn update_table(table: &mut dyn TableLike, before: &dyn TableLike, after: &dyn T
             }
         }
     }
+}
+
+/// Formats an item with the tables inside it, which its own `to_string` omits.
+fn whole_text(item: &Item) -> String {
+    let mut document = DocumentMut::new();
+    document.insert("item", without_position(item.clone()));
+    document.to_string()
 }
 
 fn update_item(item: &mut Item, before: &Item, after: &Item) {
@@ -86,7 +93,8 @@ fn update_named(array: &mut ArrayOfTables, before: &ArrayOfTables, after: &Array
 }
 
 fn name(table: &Table) -> Option<&str> {
-    table.get("name")?.as_str()
+    // A Redis server has no name, but its node has one.
+    table.get("name").or_else(|| table.get("node"))?.as_str()
 }
 
 /// Clears the positions, which refer to another document. A table without a position follows its predecessor.
@@ -171,5 +179,13 @@ mod tests {
         });
         assert_eq!(differing(&text, TEXT), ["id = 6"]);
         assert_eq!(text.matches('#').count(), TEXT.matches('#').count());
+    }
+
+    #[test]
+    fn a_change_within_a_nested_table_keeps_the_comments() {
+        let text = format!("{TEXT}\n[[redis.server]]\nnode = 'gra-1'\naddress = '10.1.0.1:6380'\n");
+        let mut wanted = spec::from_toml(&text).unwrap();
+        wanted.redis.servers[0].address.set_port(6_381);
+        assert!(update_text(&text, &wanted).unwrap().starts_with(TEXT));
     }
 }
