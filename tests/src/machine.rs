@@ -15,6 +15,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub struct DebianContainer {
     container: Child,
     init: u32,
+    control_groups: Vec<PathBuf>,
 }
 
 impl DebianContainer {
@@ -32,7 +33,12 @@ impl DebianContainer {
     pub fn boot(name: &str, root: &Path, shared: &Path) -> Self {
         let log_path = shared.join(format!("{name}.log"));
         let log = File::create(&log_path).unwrap_or_else(|error| panic!("{error}"));
-        let mut command = Command::new("systemd-nspawn");
+        let control_groups = control_groups(&format!("twinsite-{}-{name}", std::process::id()));
+        let enter =
+            control_groups.iter().map(|group| format!("echo $$ > '{}/cgroup.procs'", group.display()));
+        let script: Vec<_> = enter.chain(["exec systemd-nspawn \"$@\"".to_owned()]).collect();
+        let mut command = Command::new("sh");
+        command.args(["-ec", &script.join("\n"), "sh"]);
         command.args(["--register=no", "--keep-unit", "--quiet", "--console=pipe", "--boot"]);
         // The root stays unmodified, and the container has an isolated network.
         command.args(["--volatile=overlay", "--private-network"]);
@@ -43,7 +49,7 @@ impl DebianContainer {
         let error = log.try_clone().unwrap_or_else(|error| panic!("{error}"));
         command.stdin(Stdio::null()).stdout(log).stderr(error);
         let container = command.spawn().unwrap_or_else(|error| panic!("systemd-nspawn: {error}"));
-        let mut this = Self { container, init: 0 };
+        let mut this = Self { container, init: 0, control_groups };
         let deadline = Instant::now() + SOON;
         loop {
             if let Some(init) = first_process(this.container.id()) {
@@ -133,7 +139,32 @@ impl Drop for DebianContainer {
             }
             std::thread::sleep(PAUSE);
         }
+        self.control_groups.iter().for_each(|group| remove_control_group(group));
     }
+}
+
+/// Creates a control group below this process's own, in each hierarchy that systemd tracks services in.
+/// Containers in one group would share the groups of their services, and kill each other's processes.
+fn control_groups(name: &str) -> Vec<PathBuf> {
+    let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let hierarchies = [
+        ("0::", "/sys/fs/cgroup"),
+        ("0::", "/sys/fs/cgroup/unified"),
+        (":name=systemd:", "/sys/fs/cgroup/systemd"),
+    ];
+    let groups = hierarchies.into_iter().filter_map(|(marker, mount)| {
+        let parent =
+            PathBuf::from(format!("{mount}{}", own.lines().find_map(|line| line.split_once(marker))?.1));
+        parent.join("cgroup.procs").exists().then(|| parent.join(name))
+    });
+    groups.filter(|group| fs::create_dir(group).is_ok()).collect()
+}
+
+fn remove_control_group(group: &Path) {
+    for entry in fs::read_dir(group).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir()) {
+        remove_control_group(&entry.path());
+    }
+    fs::remove_dir(group).ok(); // an empty group that stays does no harm
 }
 
 /// Returns the init process of the container that `supervisor` runs. Never returns a process that is still in the

@@ -3,6 +3,7 @@
 mod alarm_delivery;
 mod bad_input;
 mod commands;
+mod lifecycle;
 mod monitoring;
 mod notifications;
 mod package;

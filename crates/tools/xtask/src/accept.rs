@@ -72,7 +72,8 @@ const CODE_DISTURBED: i32 = 5;
 /// Selects the end-to-end tests.
 const E2E: &str = "binary(e2e)";
 /// Selects the tests of the package, the image and the playbooks.
-const PACKAGES: &str = "(binary(e2e) & test(/^(operation::package|operation::playbooks)::/))";
+const PACKAGES: &str =
+    "(binary(e2e) & test(/^(operation::package|operation::playbooks|operation::lifecycle)::/))";
 
 /// Time that the part `simulation` gives to new seeds.
 const SIMULATION_TIME: Duration = Duration::from_hours(1);
@@ -259,7 +260,7 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
         "strict" => {
             vec![strict_tests("every test alone, with strict times", &format!("all() - {PACKAGES}"), 95)]
         }
-        "packages" => vec![strict_tests("package, image and playbooks", PACKAGES, 15)],
+        "packages" => vec![strict_tests("package, image, playbooks and a cluster's years", PACKAGES, 25)],
         "models" => {
             let mut command = cargo(&["test", "--manifest-path", "crates/tools/models/Cargo.toml"]);
             command.env("CARGO_TARGET_DIR", target().join("models"));

@@ -11,9 +11,17 @@ use std::process::Command;
 /// The Debian release in which the package is tested.
 const DEBIAN: &str = "bookworm";
 /// Packages beyond the essential ones: a service manager, the tool that lists and clears kernel rules, and
-/// Ansible's dependencies.
-const DEBIAN_PACKAGES: [&str; 6] =
-    ["systemd", "systemd-sysv", "ca-certificates", "nftables", "python3", "python3-apt"];
+/// Ansible's dependencies; Redis without its service, and an HTTPS client.
+const DEBIAN_PACKAGES: [&str; 8] = [
+    "systemd",
+    "systemd-sysv",
+    "ca-certificates",
+    "nftables",
+    "python3",
+    "python3-apt",
+    "redis-tools",
+    "curl",
+];
 
 /// Fetches the programs that tests use. A test that still misses its program is skipped, which fails under `CI`.
 pub fn for_tests() -> Result<(), TaskError> {
