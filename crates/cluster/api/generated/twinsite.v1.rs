@@ -5536,7 +5536,7 @@ pub struct CheckHostsResponse {
     #[prost(string, repeated, tag = "2")]
     pub differences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// What a node reports about its host.
+/// A node's report about its host.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HostCheck {
     #[prost(uint64, tag = "1")]
@@ -5567,7 +5567,7 @@ pub struct HostCheck {
     /// Other faults that the node has found, one line each.
     #[prost(string, repeated, tag = "9")]
     pub faults: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// For each floating IP, what `spec_json` would newly keep the node from serving it.
+    /// For each floating IP, the new obstacle that `spec_json` would bring on this host.
     #[prost(map = "string, string", tag = "10")]
     pub obstacles: ::std::collections::HashMap<
         ::prost::alloc::string::String,

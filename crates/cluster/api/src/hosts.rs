@@ -1,4 +1,4 @@
-//! Compares what the nodes report about their hosts. A node that did not report counts for nothing.
+//! Compares the nodes' reports about their hosts. A node without a report is ignored.
 
 use crate::v1;
 use std::collections::{BTreeMap, BTreeSet};

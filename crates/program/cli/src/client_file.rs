@@ -215,7 +215,7 @@ mod tests {
         };
         let file = read("'10.0.0.1:1', '10.0.0.2:1'");
         file.members_observer().unwrap()(&at(&[1, 2]));
-        assert_eq!(folder.path().read_dir().unwrap().count(), 1, "there is nothing to remember");
+        assert_eq!(folder.path().read_dir().unwrap().count(), 1, "the file lists all members");
         file.members_observer().unwrap()(&at(&[3, 2]));
         assert_eq!(file.known_endpoints(), at(&[2, 3, 1]));
         assert_eq!(read("'10.0.0.1:1'").known_endpoints(), at(&[1]));

@@ -135,3 +135,14 @@ fn the_folder_gets_the_specification_and_keeps_the_former() {
     let former = folder.store_spec(&changed).unwrap().unwrap();
     assert_eq!([former, folder.spec_file()].map(|file| fs::read_to_string(file).unwrap()), [SPEC, &changed]);
 }
+
+#[test]
+fn each_restore_gets_a_new_generation() {
+    let home = tempfile::tempdir().unwrap();
+    let (folder, spec) = (ClusterFolder::at(home.path()), spec::from_toml(SPEC).unwrap());
+    founded(&folder);
+    folder.save_backup(SPEC, Generation(1)).unwrap();
+    let restored =
+        [None, None, Some(7), Some(1)].map(|last| folder.start_next_generation(&spec, last).unwrap().0);
+    assert_eq!(restored, [2, 3, 8, 9]);
+}

@@ -42,7 +42,7 @@ impl TrafficHistory {
 #[derive(Debug, Default)]
 struct History {
     last: BTreeMap<String, RequestTotals>,
-    /// Only intervals with requests have a point, so idle names cost nothing.
+    /// Only intervals with requests have a point, so idle names take no memory.
     points: BTreeMap<String, VecDeque<v1::TrafficPoint>>,
 }
 
