@@ -7,13 +7,6 @@ use std::collections::BTreeSet;
 use twinsite_tests::{retry, shell_lines};
 
 const PAGE: &str = include_str!("../../../docs/operate.md");
-const NEW_NODE: &str = r#"[[node]]
-id = 6
-name = "gra-3"
-site = "gra"
-peer = "10.1.0.3:7100"
-api = "10.1.0.3:7101"
-"#;
 
 /// An operator who follows the page.
 struct Operator {
@@ -82,9 +75,10 @@ impl Operator {
     }
 
     fn every_day(&mut self) {
-        let check = self.line("twinsite check");
+        let check = self.line("twinsite check --config");
         assert!(self.hosts.run(HOSTS[0], check).contains("RULE"));
         self.wait_for_standby("sbg");
+        assert!(self.types("twinsite check --all", &[]).contains("sbg-2"));
         for query in ["status", "explain", "events", "rto", "sessions"] {
             assert_ne!(self.types(&format!("twinsite {query}"), &[]), "");
         }
@@ -150,10 +144,10 @@ impl Operator {
     }
 
     fn change_hosts(&mut self) {
-        std::fs::write(self.hosts.folder.path().join("new.toml"), NEW_NODE).unwrap();
-        self.types("twinsite members add", &[("FILE", "new.toml")]);
-        let invite = self.line("twinsite invite").replace("NAME", "gra-3");
-        self.bring_up(&invite, SPARE, 6);
+        let add = self.line("twinsite members add").replace("10.1.0.2", SPARE);
+        self.bring_up(&add, SPARE, 6);
+        let firewall = self.line("twinsite render firewall").replace("NAME", "gra-3");
+        assert!(self.hosts.run(SPARE, &format!("cd /; {firewall}; nft list ruleset")).contains("7100"));
         self.types("twinsite members remove", &[("NAME", "gra-3")]);
         self.hosts.lose(HOSTS[0]);
         self.hosts.run(HOSTS[0], "rm -r /etc/twinsite/*");
