@@ -3,6 +3,7 @@
 mod connections;
 pub(crate) mod exec_provider;
 mod hosts;
+mod kept;
 mod provider_mistakes;
 mod provider_simulator;
 mod routed;

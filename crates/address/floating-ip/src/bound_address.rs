@@ -26,6 +26,8 @@ use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
 
 /// Interval between admission checks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Time after which a changed admission has taken effect.
+pub const ADMISSION_DELAY: Duration = LOOK_EVERY.saturating_add(Duration::from_millis(20));
 /// Number of admission checks between checks that the address is assigned.
 const SEEK_EVERY: u32 = 10;
 

@@ -18,3 +18,16 @@ impl ConnectionTuple {
         Self { client: client.ip(), client_port: client.port(), port }
     }
 }
+
+/// A TCP connection, with the floating IP at which it arrived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Flow {
+    pub address: IpAddr,
+    pub tuple: ConnectionTuple,
+}
+
+impl Flow {
+    pub const fn new(client: SocketAddr, server: SocketAddr) -> Self {
+        Self { address: server.ip(), tuple: ConnectionTuple::new(client, server.port()) }
+    }
+}

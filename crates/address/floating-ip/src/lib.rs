@@ -10,9 +10,9 @@ mod netlink;
 mod ports;
 mod provider;
 
-pub use bound_address::{Admission, RoutedAddress, ServePermit, preflight_check_routed};
+pub use bound_address::{ADMISSION_DELAY, Admission, RoutedAddress, ServePermit, preflight_check_routed};
 pub use clock::{Lease, boot_now};
-pub use connection::ConnectionTuple;
+pub use connection::{ConnectionTuple, Flow};
 pub use host_networks::{host_networks, public_addresses};
 pub use loopback::{Loopback, address_is_free};
 #[doc(hidden)]
@@ -24,7 +24,7 @@ pub use netlink::{
     obstacle, packets_are_not_forwarded, preflight_check, remove_rules, route_replies, sending_connections,
     take_over, tickle_clients,
 };
-pub use netlink::{client_path, open_connections};
+pub use netlink::{RelayDevice, client_path, open_connections, relay_obstacle};
 pub use provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
 };

@@ -24,6 +24,7 @@ pub(crate) mod inspect;
 mod interface_address;
 mod kernel;
 mod neighbours;
+mod relay;
 mod reply_routes;
 
 pub use fence::firewall::{installed_rules, remove_rules};
@@ -39,6 +40,7 @@ pub use inspect::open_connections::{
 };
 pub use inspect::preflight::{ExpectedHolder, HostFinding, obstacle, preflight_check};
 pub use neighbours::tickle::tickle_clients;
+pub use relay::{RelayDevice, relay_obstacle};
 pub use reply_routes::{ReplyRoute, route_replies};
 
 use crate::clock::Lease;

@@ -1395,6 +1395,10 @@ pub struct Member {
     /// The last log index that the member is known to have. Only the leader sets it.
     #[prost(uint64, optional, tag = "7")]
     pub matched: ::core::option::Option<u64>,
+    /// Connections that the member's host still carries from before a move or a reload. A reboot would close them.
+    /// Only the leader sets it, for the members that report.
+    #[prost(uint32, optional, tag = "8")]
+    pub carried_connections: ::core::option::Option<u32>,
 }
 /// Independent observations ("truths") of one address, which may disagree.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2350,6 +2354,15 @@ pub struct Plan {
     /// Number of past moves whose median gives predicted_outage_ms. If 0, the prediction uses only the configured timings.
     #[prost(uint32, tag = "11")]
     pub predicted_from_moves: u32,
+    /// Whether the owner would keep its connections, so that no room and no tunnel reconnects.
+    #[prost(bool, tag = "12")]
+    pub keeps_connections: bool,
+    /// The nodes that still carry connections from before earlier moves, with their number.
+    #[prost(map = "string, uint32", tag = "13")]
+    pub carried_connections: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        u32,
+    >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlannedStep {
@@ -3452,6 +3465,9 @@ pub struct DrillPreview {
     /// Limits of the scenario that are not measured on a live cluster.
     #[prost(string, repeated, tag = "12")]
     pub not_measured: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the owner would keep its connections, so that no room and no tunnel reconnects.
+    #[prost(bool, tag = "13")]
+    pub keeps_connections: bool,
 }
 /// One step of a drill.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -84,6 +84,11 @@ impl<'a> ClusterView<'a> {
         self.leader.and_then(|_| self.member(node)?.heard).unwrap_or_else(responds)
     }
 
+    /// Returns the number of connections that a host keeps from before a move or a reload, if it has any.
+    pub fn carried(&self, node: u64) -> Option<u32> {
+        self.member(node)?.carried_connections.filter(|count| *count > 0)
+    }
+
     pub fn voters(&self) -> impl Iterator<Item = &'a v1::Member> + use<'a> {
         self.health().into_iter().flat_map(|health| &health.members).filter(|member| member.votes)
     }
@@ -147,6 +152,11 @@ impl v1::Forecast {
             "about {after_crash_ms} ms after a crash ({crash}), {after_silence_ms} ms after silence ({silence})"
         )
     }
+}
+
+/// Describes the connections that a host keeps from before a move or a reload.
+pub fn carrying(count: u32) -> String {
+    format!("still carries {count} connection{}", if count == 1 { "" } else { "s" })
 }
 
 /// Describes the basis of a prediction: the configured timings, or past moves.

@@ -6,6 +6,7 @@ mod leader;
 mod peer;
 mod reconcile;
 mod redis;
+mod relay;
 mod runtime;
 #[cfg(test)]
 mod single_node;
@@ -43,6 +44,10 @@ pub use redis::{
     HeldPermit, LocalRedisStatus, PermitClient, PermitGrant, PermitHolder, PermitIssuer, RedisControl,
     RedisEndpointStatus, RedisObservation, RedisPosition, RedisRoleChange, RedisRoleReconciler,
     RedisRouteUpdate, renew_from_peers,
+};
+pub use relay::{
+    ClientSockets, FlowChange, ForwarderStatus, HandoverError, KeptSocket, Relay, RelayChannel, RelayDialer,
+    RelayKernel, RelayMessage, TcpHeader, can_keep, model_packet,
 };
 pub use runtime::{NodeRuntime, set_urgent_runtime, urgent_runtime};
 pub use supervise::{Supervisor, TaskFailure};

@@ -24,7 +24,7 @@ pub use feedback::explanation::{
 };
 pub use feedback::headline::{Headline, Severity, Summary};
 pub use feedback::notice::{Alarm, Decision, Drift, Notice, Obstacle};
-pub use feedback::plan::{MovePlanStep, Plan};
+pub use feedback::plan::{MovePlanStep, Plan, keeps_connections};
 pub use feedback::prediction::Prediction;
 pub use input::{CallId, ControllerEffect, Input, ProposalFailure, ProposalId, QuorumRoundError, RoundId};
 pub use lease::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};

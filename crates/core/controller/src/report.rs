@@ -279,6 +279,10 @@ pub struct LoadView {
     pub rooms: u32,
     /// Open tunnels: `WebSocket` connections.
     pub tunnels: u32,
+    /// Connections that this host carries from before a move or a reload.
+    pub carried: u32,
+    /// Whether the node can keep its connections through a planned move, and relay those of others.
+    pub relays: bool,
     /// Whether the node has nearly reached its limit of connections, so that it may reject probes.
     pub is_full: bool,
     /// Whether the host carries so much traffic or work that probes may be lost or late.

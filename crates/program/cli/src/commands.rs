@@ -69,6 +69,7 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Node(arguments) => {
             Ok(twinsite_node::tasks::run(&arguments.config, arguments.log).map(|()| Exit::Done)?)
         }
+        CliCommand::Reload(arguments) => block_on(administer::maintenance::reload(&arguments)),
         CliCommand::Guardian(arguments) => {
             Ok(twinsite_node::guardian::run(&arguments.config, arguments.log).map(|()| Exit::Done)?)
         }

@@ -100,7 +100,7 @@ function sitesView(overview) {
     h("div", { class: "host" }, fact({ severity: status.severity, text: `${name}: ${status.text}` }), h("span", { class: "note" }, note)), action);
   const node = (it) => {
     const owns = overview.addresses.filter((address) => address.owner_node === it.name).map((address) => `owns ${address.address}`);
-    const load = present([it.rooms != null && counted(it.rooms, "room"), it.connections != null && counted(it.connections, "connection")]);
+    const load = present([it.rooms != null && counted(it.rooms, "room"), it.connections != null && counted(it.connections, "connection"), it.carrying]);
     return row(it.name, it.status, [it.kind, ...(owns.length > 2 ? [`owns ${owns.length} floating IPs`] : owns), ...load].join(" · "));
   };
   const upstream = (it) => row(it.name, it.status, it.connections != null && counted(it.connections, "connection"),

@@ -32,8 +32,9 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
         screen.heading(&format!("Site {}", site.name));
         for node in &site.nodes {
             let counts = [(node.rooms, "room"), (node.connections, "connection")].into_iter();
+            let counts = counts.filter_map(|(count, noun)| Some(counted(count?, noun)));
             let load: String =
-                counts.filter_map(|(count, noun)| Some(format!(", {}", counted(count?, noun)))).collect();
+                counts.chain(node.carrying.clone()).flat_map(|part| [", ".to_owned(), part]).collect();
             screen.row(
                 &node.name,
                 node.status.severity,

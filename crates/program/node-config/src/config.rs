@@ -13,9 +13,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use twinsite_diagnostics::{FileError, KeyPositions, parse_toml, read_text};
 use twinsite_model::dial::DialMap;
-use twinsite_model::spec::{self, FloatingIpSpec, ProviderKind};
+use twinsite_model::spec::{self, FloatingIpSpec, HumanDuration, ProviderKind};
 use twinsite_model::{ClusterSpec, FloatingIpName, Generation, InterfaceName, NodeName, UpstreamName};
 use twinsite_notify::NotifyConfig;
 
@@ -79,9 +80,16 @@ pub struct NodeConfig {
     /// Number of proxy threads. Default: one per core.
     #[serde(default)]
     pub cores: Option<usize>,
+    /// Time for which this host keeps its connections after a planned move or a reload. `"0s"` closes them at once.
+    #[serde(default = "four_hours")]
+    pub keep_connections: HumanDuration,
     /// Settings for temporary clusters that a program starts: the demo, drills and tests.
     #[serde(default)]
     pub lab: LabConfig,
+}
+
+const fn four_hours() -> HumanDuration {
+    HumanDuration(Duration::from_hours(4))
 }
 
 const fn first() -> Generation {

@@ -23,6 +23,11 @@ pub fn stopping() {
     notify(&[NotifyState::Stopping, NotifyState::Status("ending")]);
 }
 
+/// Makes another process of the service its main process.
+pub fn pass_on(pid: u32) {
+    notify(&[NotifyState::MainPid(pid)]);
+}
+
 /// Sends watchdog pings. Run it as a task: if the runtime blocks and cannot serve requests, the pings stop
 /// too. Returns immediately if the watchdog is disabled.
 pub async fn send_watchdog_pings() {

@@ -76,6 +76,12 @@ pub struct ReportRequest {
     /// Whether the host carries so much traffic or work that probes may be lost or late.
     #[prost(bool, tag = "48")]
     pub busy: bool,
+    /// Connections that the host carries from before a move or a reload.
+    #[prost(uint32, tag = "49")]
+    pub carried: u32,
+    /// Whether the node keeps and relays connections.
+    #[prost(bool, tag = "50")]
+    pub relays: bool,
 }
 /// Recent requests of all nodes to providers. Copies merge by keeping the larger value of each entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -833,6 +839,48 @@ pub struct LoadedCertificate {
     pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "3")]
     pub expires_ms: u64,
+}
+/// A message between the carrier of kept connections and a possible owner. It is no part of a gRPC call. Both exchange
+/// these on a TLS connection to the peer address with the protocol `twinsite-relay/1`, each after its length in four bytes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RelayFrame {
+    /// From the carrier: changes of its list of connections, in order.
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<RelayChange>,
+    /// From the carrier: the version of its list after these changes.
+    #[prost(uint64, optional, tag = "2")]
+    pub version: ::core::option::Option<u64>,
+    /// From the other node, after each change.
+    #[prost(message, optional, tag = "3")]
+    pub status: ::core::option::Option<RelayStatus>,
+    /// Whole IP packets.
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub packets: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RelayChange {
+    /// The floating IP, in 4 or 16 bytes.
+    #[prost(bytes = "vec", tag = "1")]
+    pub address: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, optional, tag = "2")]
+    pub connection: ::core::option::Option<RollConnection>,
+    #[prost(bool, tag = "3")]
+    pub removed: bool,
+    /// Whether the client of a removed connection must be reset.
+    #[prost(bool, tag = "4")]
+    pub aborted: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RelayStatus {
+    /// The version of the list that the node diverts.
+    #[prost(uint64, tag = "1")]
+    pub confirmed: u64,
+    /// The addresses of that list which the node holds.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub held: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Whether a new process replaces this one.
+    #[prost(bool, tag = "3")]
+    pub retiring: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

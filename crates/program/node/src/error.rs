@@ -17,6 +17,9 @@ pub enum NodeError {
     /// The configuration contradicts the command.
     #[error("{0}")]
     Usage(String),
+    /// A reload was refused, or has failed.
+    #[error("{0}")]
+    Reload(String),
     /// A configuration file is unusable.
     #[error(transparent)]
     Config(#[from] FileError),

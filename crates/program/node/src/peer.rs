@@ -11,6 +11,7 @@ mod notifications;
 mod path_wire;
 mod provider_wire;
 mod public_addresses;
+pub(crate) mod relay_stream;
 mod report_wire;
 mod server;
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `run`, `assembly`, `shutdown` | start-up, tasks and shutdown of a node |
+//! | `reload` | replaces the process, and keeps its connections |
 //! | `shared` | state that all tasks share |
 //! | `urgent` | tasks that a lease depends on, on dedicated threads |
 //! | `reconcile` | applies the replicated state to the local components |
@@ -27,6 +28,7 @@ mod known_spec;
 mod monitor;
 mod proposer;
 mod reconcile;
+mod reload;
 mod removed;
 mod run;
 mod servers;
@@ -39,10 +41,12 @@ pub use address::floating_ip_deps::may_hold;
 pub use address::preflight::taken_ports;
 pub use address::provider_clients::{ProviderClients, ProviderSetupError};
 pub use address::providers::destination;
+pub use address::relay::relayed_addresses;
 pub use drills::coordinator::DrillCoordinator;
 pub use monitor::notifications::{SharedAlarmTracker, notification_text, test_message};
 pub use monitor::peer_diagnosis::{another_disk, refused};
 pub use monitor::tls_probe::{LARGE_PACKETS_LOST, TlsProbe};
+pub use reload::{Reloaded, reload};
 pub use run::run;
 pub use servers::renewal::follow as follow_renewals;
 pub use traffic::redis::{

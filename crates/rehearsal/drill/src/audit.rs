@@ -13,6 +13,7 @@ use crate::time::since;
 use reporting::{REPORT_LIMIT, UnreportedFailure};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
+use twinsite_controller::keeps_connections;
 use twinsite_model::{Event, Token};
 use violation::LivenessViolation;
 
@@ -185,7 +186,9 @@ pub fn audit(
     let slack = SLACK_MIN + recording.lag;
     let mut evidence = Vec::new();
 
-    let dual = dual::find(&recording.answers, slack);
+    // Only a loopback address has a record of its listeners, and it has no relay.
+    let is_kept = |token| recording.listeners.is_empty() && was_handed_over(journal, token);
+    let dual = dual::find(&recording.answers, slack, is_kept);
     evidence.extend(dual.evidence.iter().map(|evidence| dated(evidence, zero)));
     let listened = doubly_owned(&recording.listeners);
     if !listened.is_zero() {
@@ -229,6 +232,16 @@ pub fn audit(
         unreported_ms: None,
         evidence,
     }
+}
+
+/// Whether the move that replaced a token was one that keeps connections.
+fn was_handed_over(journal: &[DrillEvent], token: Token) -> bool {
+    let replaced = journal.iter().position(|item| owned_under(&item.event).is_some_and(|next| next > token));
+    let began = journal[..replaced.unwrap_or(0)].iter().rev().find_map(|item| match item.event {
+        Event::OperationBegan { kind, reason, .. } => Some(keeps_connections(kind, reason)),
+        _ => None,
+    });
+    began == Some(true)
 }
 
 /// Prefixes the evidence with its time, as on the timeline.

@@ -233,6 +233,7 @@ impl LiveCluster for DrillApi {
                 outage: Duration::from_millis(plan.predicted_outage_ms),
                 rooms: plan.rooms,
                 tunnels: plan.tunnels,
+                keeps_connections: plan.keeps_connections,
                 rules: plan
                     .rules
                     .into_iter()

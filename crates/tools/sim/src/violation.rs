@@ -51,6 +51,8 @@ pub enum Rule {
     HeadlineIsTrue,
     /// An address stays at a running owner unless another candidate is better.
     NoNeedlessMove,
+    /// Without a fault, neither a switchover nor a reload closes a connection.
+    ConnectionsKept,
     /// No assertion fails.
     NoPanic,
 }

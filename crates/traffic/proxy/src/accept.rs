@@ -3,6 +3,7 @@
 pub(crate) mod admission;
 pub(crate) mod client_body;
 pub(crate) mod client_io;
+pub(crate) mod client_socket;
 pub(crate) mod client_stream;
 pub(crate) mod connection;
 pub(crate) mod connection_tracker;

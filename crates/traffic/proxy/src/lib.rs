@@ -12,6 +12,7 @@ mod route;
 mod runtime;
 mod tunnel;
 
+pub use accept::client_socket::{ClientSocket, FloatingSocket};
 pub use accept::connection_tracker::{ConnectionChanges, ConnectionEndpoints};
 pub use accept::group::{CloseMode, ConnectionCounts};
 pub use accept::last_clients::{ClientAges, OwnNetworks};
@@ -26,5 +27,5 @@ pub use exchange::http1::fuzz;
 pub use observe::metrics_page::MetricsPage;
 pub use observe::request_stats::RequestTotals;
 pub use options::ProxyOptions;
-pub use proxy::Proxy;
+pub use proxy::{AdoptedTunnel, Proxy, TunnelPlace};
 pub use runtime::descriptors::Descriptors;

@@ -2,9 +2,12 @@
 
 mod faults;
 mod floating;
+mod kept;
 mod publication;
 mod shutdown;
 mod statistics;
+
+pub use kept::{AdoptedTunnel, TunnelPlace};
 
 use crate::accept::admission::Admission;
 use crate::accept::connection_tracker::{ConnectionChanges, ConnectionTracker};
@@ -24,6 +27,8 @@ use crate::runtime::cores::Cores;
 use crate::runtime::descriptors::Descriptors;
 use crate::runtime::worker::{self, WorkerConfig};
 use arc_swap::ArcSwap;
+use floating::AddressGroups;
+use kept::KeptGroup;
 use parking_lot::{Mutex, MutexGuard};
 use publication::ReviewQueue;
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,8 +76,10 @@ struct Inner {
 /// Connection state of the floating IPs.
 #[derive(Default)]
 struct FloatingGroups {
-    /// Connections by their address; the group of an earlier token is replaced.
-    groups: BTreeMap<FloatingIpName, Arc<Group>>,
+    /// Connections by their address; the groups of an earlier token are replaced.
+    groups: BTreeMap<FloatingIpName, AddressGroups>,
+    /// The connections that have outlived their token.
+    kept: Vec<KeptGroup>,
     /// The draining addresses. Includes addresses without connections.
     drains: BTreeSet<FloatingIpName>,
 }
@@ -206,8 +213,8 @@ impl Proxy {
     /// Returns the floating IPs that have received connections and are still held, with their tokens.
     pub fn served(&self) -> Vec<(FloatingIpName, Token)> {
         let floating = self.floating();
-        let held = floating.groups.iter().filter_map(|(ip, group)| {
-            let authority = group.authority.as_ref().filter(|authority| authority.holds())?;
+        let held = floating.groups.iter().filter_map(|(ip, groups)| {
+            let authority = groups.keepable.authority.as_ref().filter(|authority| authority.holds())?;
             Some((ip.clone(), authority.token()))
         });
         held.collect()

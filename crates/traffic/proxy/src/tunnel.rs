@@ -258,7 +258,7 @@ impl Tunnel {
     /// causes a handshake at another node.
     fn phase_now(&mut self, leave_at: &mut Option<Instant>) -> Option<EndReason> {
         match *self.phases.borrow_and_update() {
-            Phase::Open | Phase::Draining(None) => *leave_at = None,
+            Phase::Open | Phase::Draining(None) | Phase::Kept => *leave_at = None,
             Phase::Draining(Some(window)) => {
                 *leave_at = Some(Instant::now() + window.mul_f64(fastrand::f64()));
             }

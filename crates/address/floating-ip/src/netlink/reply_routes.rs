@@ -159,7 +159,7 @@ fn empty_table(socket: &mut NetlinkSocket, address_family: AddressFamily, table:
         .try_for_each(|found| socket.change(route(RTM_DELROUTE, header.clone(), table, found.destination), 0))
 }
 
-fn route(kind: u16, header: RouteHeader, table: u32, destination: Selector) -> RawMessage {
+pub(super) fn route(kind: u16, header: RouteHeader, table: u32, destination: Selector) -> RawMessage {
     let header = RouteHeader { destination_prefix_length: destination.length, ..header };
     let message = RawMessage::new(kind, &header).with_number(RTA_TABLE, table);
     destination.base.into_iter().fold(message, |message, base| message.with_address(RTA_DST, base))

@@ -58,6 +58,8 @@ pub struct FloatingIpDeps {
 pub struct FloatingIpHandle {
     orders: Arc<CommandQueue>,
     provider: Arc<dyn AddressProvider>,
+    /// The token under which the worker has taken the address.
+    held: Arc<Mutex<Option<Token>>>,
     drained: Mutex<Option<Token>>,
     timing: watch::Sender<Timing>,
     failed: watch::Receiver<Option<Token>>,
@@ -173,19 +175,20 @@ impl FloatingIpHandle {
         let timing = watch::Sender::new(timing);
         let (failing, failed) = watch::channel(None);
         let provider = Arc::clone(&tools.provider);
+        let held = Arc::default();
         let worker = Worker {
             ip,
             ports,
             timing: timing.subscribe(),
             tools,
             changed,
-            held: None,
+            held: Arc::clone(&held),
             orders: Arc::clone(&orders),
             failing_since: None,
             failing,
         };
         drop(M::spawn_urgent(supervisor.transient("a floating IP's worker", worker.run::<M>())));
-        Arc::new(Self { orders, provider, drained: Mutex::default(), timing, failed })
+        Arc::new(Self { orders, provider, held, drained: Mutex::default(), timing, failed })
     }
 
     /// Sets the timing, effective from the next grant.
@@ -206,6 +209,12 @@ impl FloatingIpHandle {
     /// Reads the actual state back from the provider.
     pub fn observe(&self) -> Observation {
         self.provider.observe()
+    }
+
+    /// Whether this node answers for the address now. It is cheap enough for each packet.
+    pub fn answers(&self) -> bool {
+        let held = *self.held.lock();
+        held.is_some_and(|token| self.provider.until(token).is_some())
     }
 
     /// Returns the token for which the drain has completed.
@@ -259,7 +268,7 @@ struct Worker {
     timing: watch::Receiver<Timing>,
     tools: FloatingIpDeps,
     changed: Arc<Notify>,
-    held: Option<Token>,
+    held: Arc<Mutex<Option<Token>>>,
     orders: Arc<CommandQueue>,
     /// The granted token that cannot be held, and the time of the first failure.
     failing_since: Option<(Token, BootTime)>,
@@ -279,7 +288,8 @@ impl Worker {
                     self.tools.provider.set_ports(&ports.ports);
                     self.ports = ports;
                     // Repeats the current hold, as a grant does, so that the guardian learns the ports before they open.
-                    let held = self.held.and_then(|token| Some((token, self.tools.provider.until(token)?)));
+                    let held = *self.held.lock();
+                    let held = held.and_then(|token| Some((token, self.tools.provider.until(token)?)));
                     if let Some((token, until)) = held {
                         let held = self.hold(token, until, void).await;
                         self.handle_hold_result(M::boot_now(), token, held);
@@ -316,9 +326,8 @@ impl Worker {
         if too_late {
             self.notify_guardian(token, until)?;
         }
-        if self.held != Some(token) {
+        if self.held.lock().replace(token) != Some(token) {
             tracing::info!(ip = %self.ip, %token, "holding a floating IP");
-            self.held = Some(token);
             self.changed.notify_one();
         }
         Ok(())
@@ -367,7 +376,7 @@ impl Worker {
             tracing::error!(ip = %self.ip, %token, %error, "floating IP release failed; retrying");
             M::sleep(RELEASE_AGAIN).await;
         }
-        self.held = None;
+        *self.held.lock() = None;
         if let Err(error) = self.tools.guard.released(&self.ip, token) {
             // Harmless: the guardian checks the kernel's list when this process exits and reaches the same result.
             tracing::debug!(%error, "guardian release notification failed");

@@ -59,15 +59,16 @@ impl PeerTls {
     /// and name exactly that peer. The address is not checked, because addresses are translated and can
     /// change.
     pub fn secure(&self, endpoint: Endpoint, expected: PeerIdentity) -> Result<Endpoint, TlsError> {
-        let verifier = PeerVerifier {
-            roots: Arc::clone(&self.roots),
-            algorithms: twinsite_connector::crypto_provider().signature_verification_algorithms,
-            expected,
-        };
         let config = ClientTlsConfig::new().identity(self.own.clone()).domain_name("peer.twinsite.invalid");
         endpoint
-            .tls_config_with_verifier(config, Arc::new(verifier))
+            .tls_config_with_verifier(config, self.verifier(expected))
             .map_err(|error| TlsError::Own(error.to_string()))
+    }
+
+    /// Returns the check of [`Self::secure`], for a connection without gRPC.
+    pub fn verifier(&self, expected: PeerIdentity) -> Arc<dyn ServerCertVerifier> {
+        let algorithms = twinsite_connector::crypto_provider().signature_verification_algorithms;
+        Arc::new(PeerVerifier { roots: Arc::clone(&self.roots), algorithms, expected })
     }
 }
 

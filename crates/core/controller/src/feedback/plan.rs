@@ -6,9 +6,11 @@ use crate::moves::rule_result::RuleResult;
 use crate::moves::{journal, manual_moves, placement};
 use crate::operator::OperatorRefusal;
 use std::time::Duration;
-use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::spec::{FloatingIpSpec, UpstreamSpec};
 use twinsite_model::state::failover_stats::MoveTrigger;
-use twinsite_model::{FailoverStats, FloatingIpName, MoveKind, MoveRequest, NodeId, OperationKind, Step};
+use twinsite_model::{
+    FailoverStats, FloatingIpName, MoveKind, MoveRequest, NodeId, OperationKind, Reason, Step,
+};
 
 /// Result of the dry run of a move.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +34,10 @@ pub struct Plan {
     pub rooms: Option<u32>,
     /// Tunnels that would reconnect; `None` when the owner has not reported.
     pub tunnels: Option<u32>,
+    /// Whether the owner would keep those tunnels open instead.
+    pub keeps_connections: bool,
+    /// The nodes that carry connections from before earlier moves, with their number.
+    pub carriers: Vec<(NodeId, u32)>,
 }
 
 /// One step of a plan.
@@ -55,11 +61,15 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
     let fence = fence(view, ip, choice.kind, request);
     let commit = commit(view);
     let steps = steps(view, ip, choice.kind, &fence, commit);
+    let target = choice.target.as_ref().map(|target| target.node);
+    let loads = view.spec.nodes.iter().filter_map(|node| Some((node.id, view.fresh_report(node.id)?.load)));
     Ok(Plan {
+        keeps_connections: keeps_connections(choice.kind, Reason::Operator) && can_keep(view, ip, target),
+        carriers: loads.map(|(node, load)| (node, load.carried)).filter(|(_, count)| *count > 0).collect(),
         ip: ip.name.clone(),
         kind: choice.kind,
         from: owner.map(|owner| owner.node),
-        target: choice.target.as_ref().map(|target| target.node),
+        target,
         steps,
         rules: choice.target.map(|target| target.rules).unwrap_or_default(),
         refusal: running.or(choice.refusal),
@@ -67,6 +77,22 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         rooms: load.map(|load| load.rooms),
         tunnels: load.map(|load| load.tunnels),
     })
+}
+
+/// Whether a move keeps connections, where the hosts can. A move for a fault does not, because they would stay with the fault.
+pub const fn keeps_connections(kind: OperationKind, reason: Reason) -> bool {
+    kind.drains() && matches!(reason, Reason::Operator | Reason::Preference)
+}
+
+/// Whether both nodes relay. Calls reconnect all the same if their media goes to the address and is not forwarded.
+fn can_keep(view: &View<'_>, ip: &FloatingIpSpec, target: Option<NodeId>) -> bool {
+    let relays =
+        |node: Option<NodeId>| node.and_then(|node| view.fresh_report(node)).is_some_and(|it| it.load.relays);
+    let announces =
+        |upstream: &UpstreamSpec| view.index.expected_announcement(&upstream.name) == Some(ip.address);
+    let loses_media = !view.spec.media.forward && view.spec.upstreams.iter().any(announces);
+    let ends = [view.owner(&ip.name).map(|owner| owner.node), target];
+    !ip.address.is_loopback() && ends.into_iter().all(relays) && !loses_media
 }
 
 /// Predicts the outage. A planned move is estimated from earlier ones; a move from a silent owner waits for
@@ -128,7 +154,7 @@ fn steps(
         let limit = view.spec.policy.drain_timeout.0;
         steps.push(step(
             Step::Drain,
-            "the owner accepts no new requests and finishes the running ones",
+            "the owner hands its connections to the relay, or finishes their requests",
             limit,
         ));
     }

@@ -4,6 +4,7 @@ pub mod bootstrap;
 pub(crate) mod certificates;
 pub(crate) mod certificates_arguments;
 mod certificates_withdraw;
+pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod new_hosts;
 pub(crate) mod recover;

@@ -125,6 +125,14 @@ pub struct NodeArguments {
     pub log: LogFormat,
 }
 
+/// `reload`.
+#[derive(Debug, Args)]
+pub struct ReloadArguments {
+    /// Node configuration file
+    #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]
+    pub config: PathBuf,
+}
+
 /// `check`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:

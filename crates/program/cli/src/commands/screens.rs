@@ -260,6 +260,8 @@ fn a_plan_shows_steps_rules_and_the_refusal() {
         predicted_from_moves: 5,
         rooms: Some(3),
         tunnels: Some(12),
+        keeps_connections: false,
+        carried_connections: [("sbg-1".to_owned(), 3)].into(),
     };
     assert_screen("plan", &moves::plan_text(&plan));
 }

@@ -7,8 +7,8 @@ use super::administer::certificates_arguments::{CertificatesCommand, CertifyArgu
 use super::administer::server_certificates::ServerCertificateCommand;
 use super::arguments::{
     AbortArguments, CheckArguments, CompareArguments, DemoArguments, ExplainArguments, MeetingArguments,
-    MoveArguments, NodeArguments, QueryArguments, RecoverArguments, SimArguments, StatusArguments,
-    WatchArguments,
+    MoveArguments, NodeArguments, QueryArguments, RecoverArguments, ReloadArguments, SimArguments,
+    StatusArguments, WatchArguments,
 };
 use super::configure::adapt::AdaptArguments;
 use super::configure::schema::SchemaArguments;
@@ -51,7 +51,7 @@ Configure:     spec, certificate, notify, render, adapt, schema
 Hosts:         init, check, members, invite, join, credentials
 Disasters:     backup, recover, restore
 Rehearse:      demo, drill, lab, shadow, simulate-provider, sim
-Services:      node, guardian, redis-endpoint
+Services:      node, reload, guardian, redis-endpoint
 This program:  help, completion, --version{after-help}";
 
 /// High availability for a service that runs at two sites
@@ -108,6 +108,14 @@ pub enum CliCommand {
   twinsite node --config /etc/twinsite/node.toml
   twinsite node --config node.toml --log json")]
     Node(NodeArguments),
+    /// Replace this host's running node with this program, and close no connection
+    #[command(after_help = "Examples:
+  systemctl reload twinsite-node          runs this command
+  twinsite reload --config node.toml
+
+The node gives up its floating IPs, and starts this program in its place. Its former process stays
+until its connections have ended. If this program fails to start, the former one runs again.")]
+    Reload(ReloadArguments),
     /// Run a node's guardian, which kills the node if it hangs and reports the node's exit to the cluster
     #[command(after_help = "Examples:
   twinsite guardian --config /etc/twinsite/node.toml      the same file as its node")]

@@ -31,6 +31,8 @@ pub(crate) struct NodeSummary {
     pub rooms: Option<u32>,
     /// Number of open connections through this node.
     pub connections: Option<u32>,
+    /// The connections that the host keeps from before a move or a reload, as a phrase.
+    pub carrying: Option<String>,
 }
 
 /// An upstream of a site.
@@ -112,6 +114,7 @@ fn node(view: &ClusterView<'_>, node: &v1::NodeState, counts: Option<&v1::NodeCo
         status,
         rooms: counts.filter(|_| !view.state.without_media).map(|counts| counts.rooms),
         connections: counts.map(|counts| counts.upstreams.iter().map(|it| it.connections).sum()),
+        carrying: view.carried(node.id).map(twinsite_api::view::carrying),
     }
 }
 

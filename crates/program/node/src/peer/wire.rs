@@ -252,20 +252,28 @@ pub(super) fn sync_message(m: pb::CallRollRequest) -> Result<SyncMessage, Malfor
     Ok(SyncMessage { ip: ip_name(m.ip)?, token: required_token(m.token)?, piece })
 }
 
-fn connection_to_pb(connection: ConnectionTuple) -> pb::RollConnection {
-    let client = match connection.client {
-        IpAddr::V4(client) => client.octets().to_vec(),
-        IpAddr::V6(client) => client.octets().to_vec(),
-    };
+pub(super) fn address_to_pb(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    }
+}
+
+pub(super) fn address(bytes: &[u8]) -> Result<IpAddr, MalformedMessage> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+        .map_err(|_| MalformedMessage("not an IP address"))
+}
+
+pub(super) fn connection_to_pb(connection: ConnectionTuple) -> pb::RollConnection {
+    let client = address_to_pb(connection.client);
     pb::RollConnection { client, client_port: connection.client_port.into(), port: connection.port.into() }
 }
 
-fn connection(m: pb::RollConnection) -> Result<ConnectionTuple, MalformedMessage> {
+pub(super) fn connection(m: pb::RollConnection) -> Result<ConnectionTuple, MalformedMessage> {
     let port = |port: u32| u16::try_from(port).map_err(|_| MalformedMessage("not a port"));
-    let v4 = <[u8; 4]>::try_from(&m.client[..]).map(IpAddr::from);
-    let client = v4.or_else(|_| <[u8; 16]>::try_from(&m.client[..]).map(IpAddr::from));
     Ok(ConnectionTuple {
-        client: client.map_err(|_| MalformedMessage("not an IP address"))?,
+        client: address(&m.client)?,
         client_port: port(m.client_port)?,
         port: port(m.port)?,
     })

@@ -9,3 +9,4 @@ pub(crate) mod paths;
 pub(crate) mod preflight;
 pub(crate) mod provider_clients;
 pub(crate) mod providers;
+pub(crate) mod relay;

@@ -12,9 +12,10 @@ use super::monitor::notifications;
 use super::monitor::observe::ObservationSources;
 use super::monitor::readiness::{Readiness, ReadinessMonitor};
 use super::reconcile::NodeComponents;
+use super::reload::{self, ReloadOrder};
 use super::servers::{self, NodeListeners};
 use super::shared::NodeShared;
-use super::shutdown::shut_down;
+use super::shutdown::{ShutdownCause, shut_down};
 use super::traffic::announcing::{AnnouncementHandle, ExternalProbeReceiver};
 use super::traffic::media::{MediaForwarder, RoomReconnector};
 use super::traffic::redis::{HostRedisStatus, LocalRedisDriver, serve_endpoint};
@@ -47,7 +48,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(20).saturating_add(super::shut
 /// Shutdown timeout after a vital task has failed. The guardian then reports the held addresses more reliably.
 const BROKEN_END_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs all tasks until a signal arrives, the guardian is lost, or the consensus stops.
+/// Runs all tasks until a signal or a reload arrives, the guardian is lost, or the consensus stops.
 pub(super) async fn run_until_stopped(
     loaded: HostConfig,
     recovery: Option<RecoveryNote>,
@@ -55,7 +56,7 @@ pub(super) async fn run_until_stopped(
     listeners: NodeListeners,
     ended: CancellationToken,
     stop: CancellationToken,
-) -> Result<(), NodeError> {
+) -> Result<Option<ReloadOrder>, NodeError> {
     let data = loaded.node.data.clone();
     let dial = loaded.node.dial.clone();
     let outside = Arc::new(ExternalProber::start(dial.clone()));
@@ -138,6 +139,7 @@ pub(super) async fn run_until_stopped(
         provider_statuses: shared.provider_statuses.clone(),
         sessions: shared.sessions.clone(),
         proxy: shared.proxy.clone(),
+        relay: shared.relay.clone(),
         obstacles: obstacles.clone(),
         paths: paths.clone(),
         faults: shared.faults.clone(),
@@ -195,6 +197,10 @@ pub(super) async fn run_until_stopped(
         );
         tasks.spawn(supervisor.permanent("the passive health check", passive));
     }
+    if let Some(host) = shared.relay.clone() {
+        tasks.spawn(host.enforce_limit(Arc::clone(&shared)).boxed());
+    }
+
     let (unguarded, ending) = (CancellationToken::new(), CancellationToken::new());
     if let Some(guard) = shared.guard.clone() {
         // Without a guardian the node holds no address and extends no lease. It gives up its leases before
@@ -207,7 +213,7 @@ pub(super) async fn run_until_stopped(
                 soon.notify_one();
             }
         };
-        let keeping = guard.maintain(data, shared.incarnation, timeouts, missing, unguarded.clone());
+        let keeping = guard.maintain(data.clone(), shared.incarnation, timeouts, missing, unguarded.clone());
         tasks.spawn_on(supervisor.transient("the connection to the guardian", keeping), &urgent_runtime());
     }
     let readiness = Readiness::default();
@@ -222,10 +228,14 @@ pub(super) async fn run_until_stopped(
     let (of_node, ready) = (Arc::clone(&shared), readiness.clone());
     let watcher = ReadinessMonitor { shared: of_node, readiness: ready, loaded, obstacles, paths, about };
     tasks.spawn(watcher.run(stop.clone()).boxed());
+    let failed =
+        |source| NodeError::System { what: "listen on the control socket in the data directory", source };
+    let mut reloads = reload::serve(&data, Arc::clone(&shared)).map_err(failed)?;
     tracing::info!("ready");
 
-    let why = tokio::select! {
-        () = ended.cancelled() => Ok(()),
+    let mut why = tokio::select! {
+        () = ended.cancelled() => Ok(None),
+        Some(order) = reloads.recv() => Ok(Some(order)),
         () = unguarded.cancelled() => Err(NodeError::NoGuardian),
         reason = shared.raft.stopped() => Err(NodeError::Stopped(reason)),
         task = supervisor.failed() => Err(NodeError::Task(task)),
@@ -235,11 +245,22 @@ pub(super) async fn run_until_stopped(
     draining.store(true, Ordering::Relaxed);
     shared.report_soon.notify_one();
     readiness.set(false);
-    service_manager::stopping();
-    let end = shut_down(&shared, why.is_err(), follow_stop, following);
+    let cause = match &why {
+        Ok(Some(_)) => ShutdownCause::Reload,
+        Ok(None) => ShutdownCause::Signal,
+        Err(_) => ShutdownCause::Failure,
+    };
+    if cause != ShutdownCause::Reload {
+        service_manager::stopping();
+    }
+    let end = shut_down(&shared, cause, follow_stop, following);
     let timeout = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_TIMEOUT } else { END_TIMEOUT };
     if tokio::time::timeout(timeout, end).await.is_err() {
         tracing::warn!("node shutdown took too long; the guardian reports the held addresses");
+        // Only the exit of this process releases them, so it must not stay for its connections.
+        why = why.and_then(|order| {
+            order.map_or(Ok(None), |_| Err(NodeError::Reload("the node did not stop in time".to_owned())))
+        });
     }
     stop.cancel();
     media.end().await;

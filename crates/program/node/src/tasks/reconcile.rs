@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use twinsite_api::WatchHub;
 use twinsite_cluster_tasks::{FloatingIpDeps, NodeHooks};
-use twinsite_consensus::StateChange;
+use twinsite_consensus::{StateChange, TokioRuntime};
 use twinsite_floating_ip::{abort_connections, tickle_clients};
 use twinsite_health::{ExternalProber, ProbePace, UpstreamTarget};
 use twinsite_model::spec::FloatingIpSpec;
@@ -85,10 +85,10 @@ impl NodeComponents {
         let Some((ip, owner)) = ip.zip(state.owner(name).filter(|owner| owner.node == self.shared.me)) else {
             return;
         };
-        let earlier = inherited_connections(name.clone(), self.shared.connections.clone());
+        let earlier = inherited_connections(ip, &self.shared);
         let (address, token) = (ip.address, owner.token);
         tokio::task::spawn_blocking(move || {
-            if let Err(error) = tickle_clients(address, move || earlier(token)) {
+            if let Err(error) = tickle_clients(address, move || earlier(token), &|| true) {
                 tracing::warn!(ip = %address, %error, "sending tickle ACKs failed; they need CAP_NET_RAW");
             }
         });
@@ -122,17 +122,20 @@ impl NodeComponents {
         });
     }
 
-    /// Closes local connections after the provider has routed an address to its new owner. Client packets no
-    /// longer arrive here, but the close may still reach the clients, which then reconnect immediately.
+    /// Keeps or closes local connections after the provider has routed an address to its new owner. Without the relay, client
+    /// packets no longer arrive here. The close may still reach the clients, which then reconnect immediately.
     fn routed_away(&self, state: &State, ip: &FloatingIpName) {
         let is_routed = |ip| state.spec.as_ref()?.floating_ip(ip).map(|ip| ip.provider.is_routed());
         let is_mine = state.owner(ip).is_some_and(|owner| owner.node == self.shared.me);
-        let Some(proxy) = self.shared.proxy.clone().filter(|_| is_routed(ip) == Some(true) && !is_mine)
-        else {
+        let Some(host) = self.shared.relay.clone().filter(|_| is_routed(ip) == Some(true) && !is_mine) else {
             return;
         };
-        let ip = ip.clone();
-        tokio::spawn(async move { proxy.close_floating(&ip, CloseMode::Planned, GOODBYE).await }.boxed());
+        let (ip, handover) = (ip.clone(), host.relay.finish_handover::<TokioRuntime>(ip, GOODBYE));
+        let close = async move {
+            handover.await;
+            host.proxy.close_floating(&ip, CloseMode::Planned, GOODBYE).await;
+        };
+        tokio::spawn(close.boxed());
     }
 }
 
@@ -154,6 +157,7 @@ impl NodeHooks for NodeComponents {
 
     fn configure(&mut self, spec: &ClusterSpec) {
         self.shared.peers.update(spec);
+        self.shared.relay.iter().for_each(|host| host.configure(spec));
         let timing = spec.timing();
         if self.shared.proxy.is_some() {
             self.shared
@@ -222,35 +226,37 @@ impl NodeHooks for NodeComponents {
                 _ => {}
             }
         }
+        // After the events, because the end of a move also ends its handover.
+        self.shared.relay.iter().for_each(|host| host.follow(state, &self.shared));
         let drains = state.drains.iter().map(|(upstream, drain)| (upstream.clone(), drain.since)).collect();
         self.shared.sessions.put_drains(drains);
         self.announced.again.notify_one();
     }
 
     fn driver_deps(&mut self, ip: &FloatingIpSpec) -> Option<FloatingIpDeps> {
-        let (Some(proxy), Some(guard)) = (&self.shared.proxy, &self.shared.guard) else { return None };
+        let (Some(host), Some(guard)) = (&self.shared.relay, &self.shared.guard) else { return None };
         if ip.provider.is_routed() {
             return Some(floating_ip_deps::routed_deps(
                 ip,
                 self.config.permanent_interface(ip),
-                proxy,
+                &host.proxy,
                 guard,
                 &self.shared,
             ));
         }
         self.prepare_address(ip, &self.shared.raft.state());
         let interface = self.config.interface(ip);
-        Some(floating_ip_deps::leased_deps(ip, interface, proxy, guard, &self.shared.connections))
+        Some(floating_ip_deps::leased_deps(ip, interface, host, guard, &self.shared))
     }
 
     fn drain(&mut self, ip: &FloatingIpName) -> BoxFuture<'static, ()> {
-        let Some(proxy) = self.shared.proxy.clone() else { return Box::pin(std::future::pending()) };
+        let Some(host) = &self.shared.relay else { return Box::pin(std::future::pending()) };
         let state = self.shared.raft.state();
         // The clients of a routed address would reconnect to this same node until the provider has changed its routes.
         match state.spec.as_ref().and_then(|spec| spec.floating_ip(ip)).filter(|ip| !ip.provider.is_routed())
         {
-            Some(ip) => Box::pin(drain_address(proxy, ip)),
-            None => Box::pin(std::future::ready(())),
+            Some(ip) => Box::pin(drain_address(host, ip)),
+            None => Box::pin(host.relay.prepared(ip).map(drop)),
         }
     }
 

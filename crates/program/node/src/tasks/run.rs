@@ -2,9 +2,11 @@
 
 use super::address::floating_ip_deps;
 use super::address::provider_clients::ProviderClients;
+use super::address::relay::HostRelay;
 use super::assembly::{GUARDIAN_TIMEOUT, run_until_stopped};
 use super::monitor::faults::Faults;
 use super::monitor::traffic_history::TrafficHistory;
+use super::reload::Predecessor;
 use super::servers::{NodeListeners, renewal};
 use super::shared::NodeShared;
 use super::traffic::redis::HostRedisStatus;
@@ -13,9 +15,11 @@ use super::{incarnation, urgent};
 use crate::error::NodeError;
 use crate::exit::{cancel_on_signal, exit_with_stdin};
 use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use twinsite_acme::KeyStore;
 use twinsite_announce::forget_tokens;
@@ -45,9 +49,15 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     telemetry::start(log);
     raise_descriptor_limit(&loaded);
     let (urgent, ordinary) = urgent::start_runtimes()?;
-    let result = ordinary.block_on(run_node(loaded, credentials));
+    let lasting = urgent::start_relay_runtime()?;
+    let ended = lasting.block_on(async { cancel_on_signal() })?;
+    let result = ordinary.block_on(run_node(loaded, credentials, lasting.handle(), ended));
     ordinary.shutdown_timeout(RUNTIME_END_TIMEOUT);
     urgent.shutdown_timeout(RUNTIME_END_TIMEOUT);
+    // The node's listeners have closed with its tasks, so a successor can start.
+    let result =
+        result.and_then(|remainder| remainder.map_or(Ok(()), |remainder| lasting.block_on(remainder)));
+    lasting.shutdown_timeout(RUNTIME_END_TIMEOUT);
     result
 }
 
@@ -65,9 +75,13 @@ fn raise_descriptor_limit(loaded: &HostConfig) {
     tracing::info!(descriptors = descriptors.max(), connections, "concurrent client limit");
 }
 
-/// Runs a node from start-up to shutdown.
-async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(), NodeError> {
-    let ended = cancel_on_signal()?;
+/// Runs a node from start-up to shutdown. After a reload, it returns the work that remains for the runtime `lasting`.
+async fn run_node(
+    loaded: HostConfig,
+    credentials: TlsCredentials,
+    lasting: &Handle,
+    ended: CancellationToken,
+) -> Result<Option<LocalBoxFuture<'static, Result<(), NodeError>>>, NodeError> {
     tokio::spawn(service_manager::send_watchdog_pings().boxed());
     let data = loaded.node.data.clone();
     std::fs::create_dir_all(&data).map_err(|source| NodeError::Data { path: data.clone(), source })?;
@@ -94,7 +108,7 @@ async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(),
     // the election of another.
     let guard = tokio::select! {
         guard = urgent::find_guardian(&loaded, incarnation, GUARDIAN_TIMEOUT) => guard?,
-        () = ended.cancelled() => return Ok(()),
+        () = ended.cancelled() => return Ok(None),
     };
     floating_ip_deps::prepare_host(&loaded)?;
     let credentials = LiveCredentials::new(&loaded, credentials);
@@ -122,7 +136,7 @@ async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(),
         sessions: sessions.clone(),
         peers: peers.clone(),
         heard: Arc::clone(&peers_heard),
-        runtime: tokio::runtime::Handle::current(),
+        runtime: Handle::current(),
     };
     let proxy = start_proxy(&loaded, incarnation, rooms)?;
     let shared = Arc::new(NodeShared {
@@ -134,6 +148,7 @@ async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(),
         peers,
         sessions,
         connections: Connections::default(),
+        relay: proxy.clone().map(|proxy| HostRelay::start(&loaded, proxy, credentials.clone(), lasting)),
         proxy,
         probes: Arc::new(UpstreamProbes::start(loaded.node.dial.clone(), loaded.me.id.0)),
         guard,
@@ -153,7 +168,9 @@ async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(),
         keys: loaded.me.kind.serves().then(|| KeyStore::new(&data)),
         published: Arc::default(),
     });
-    run_until_stopped(loaded, recovery, shared, listeners, ended, stop).await
+    let order =
+        run_until_stopped(loaded, recovery, Arc::clone(&shared), listeners, ended.clone(), stop).await?;
+    Ok(order.map(|order| Predecessor::succeed(&shared, data, order, lasting, ended).boxed_local()))
 }
 
 fn begin_incarnation(data: &Path) -> Result<Incarnation, NodeError> {

@@ -5,6 +5,7 @@ pub(crate) mod renewal;
 mod tls_acceptor;
 
 use super::DrillCoordinator;
+use super::address::relay::HostRelay;
 use super::api::NodeBackend;
 use super::api::callers::{CallerAuthoriser, Port};
 use super::api::health::report_serving_status;
@@ -13,16 +14,19 @@ use super::monitor::metrics;
 use super::monitor::readiness::Readiness;
 use super::shared::NodeShared;
 use crate::error::NodeError;
+use crate::peer::relay_stream::RELAY_PROTOCOL;
 use crate::peer::{self, PeerServerDeps};
-use futures_util::FutureExt;
-use incoming::incoming;
+use futures_util::{FutureExt, TryStreamExt};
+use incoming::{AdmittedConnection, incoming};
 use metrics_exporter_prometheus::PrometheusHandle;
+use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tls_acceptor::secured;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
@@ -115,6 +119,9 @@ pub(super) fn start(
         .add_service(service(shared.raft.inbound(), PeerCheck::Certificate(cluster.clone())))
         .add_service(peer::serve(local));
     let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials, Port::Peer)?;
+    let (relay, carriers) = (shared.relay.clone(), callers.clone());
+    let accepted =
+        accepted.try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &carriers))));
     let stopped = stop.clone().cancelled_owned();
     let serving = supervisor.permanent("the peer server", async move {
         if let Err(error) = peers.serve_with_incoming_shutdown(accepted, stopped).await {
@@ -158,6 +165,22 @@ pub(super) fn start(
         tasks.spawn(supervisor.permanent("the metrics listener", server));
     }
     Ok(())
+}
+
+/// Passes a carrier's connection to the relay, and returns any other connection.
+fn unless_relayed(
+    stream: TlsStream<AdmittedConnection>,
+    relay: Option<&HostRelay>,
+    callers: &CallerAuthoriser,
+) -> Option<TlsStream<AdmittedConnection>> {
+    let session = stream.get_ref().1;
+    if session.alpn_protocol() != Some(RELAY_PROTOCOL) {
+        return Some(stream);
+    }
+    if let Some(relay) = relay.filter(|_| callers.may_own(session.peer_certificates().unwrap_or_default())) {
+        relay.accept(stream);
+    }
+    None
 }
 
 /// Adds both versions of server reflection. Google's Python client knows only `v1alpha`.

@@ -3,6 +3,7 @@
 use super::Raft;
 use super::address::guardian_handle::GuardianHandle;
 use super::address::provider_clients::ProviderClients;
+use super::address::relay::HostRelay;
 use super::monitor::faults::Faults;
 use super::monitor::notifications::SharedAlarmTracker;
 use super::monitor::traffic_history::TrafficHistory;
@@ -41,6 +42,8 @@ pub(super) struct NodeShared {
     pub connections: Connections,
     /// The data plane; a witness has none.
     pub proxy: Option<Proxy>,
+    /// The relay of kept connections; a witness has none.
+    pub relay: Option<HostRelay>,
     /// Probes of the upstreams; without targets on a witness.
     pub probes: Arc<UpstreamProbes>,
     /// Connection to the guardian; a node that may not own addresses needs none.

@@ -38,6 +38,12 @@ pub(super) fn start_runtimes() -> Result<(Runtime, Runtime), NodeError> {
     Ok((urgent, start("node", || {})?))
 }
 
+/// Starts the relay's runtime. It has one thread, because its packets must stay in order.
+pub(super) fn start_relay_runtime() -> Result<Runtime, NodeError> {
+    let built = Builder::new_multi_thread().enable_all().worker_threads(1).thread_name("relay").build();
+    built.map_err(|source| NodeError::System { what: "start the runtime", source })
+}
+
 /// Connects to the guardian, if this node may own addresses. It holds none without a guardian.
 pub(super) async fn find_guardian(
     loaded: &HostConfig,

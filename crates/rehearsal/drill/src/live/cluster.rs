@@ -31,6 +31,8 @@ pub struct PlannedMove {
     pub rooms: Option<u32>,
     /// Tunnels that would reconnect.
     pub tunnels: Option<u32>,
+    /// Whether those tunnels would stay open.
+    pub keeps_connections: bool,
     /// The safety rules, as evaluated now.
     pub rules: Vec<RuleEvaluation>,
 }

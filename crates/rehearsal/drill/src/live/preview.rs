@@ -59,6 +59,8 @@ pub struct Preview {
     pub rooms: Option<u32>,
     /// Tunnels that would reconnect at each move.
     pub tunnels: Option<u32>,
+    /// Whether the planned moves would keep those tunnels open.
+    pub keeps_connections: bool,
     /// Limits of the scenario that are not measured here.
     pub not_measured: Vec<&'static str>,
 }
@@ -115,6 +117,7 @@ pub async fn prepare(
         predicted_outage: Duration::ZERO,
         rooms: None,
         tunnels: None,
+        keeps_connections: false,
         not_measured: not_measured(&scenario.limits),
     };
     let moves = steps.iter().filter_map(|step| step.moves_to.as_ref());
@@ -129,6 +132,8 @@ pub async fn prepare(
         let plan = live.plan(site).await?;
         preview.predicted_outage = preview.predicted_outage.max(plan.outage.saturating_mul(count));
         preview.rooms = plan.rooms.or(preview.rooms);
+        preview.keeps_connections =
+            plan.keeps_connections && (preview.keeps_connections || preview.tunnels.is_none());
         preview.tunnels = plan.tunnels.or(preview.tunnels);
         guards.push(about_move(site, &plan));
     }

@@ -1,7 +1,7 @@
 //! Which nodes answered clients through the floating address, and when.
 
-use super::ResponseRecord;
 use super::hosts::Period;
+use super::{Kind, ResponderIdentity, ResponseRecord};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use twinsite_model::NodeName;
@@ -11,11 +11,15 @@ const TOGETHER: Duration = Duration::from_millis(100);
 /// Maximum number of periods kept per node.
 const PERIODS_MAX: usize = 10_000;
 
-/// Returns the periods of consecutive responses of each node, up to `until`.
+/// Returns the periods of consecutive responses of each node, up to `until`. Responses under a replaced token are
+/// left out: they belong to kept connections, whose packets the owner sends.
 pub fn by_node(answers: &[ResponseRecord], until: Instant) -> BTreeMap<NodeName, Vec<Period>> {
     let mut moments: BTreeMap<&NodeName, Vec<Instant>> = BTreeMap::new();
+    let mut newest = None;
     for answer in answers.iter().filter(|answer| answer.floating && answer.received <= until) {
-        if let Some(identity) = &answer.identity {
+        let is_current = |it: &&ResponderIdentity| answer.kind == Kind::NewConnection || it.token >= newest;
+        if let Some(identity) = answer.identity.as_ref().filter(is_current) {
+            newest = newest.max(identity.token);
             moments.entry(&identity.node).or_default().push(answer.received);
         }
     }

@@ -31,7 +31,10 @@ struct TokenPeriod {
 /// A response is certainly stale if its request was sent after a newer token had been seen. A response to an
 /// earlier request may have been delayed in this process. It is stale only if it arrived more than `slack`
 /// after the newer token. `slack` must exceed this process's worst scheduling delay.
-pub fn find(answers: &[ResponseRecord], slack: Duration) -> OwnerOverlap {
+///
+/// After a planned move, the former owner may keep its connections, and the new owner relays their packets. `is_kept`
+/// selects the tokens that ended so. They must accept no further connection, but may still respond on their own.
+pub fn find(answers: &[ResponseRecord], slack: Duration, is_kept: impl Fn(Token) -> bool) -> OwnerOverlap {
     let mut in_order: Vec<_> = answers.iter().filter(|answer| answer.floating).collect();
     in_order.sort_by_key(|answer| answer.received);
     let mut tenures: BTreeMap<Token, TokenPeriod> = BTreeMap::new();
@@ -45,9 +48,15 @@ pub fn find(answers: &[ResponseRecord], slack: Duration) -> OwnerOverlap {
             newer.map(|(newer, leader_term)| (*newer, leader_term.first)).min_by_key(|n| n.1)
         {
             let late = answer.received.duration_since(since);
-            if answer.sent.is_some_and(|sent| sent >= since) || late > slack {
+            let is_asked_late = answer.sent.is_some_and(|sent| sent >= since);
+            let is_stale = if is_kept(token) {
+                is_asked_late && answer.kind == Kind::NewConnection
+            } else {
+                is_asked_late || late > slack
+            };
+            if is_stale {
                 let what = kind_word(answer.kind);
-                let prefix = if answer.sent.is_some_and(|sent| sent >= since) { "asked and " } else { "" };
+                let prefix = if is_asked_late { "asked and " } else { "" };
                 dual.note(late, answer.received, || {
                     format!(
                         "{} answered under {token} on {what}, {prefix}{late:?} after {newer} had",
@@ -136,8 +145,21 @@ mod tests {
             // Sent to the old owner, answered by it, and read by this process a little late.
             clock.answer(Kind::KeepAlive, "gra-1", 1, Some(299), 305),
         ];
-        let dual = find(&seen, SLACK);
+        let dual = find(&seen, SLACK, |_| false);
         assert_eq!((dual.overlap, dual.traced), (Duration::ZERO, 3), "{:?}", dual.evidence);
+    }
+
+    #[test]
+    fn a_planned_move_excuses_old_connections_but_no_new_one() {
+        let clock = Clock(Instant::now());
+        let overlap = |kind, sent| {
+            let new_owner = clock.answer(Kind::NewConnection, "sbg-1", 2, Some(300), 301);
+            find(&[new_owner, clock.answer(kind, "gra-1", 1, Some(sent), 900)], SLACK, |_| true).overlap
+        };
+        for (kind, sent) in [(Kind::Tunnel, 800), (Kind::KeepAlive, 800), (Kind::NewConnection, 200)] {
+            assert_eq!(overlap(kind, sent), Duration::ZERO, "{kind:?}");
+        }
+        assert_eq!(overlap(Kind::NewConnection, 800), 599 * MS);
     }
 
     #[test]
@@ -149,7 +171,7 @@ mod tests {
                 clock.answer(Kind::NewConnection, "sbg-1", 2, Some(300), 301),
                 clock.answer(kind, "gra-1", 1, Some(302), 303),
             ];
-            assert_eq!(find(&seen, SLACK).overlap, 2 * MS, "{kind:?}");
+            assert_eq!(find(&seen, SLACK, |_| false).overlap, 2 * MS, "{kind:?}");
         }
     }
 
@@ -161,7 +183,7 @@ mod tests {
             clock.answer(Kind::KeepAlive, "gra-1", 1, Some(10), 900),
             clock.answer(Kind::Tunnel, "gra-1", 1, None, 1_301),
         ];
-        assert_eq!(find(&seen, SLACK).overlap, 1_000 * MS);
+        assert_eq!(find(&seen, SLACK, |_| false).overlap, 1_000 * MS);
     }
 
     #[test]
@@ -171,7 +193,7 @@ mod tests {
             clock.answer(Kind::NewConnection, "gra-1", 1, Some(0), 1),
             clock.answer(Kind::NewConnection, "sbg-1", 1, Some(5), 6),
         ];
-        assert_eq!(find(&seen, SLACK).overlap, 5 * MS);
+        assert_eq!(find(&seen, SLACK, |_| false).overlap, 5 * MS);
     }
 
     #[test]
@@ -181,14 +203,14 @@ mod tests {
             clock.answer(Kind::NewConnection, "sbg-1", 2, Some(0), 1),
             ResponseRecord { floating: false, ..clock.answer(Kind::KeepAlive, "gra-1", 1, Some(50), 51) },
         ];
-        assert_eq!(find(&seen, SLACK).overlap, Duration::ZERO);
+        assert_eq!(find(&seen, SLACK, |_| false).overlap, Duration::ZERO);
     }
 
     #[test]
     fn responses_without_an_identity_are_not_counted() {
         let clock = Clock(Instant::now());
         let answer = clock.answer(Kind::KeepAlive, "gra-1", 1, Some(0), 1);
-        assert_eq!(find(&[ResponseRecord { identity: None, ..answer }], SLACK).traced, 0);
+        assert_eq!(find(&[ResponseRecord { identity: None, ..answer }], SLACK, |_| false).traced, 0);
     }
 
     proptest::proptest! {
@@ -212,11 +234,11 @@ mod tests {
                 }
                 now += length + dark;
             }
-            proptest::prop_assert_eq!(find(&seen, SLACK).overlap, Duration::ZERO);
+            proptest::prop_assert_eq!(find(&seen, SLACK, |_| false).overlap, Duration::ZERO);
             let epoch = (stale % (tenures.len() - 1)) as u64 + 1;
             let node = if epoch.is_multiple_of(2) { "sbg-1" } else { "gra-1" };
             seen.push(clock.answer(Kind::KeepAlive, node, epoch, Some(now + 100), now + 101));
-            proptest::prop_assert!(find(&seen, SLACK).overlap > Duration::ZERO);
+            proptest::prop_assert!(find(&seen, SLACK, |_| false).overlap > Duration::ZERO);
         }
     }
 }

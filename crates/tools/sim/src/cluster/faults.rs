@@ -3,6 +3,7 @@
 mod disaster;
 pub(crate) mod founding;
 pub(crate) mod kinds;
+pub(crate) mod maintenance;
 pub(crate) mod obstacles;
 mod partial_failures;
 

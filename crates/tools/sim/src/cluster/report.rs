@@ -5,7 +5,17 @@ use crate::violation::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 115] = [
+pub(super) const COUNTED: [&str; 125] = [
+    "faults in the drain of a handover",
+    "faults in the fence of a handover",
+    "faults while a handover is observed",
+    "faults while a handover is announced",
+    "faults while a handover is verified",
+    "faults while a reload binds its sockets",
+    "faults while a node stops for a reload",
+    "faults while a successor starts",
+    "handovers without a fault",
+    "replies that an owner relayed",
     "hosts that strangers did not reach",
     "service ports that a firewall dropped",
     "certificates that ended",

@@ -15,6 +15,7 @@ use super::redis::Redis;
 use super::redis::data::DisabledScriptRules;
 use super::report::{COUNTED, Run, SeedReport};
 use super::seeded_bug::SeededBug;
+use super::world::clients::Clients;
 use super::world::disk::SimDisk;
 use super::world::instances::{Files, WriteRecord};
 use super::world::net::Net;
@@ -57,6 +58,8 @@ pub(super) struct SimulationRun {
     pub(super) watches: Watches,
     pub(super) meetings: Meetings,
     pub(super) managed: Option<SimManagedRedis>,
+    /// Only a maintenance run has clients with connections.
+    pub(super) clients: Option<Clients>,
     pub(super) fence: Fence,
     pub(super) trace: Trace,
     pub(super) heard: Arc<Mutex<Vec<RequestOutcome>>>,
@@ -157,6 +160,7 @@ impl SimulationRun {
             watches: Watches::default(),
             meetings,
             managed,
+            clients: None,
             fence: Fence::default(),
             trace,
             heard: Arc::default(),
@@ -400,6 +404,8 @@ impl SimulationRun {
         let (site, files) = (spec.nodes[node].site.clone(), self.files.clone());
         let (kernel, end) = (self.nodes[node].kernel.clone(), self.nodes[node].end.clone());
         let redis = self.managed.as_ref().and_then(|managed| managed.on_host(node));
+        let relay = self.clients.as_ref().map(|clients| clients.start_process(id, kernel.clone()));
+        self.nodes[node].relays.extend(relay.clone());
         self.nodes[node].start(mistake, |process, incarnation, guardian| ProcessStart {
             process,
             incarnation,
@@ -419,6 +425,7 @@ impl SimulationRun {
             files,
             meetings,
             redis,
+            relay,
         });
     }
 

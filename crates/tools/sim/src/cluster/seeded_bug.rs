@@ -35,6 +35,8 @@ pub enum SeededBug {
     YoungStoreSkipsPeers,
     /// An endpoint of the managed Redis checks its permit when it sends a command, not when the response arrives.
     AnswerAfterPermit,
+    /// A connection is kept after a planned move, although its socket is not bound to the relay.
+    KeptSocketNotBound,
     /// Disables one safety rule in the product's code. Requires the feature `seeded-faults`.
     Rule(DisabledRule),
 }
@@ -98,6 +100,7 @@ impl SeededBug {
             Self::ScriptForgetsMaximum,
             Self::YoungStoreSkipsPeers,
             Self::AnswerAfterPermit,
+            Self::KeptSocketNotBound,
         ];
         let rules = DisabledRule::ALL.into_iter().filter(|_| DisabledRules::AVAILABLE).map(Self::Rule);
         own.into_iter().chain(rules).collect()

@@ -1,5 +1,6 @@
 //! Models of everything around the nodes: machines, network, provider, clients and operators.
 
+pub(crate) mod clients;
 pub(crate) mod disk;
 pub(crate) mod driver;
 mod external_probes;
@@ -15,4 +16,5 @@ pub(crate) mod probe_model;
 mod probes;
 pub(crate) mod process;
 pub(crate) mod provider;
+pub(crate) mod relay;
 pub(crate) mod rooms;

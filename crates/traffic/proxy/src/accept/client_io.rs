@@ -1,5 +1,6 @@
 //! A client connection that reads and writes only while the lease is held.
 
+use super::client_socket::ClientSocket;
 use super::group::{CloseMode, Group, Phase};
 use super::outbox::Outbox;
 use super::read_ahead::{READ_BYTES, read_some};
@@ -166,7 +167,7 @@ impl ClientTimeouts {
 
 /// A client's TCP stream with its lease check and timeout state.
 pub(crate) struct ClientIo {
-    stream: TcpStream,
+    pub(crate) socket: ClientSocket,
     /// Input that was read to detect the protocol.
     unread: Bytes,
     group: Arc<Group>,
@@ -184,13 +185,17 @@ impl ClientIo {
         stall_min: Duration,
     ) -> Self {
         let waiting = Arc::new(ClientTimeouts::new(head, idle, stall_min));
-        Self { stream, unread: Bytes::new(), group, output: waiting.memory.charge(0), waiting }
+        let socket = ClientSocket::new(stream, Arc::clone(&group));
+        Self { socket, unread: Bytes::new(), group, output: waiting.memory.charge(0), waiting }
     }
 
     /// Whether the input begins with these bytes. It consumes none.
     pub(crate) async fn begins_with(&mut self, start: &[u8]) -> io::Result<bool> {
         while self.unread.len() < start.len() && start.starts_with(&self.unread) {
-            if poll_fn(|cx| read_some(cx, &mut self.stream, &mut self.unread, None)).await? == 0 {
+            let read = poll_fn(|cx| {
+                self.socket.poll(|stream| read_some(cx, stream.get_mut(), &mut self.unread, None))
+            });
+            if read.await? == 0 {
                 break;
             }
         }
@@ -214,9 +219,7 @@ impl Drop for ClientIo {
     /// Resets the connection if the lease is lost or the client has stalled, so that the kernel discards unsent data.
     fn drop(&mut self) {
         let silenced = !self.group.holds() || self.group.phase() == Phase::Closed(CloseMode::Involuntary);
-        if silenced || self.waiting.is_stalled() {
-            drop(self.stream.set_zero_linger()); // fails only if the socket is already broken
-        }
+        self.socket.close(silenced || self.waiting.is_stalled());
     }
 }
 
@@ -228,7 +231,7 @@ impl AsyncRead for ClientIo {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         if self.unread.is_empty() {
-            std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+            std::task::ready!(self.socket.poll(|stream| stream.poll_read(cx, buf)))?;
         } else {
             let count = self.unread.len().min(buf.remaining());
             buf.put_slice(&self.unread.split_to(count));
@@ -244,18 +247,18 @@ impl AsyncRead for ClientIo {
 impl AsyncWrite for ClientIo {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.check()?;
-        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
+        let written = self.socket.poll(|stream| stream.poll_write(cx, buf));
         self.wrote(written.is_pending());
         written
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(())) // TCP has no buffer in this process
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check()?;
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        self.socket.poll(|stream| stream.poll_shutdown(cx))
     }
 
     fn poll_write_vectored(
@@ -271,7 +274,7 @@ impl AsyncWrite for ClientIo {
                 length += buf.len();
             } else {
                 self.check()?;
-                let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+                let written = self.socket.poll(|stream| stream.poll_write_vectored(cx, bufs));
                 self.wrote(written.is_pending());
                 return written;
             }
@@ -280,7 +283,7 @@ impl AsyncWrite for ClientIo {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        true
     }
 }
 

@@ -3,6 +3,7 @@
 use super::admission::Admission;
 use super::client_body::ClientBody;
 use super::client_io::{ClientIo, ClientTimeouts};
+use super::client_socket::FloatingSocket;
 use super::fair_share::{ClientKey, SharePermit};
 use super::group::{CloseMode, Group, LAST_BYTES, Phase, cut_off, is_closed};
 use super::handshake::{NegotiatedConnection, handshake};
@@ -70,6 +71,9 @@ async fn serve_http(
     drop(table); // a connection must not keep an old table alive
     let (head_timeout, idle_timeout) = (limits.head_timeout.0, limits.keep_alive_timeout.0);
     let io = ClientIo::new(stream, Arc::clone(&group), head_timeout, idle_timeout, stall_min);
+    if group.authority.is_some() {
+        group.register(FloatingSocket { socket: io.socket.clone(), client: peer, server: local });
+    }
     let waiting = Arc::clone(&io.waiting);
     let mut phases = group.phases();
     phases.mark_changed(); // also see a phase that was set before subscribing
@@ -200,6 +204,11 @@ async fn drive<C: Future>(
             Event::Phase(Phase::Open) => {}
             Event::Phase(Phase::Draining(_)) => {
                 if leaves == ShutdownPolicy::WhenDraining {
+                    leave(connection.as_mut());
+                }
+            }
+            Event::Phase(Phase::Kept) => {
+                if leaves == ShutdownPolicy::WhenDraining || waiting.is_idle() {
                     leave(connection.as_mut());
                 }
             }

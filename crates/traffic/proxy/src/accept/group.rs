@@ -1,6 +1,8 @@
 //! The connections that came in at one address, which are drained and closed together.
 
+use super::client_socket::FloatingSocket;
 use super::lease_check::LeaseCheck;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
@@ -29,6 +31,17 @@ pub struct ConnectionCounts {
     pub event_streams: u32,
 }
 
+impl std::iter::Sum for ConnectionCounts {
+    fn sum<I: Iterator<Item = Self>>(counts: I) -> Self {
+        counts.fold(Self::default(), |sum, next| Self {
+            connections: sum.connections + next.connections,
+            requests: sum.requests + next.requests,
+            tunnels: sum.tunnels + next.tunnels,
+            event_streams: sum.event_streams + next.event_streams,
+        })
+    }
+}
+
 /// The lifecycle phase of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
@@ -36,6 +49,8 @@ pub(crate) enum Phase {
     Open,
     /// Finishing running requests. Existing tunnels are closed one by one over this time, if there is one.
     Draining(Option<Duration>),
+    /// The connections outlive the address or the node. Requests and tunnels continue, and idle connections close.
+    Kept,
     /// Closing now.
     Closed(CloseMode),
 }
@@ -47,6 +62,11 @@ pub(crate) struct Group {
     phase: watch::Sender<Phase>,
     /// Whether responses ask clients to reconnect. It duplicates the phase, because reading the phase takes a lock.
     leaving: AtomicBool,
+    /// Whether all sockets are bound to the relay. The owner's lease then covers their packets.
+    is_detached: AtomicBool,
+    /// The sockets of a floating IP. Closed ones are removed when the list has to grow.
+    sockets: Mutex<Vec<FloatingSocket>>,
+    bound_sockets: AtomicU32,
     connections: AtomicU32,
     requests: AtomicU32,
     tunnels: AtomicU32,
@@ -61,6 +81,9 @@ impl Group {
             authority,
             phase: watch::Sender::new(Phase::Open),
             leaving: AtomicBool::new(false),
+            is_detached: AtomicBool::new(false),
+            sockets: Mutex::default(),
+            bound_sockets: AtomicU32::new(0),
             connections: AtomicU32::new(0),
             requests: AtomicU32::new(0),
             tunnels: AtomicU32::new(0),
@@ -71,7 +94,34 @@ impl Group {
 
     /// Whether traffic is still allowed.
     pub(crate) fn holds(&self) -> bool {
-        self.authority.as_ref().is_none_or(|authority| authority.holds())
+        self.is_detached.load(Ordering::Acquire)
+            || self.authority.as_ref().is_none_or(|authority| authority.holds())
+    }
+
+    pub(crate) fn register(&self, socket: FloatingSocket) {
+        let mut sockets = self.sockets.lock();
+        if sockets.len() == sockets.capacity() {
+            sockets.retain(|it| it.socket.is_open());
+            let open = sockets.len();
+            sockets.reserve(open);
+        }
+        sockets.push(socket);
+    }
+
+    /// Returns the open sockets that are not bound to the relay.
+    pub(crate) fn unbound_sockets(&self) -> Vec<FloatingSocket> {
+        let mut sockets = self.sockets.lock();
+        sockets.retain(|it| it.socket.is_unbound());
+        sockets.clone()
+    }
+
+    /// Ends the lease check, if every connection's socket is bound. No connection may join the group meanwhile.
+    pub(crate) fn detach(&self) -> bool {
+        // In this order, a connection that ends in between cannot hide an unbound one.
+        let connections = self.connections.load(Ordering::Acquire);
+        let is_bound = self.bound_sockets.load(Ordering::Acquire) >= connections;
+        self.is_detached.store(is_bound, Ordering::Release);
+        is_bound
     }
 
     pub(crate) fn set_phase(&self, phase: Phase) {
@@ -122,6 +172,7 @@ impl Group {
     const fn counter(&self, what: CounterKind) -> &AtomicU32 {
         match what {
             CounterKind::Connection => &self.connections,
+            CounterKind::BoundSocket => &self.bound_sockets,
             CounterKind::Request => &self.requests,
             CounterKind::Tunnel => &self.tunnels,
             CounterKind::EventStream => &self.event_streams,
@@ -132,6 +183,7 @@ impl Group {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CounterKind {
     Connection,
+    BoundSocket,
     Request,
     Tunnel,
     EventStream,

@@ -33,6 +33,10 @@ impl CloseSignal {
         }
     }
 
+    pub(crate) fn is_sent(&self) -> bool {
+        self.why.get().is_some()
+    }
+
     /// Waits for the signal. Only the tunnel itself may call this.
     pub(crate) async fn wait(&self) -> CloseReason {
         loop {
@@ -109,17 +113,21 @@ impl LiveRooms {
     /// The upstream of the room's newest tunnel that still has a client.
     pub(crate) fn upstream_of(&self, room: RoomKey) -> Option<UpstreamName> {
         let in_use = |tunnel: &&TunnelEntry| {
-            tunnel.close_signal.why.get().is_none()
-                && !tunnel.close_signal.client_left.load(Ordering::Relaxed)
+            !tunnel.close_signal.is_sent() && !tunnel.close_signal.client_left.load(Ordering::Relaxed)
         };
         Some(self.rooms().get(&room)?.values().rfind(in_use)?.upstream.clone())
     }
 
     /// Closes the room's tunnels to upstreams other than `to`.
     pub(crate) fn moved(&self, room: RoomKey, to: &UpstreamName) {
+        self.close(room, |upstream| upstream != to);
+    }
+
+    /// Closes the room's tunnels to the selected upstreams.
+    pub(crate) fn close(&self, room: RoomKey, is_wrong: impl Fn(&UpstreamName) -> bool) {
         let rooms = self.rooms();
         let tunnels = rooms.get(&room).into_iter().flat_map(BTreeMap::values);
-        for tunnel in tunnels.filter(|tunnel| tunnel.upstream != *to) {
+        for tunnel in tunnels.filter(|tunnel| is_wrong(&tunnel.upstream)) {
             tunnel.close_signal.send(CloseReason::RoomMoved);
         }
     }

@@ -1,7 +1,7 @@
 //! Accepts, drains and closes the connections of floating IPs.
 
 use super::Proxy;
-use crate::accept::group::{CloseMode, ConnectionCounts, CounterKind, Group, Phase};
+use crate::accept::group::{CloseMode, ConnectionCounts, CountGuard, CounterKind, Group, Phase};
 use crate::accept::lease_check::LeaseCheck;
 use crate::runtime::cores::AcceptedConnection;
 use std::net::TcpStream;
@@ -15,44 +15,72 @@ pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Polling interval while waiting for an address to drain.
 const DRAIN_POLL: Duration = Duration::from_millis(10);
 
+/// The connections of one address under one token.
+#[derive(Clone)]
+pub(super) struct AddressGroups {
+    /// The connections that a handover takes.
+    pub(super) keepable: Arc<Group>,
+    /// Rejected clients, and clients on this host. They close when the address leaves.
+    transient: Arc<Group>,
+}
+
+impl AddressGroups {
+    pub(super) const fn both(&self) -> [&Arc<Group>; 2] {
+        [&self.keepable, &self.transient]
+    }
+
+    fn set_phase(&self, phase: Phase) {
+        self.both().into_iter().for_each(|group| group.set_phase(phase));
+    }
+}
+
 impl Proxy {
     /// Serves a connection to a floating IP for as long as the lease is held.
     pub fn accept_floating(&self, stream: TcpStream, authority: Arc<dyn LeaseCheck>) {
         let table = self.inner.table.load();
         let Some(core) = self.inner.cores.least_busy() else { return };
-        let port = stream.local_addr().ok().map(|at| at.port());
+        let (server, client) = (stream.local_addr().ok(), stream.peer_addr().ok());
+        let port = server.map(|at| at.port());
         let scheme = port.map_or(Scheme::Http, |port| table.scheme_at(authority.ip(), port));
-        if let (Some(port), Ok(client)) = (port, stream.peer_addr()) {
+        if let (Some(port), Some(client)) = (port, client) {
             self.inner.clients.note(authority.ip(), port, client.ip());
         }
         let is_clear = scheme == Scheme::Http;
         let Some(permit) = self.inner.admission.acquire(&core.taken, &stream, &table.limits, is_clear) else {
             return;
         };
-        let group = self.group_of(authority);
-        let counted = group.count(CounterKind::Connection);
+        let is_remote = server.zip(client).is_some_and(|(server, client)| server.ip() != client.ip());
+        let (group, counted) = self.join_group(&authority, is_remote && !permit.is_for_rejection());
         let open = self.inner.connections.track(&stream, &group);
         core.give(AcceptedConnection { stream, scheme, group, counted, permit, open });
     }
 
-    fn group_of(&self, authority: Arc<dyn LeaseCheck>) -> Arc<Group> {
+    /// Counts the connection under the lock, so that it cannot join a group that is being detached.
+    fn join_group(&self, authority: &Arc<dyn LeaseCheck>, is_keepable: bool) -> (Arc<Group>, CountGuard) {
+        let join = |groups: &AddressGroups| {
+            let group = if is_keepable { &groups.keepable } else { &groups.transient };
+            (Arc::clone(group), group.count(CounterKind::Connection))
+        };
         let mut floating = self.floating();
-        if let Some(group) = floating.groups.get(authority.ip()) {
-            let same = group.authority.as_ref().is_some_and(|known| known.token() == authority.token());
-            if same && !matches!(group.phase(), Phase::Closed(_)) {
-                return Arc::clone(group);
+        if let Some(groups) = floating.groups.get(authority.ip()) {
+            let same =
+                groups.keepable.authority.as_ref().is_some_and(|known| known.token() == authority.token());
+            if same && !matches!(groups.keepable.phase(), Phase::Closed(_)) {
+                return join(groups);
             }
-            group.set_phase(Phase::Closed(CloseMode::Involuntary));
+            groups.set_phase(Phase::Closed(CloseMode::Involuntary));
         }
-        let group = Group::new(Some(Arc::clone(&authority)));
+        let [keepable, transient] = [(); 2].map(|()| Group::new(Some(Arc::clone(authority))));
+        let groups = AddressGroups { keepable, transient };
         if floating.drains.contains(authority.ip()) {
-            group.set_phase(Phase::Draining(None));
+            groups.set_phase(Phase::Draining(None));
         }
-        floating.groups.insert(authority.ip().clone(), Arc::clone(&group));
-        group
+        let joined = join(&groups);
+        floating.groups.insert(authority.ip().clone(), groups);
+        joined
     }
 
-    pub(super) fn group(&self, ip: &FloatingIpName) -> Option<Arc<Group>> {
+    pub(super) fn groups(&self, ip: &FloatingIpName) -> Option<AddressGroups> {
         self.floating().groups.get(ip).cloned()
     }
 
@@ -61,15 +89,18 @@ impl Proxy {
     pub fn drain_floating(&self, ip: &FloatingIpName) {
         let mut floating = self.floating();
         floating.drains.insert(ip.clone());
-        if let Some(group) = floating.groups.get(ip).filter(|group| group.phase() == Phase::Open) {
-            group.set_phase(Phase::Draining(None));
+        if let Some(groups) = floating.groups.get(ip).filter(|groups| groups.keepable.phase() == Phase::Open)
+        {
+            groups.set_phase(Phase::Draining(None));
         }
     }
 
-    /// Waits until a floating IP has no request other than event streams.
-    pub async fn drained(&self, ip: &FloatingIpName) {
-        while self.group(ip).map(|group| group.load()).is_some_and(|load| load.requests > load.event_streams)
-        {
+    /// Waits until a floating IP has no request other than event streams. With `keeps`, the requests that a handover
+    /// takes do not count.
+    pub async fn drained(&self, ip: &FloatingIpName, keeps: bool) {
+        let load =
+            || if keeps { self.groups(ip).map(|it| it.transient.load()) } else { Some(self.in_flight(ip)) };
+        while load().is_some_and(|load| load.requests > load.event_streams) {
             tokio::time::sleep(DRAIN_POLL).await;
         }
     }
@@ -78,34 +109,44 @@ impl Proxy {
     pub fn undrain_floating(&self, ip: &FloatingIpName) {
         let mut floating = self.floating();
         floating.drains.remove(ip);
-        if let Some(group) =
-            floating.groups.get(ip).filter(|group| matches!(group.phase(), Phase::Draining(_)))
+        if let Some(groups) =
+            floating.groups.get(ip).filter(|it| matches!(it.keepable.phase(), Phase::Draining(_)))
         {
-            group.set_phase(Phase::Open);
+            groups.set_phase(Phase::Open);
         }
     }
 
     /// Returns the counts of open connections, requests and tunnels at a floating IP.
     pub fn in_flight(&self, ip: &FloatingIpName) -> ConnectionCounts {
-        self.group(ip).map(|group| group.load()).unwrap_or_default()
+        self.groups(ip).iter().flat_map(AddressGroups::both).map(|group| group.load()).sum()
     }
 
-    /// Closes all connections of a floating IP. Aborts those that have not closed gracefully within `timeout`,
+    /// Closes all connections of a floating IP, except kept ones. Aborts those that have not closed gracefully within `timeout`,
     /// or at most half a second.
     ///
     /// Returns only when no socket is left, however long that takes. Reporting an open socket as closed would
     /// let two nodes respond.
     pub async fn close_floating(&self, ip: &FloatingIpName, closing: CloseMode, timeout: Duration) {
-        let Some(group) = self.group(ip) else { return };
-        group.set_phase(Phase::Closed(closing));
-        if tokio::time::timeout(timeout.min(CLOSE_TIMEOUT), group.empty()).await.is_err() {
-            tracing::warn!(%ip, left = group.load().connections, "connections did not close in time; aborting them");
-            group.set_phase(Phase::Closed(CloseMode::Involuntary));
-            group.empty().await;
-        }
+        let Some(groups) = self.groups(ip) else { return };
+        close_groups(&groups.both(), closing, timeout).await;
         let mut floating = self.floating();
-        if floating.groups.get(ip).is_some_and(|known| Arc::ptr_eq(known, &group)) {
+        if floating.groups.get(ip).is_some_and(|known| Arc::ptr_eq(&known.transient, &groups.transient)) {
             floating.groups.remove(ip);
         }
+    }
+}
+
+/// Closes the connections of some groups, and aborts those that are left after `timeout`.
+pub(super) async fn close_groups(groups: &[&Arc<Group>], closing: CloseMode, timeout: Duration) {
+    let close = async |closing| {
+        groups.iter().for_each(|group| group.set_phase(Phase::Closed(closing)));
+        for group in groups {
+            group.empty().await;
+        }
+    };
+    if tokio::time::timeout(timeout.min(CLOSE_TIMEOUT), close(closing)).await.is_err() {
+        let left = groups.iter().map(|group| group.load().connections).sum::<u32>();
+        tracing::warn!(left, "connections did not close in time; aborting them");
+        close(CloseMode::Involuntary).await;
     }
 }

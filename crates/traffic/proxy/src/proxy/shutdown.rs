@@ -38,13 +38,17 @@ impl Proxy {
         tokio::time::sleep(HANDSHAKES_END).await;
     }
 
-    /// Stops accepting connections, then closes the existing ones within `grace`.
-    pub async fn shutdown(&self, grace: Duration) {
+    pub(super) async fn stop_accepting(&self) {
         self.refuse().await;
         self.inner.no_more.cancel();
         self.inner.open.close();
         // Wait for the listeners first, so that their last accepted connections are drained too.
         let _slow = timeout(CLOSE_TIMEOUT, self.inner.open.wait()).await;
+    }
+
+    /// Stops accepting connections, then closes the existing ones within `grace`.
+    pub async fn shutdown(&self, grace: Duration) {
+        self.stop_accepting().await;
         let own = &self.inner.own;
         own.set_phase(Phase::Draining(Some(grace.min(Duration::from_secs(1)))));
         let quiet = async {

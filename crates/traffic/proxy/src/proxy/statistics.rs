@@ -1,6 +1,7 @@
 //! Load figures and Prometheus text.
 
 use super::Proxy;
+use super::floating::AddressGroups;
 use crate::accept::group::ConnectionCounts;
 use crate::observe::metrics_page::MetricsPage;
 use crate::observe::request_stats::RequestTotals;
@@ -12,13 +13,10 @@ impl Proxy {
     /// Returns the total counts of this node, at its own addresses and the floating IPs.
     pub fn load(&self) -> ConnectionCounts {
         let floating = self.floating();
-        let groups = floating.groups.values().chain([&self.inner.own]);
-        groups.map(|group| group.load()).fold(ConnectionCounts::default(), |sum, load| ConnectionCounts {
-            connections: sum.connections + load.connections,
-            requests: sum.requests + load.requests,
-            tunnels: sum.tunnels + load.tunnels,
-            event_streams: sum.event_streams + load.event_streams,
-        })
+        let current = floating.groups.values().flat_map(AddressGroups::both);
+        let loads = current.chain([&self.inner.own]).map(|group| group.load()).sum();
+        drop(floating);
+        [loads, self.kept(false)].into_iter().sum()
     }
 
     /// Returns the number of tunnels to each upstream.

@@ -101,7 +101,7 @@ async fn a_drain_applies_to_an_address_without_connections() {
     // A tunnel that opens during the drain stays until the close, and the drain does not wait for it.
     let mut socket = websocket(bench.floating, "/rooms/?roomId=a").await;
     assert!(socket.next().await.unwrap().is_ok());
-    timeout(SOON, bench.proxy.drained(&public())).await.unwrap();
+    timeout(SOON, bench.proxy.drained(&public(), false)).await.unwrap();
     for _ in 0..4 {
         tokio::time::sleep(Duration::from_millis(50)).await; // longer than the drain
         socket.send(Message::text("still here")).await.unwrap();

@@ -4,6 +4,8 @@
 //! the time in the chain `deadline`. Elements expire on the kernel's monotonic clock. A missing element, a
 //! missing deadline and an expired deadline all drop the packet. The address is thus blocked if the process
 //! fails, or if any rule other than the jumps to these chains is removed.
+//!
+//! Packets on a relay's device always pass, because that device leads to a process and not to the network.
 
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::NetfilterProtoFamily;
@@ -15,6 +17,8 @@ use std::net::IpAddr;
 
 /// The set that contains the address while it is unblocked.
 pub(crate) const UNBLOCKED_SET: &str = "lit";
+/// Start of the name of a relay's device.
+pub(crate) const RELAY_PREFIX: &str = "twrelay";
 /// The chain that accepts packets until a deadline.
 pub(crate) const DEADLINE: &str = "deadline";
 /// Names of the rules in the base chains, which lead the packets of an address to its gates.
@@ -40,8 +44,8 @@ const NFTA_BYTEORDER_LEN: u16 = 4;
 const NFTA_BYTEORDER_SIZE: u16 = 5;
 const NFT_BYTEORDER_HTON: u32 = 1;
 /// `nft`'s data type numbers, so that `nft list` can display the set.
-const TYPE_IPV4: u32 = 7;
-const TYPE_IPV6: u32 = 8;
+pub(crate) const TYPE_IPV4: u32 = 7;
+pub(crate) const TYPE_IPV6: u32 = 8;
 
 pub(crate) const NFPROTO_IPV4: u8 = 2;
 pub(crate) const NFPROTO_IPV6: u8 = 10;
@@ -66,6 +70,7 @@ pub(crate) const IPV4_DESTINATION: PacketField = PacketField { base: NETWORK_HEA
 pub(crate) const IPV6_SOURCE: PacketField = PacketField { base: NETWORK_HEADER, offset: 8, length: 16 };
 pub(crate) const IPV6_DESTINATION: PacketField = PacketField { base: NETWORK_HEADER, offset: 24, length: 16 };
 /// The same for UDP and TCP.
+pub(crate) const SOURCE_PORT: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 0, length: 2 };
 pub(crate) const DESTINATION_PORT: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 2, length: 2 };
 /// RFC 826 over Ethernet: after the four numbers of the header and the sender's hardware address.
 const ARP_SENDER: PacketField = PacketField { base: NETWORK_HEADER, offset: 14, length: 4 };
@@ -140,6 +145,7 @@ fn ipv4(key: Vec<u8>) -> Table {
         Rule { chain: "out", name: "from the address", expressions: out },
         Rule { chain: "in", name: "to the address", expressions: to_us },
     ];
+    rules.extend(relayed());
     rules.extend(gate("gate-out", IPV4_SOURCE));
     rules.extend(gate("gate-in", IPV4_DESTINATION));
     Table {
@@ -204,6 +210,7 @@ fn ipv6(key: Vec<u8>) -> Table {
         Rule { chain: "out", name: "from the address", expressions: out },
         Rule { chain: "in", name: "to the address", expressions: to_us },
     ];
+    rules.extend(relayed());
     rules.extend(gate("gate-target", ND_TARGET));
     rules.extend(gate("gate-out", IPV6_SOURCE));
     rules.extend(gate("gate-in", IPV6_DESTINATION));
@@ -221,6 +228,20 @@ fn ipv6(key: Vec<u8>) -> Table {
         ],
         rules,
     }
+}
+
+/// Passes the packets of kept connections.
+fn relayed() -> [Rule; 2] {
+    [("gate-out", MetaKey::Oifname), ("gate-in", MetaKey::Iifname)].map(|(chain, interface)| Rule {
+        chain,
+        name: "relayed",
+        expressions: accept_on_relay(interface),
+    })
+}
+
+/// Accepts a packet whose incoming or outgoing interface is a relay's device.
+pub(crate) fn accept_on_relay(interface: MetaKey) -> Vec<Expressions> {
+    vec![meta(interface), equals(RELAY_PREFIX.as_bytes()), verdict(Verdict::Other(NF_ACCEPT), None)]
 }
 
 /// Passes a packet if its address is in the set and the deadline has not passed.
@@ -253,9 +274,16 @@ pub(crate) fn before(nanos: u64) -> Rule {
     Rule { chain: DEADLINE, name: "before the deadline", expressions }
 }
 
-pub(crate) fn load(PacketField { base, offset, length }: PacketField) -> Expressions {
+pub(crate) fn load(field: PacketField) -> Expressions {
+    load_into(REGISTER, field)
+}
+
+pub(crate) fn load_into(
+    register: Register,
+    PacketField { base, offset, length }: PacketField,
+) -> Expressions {
     Expressions::Payload(vec![
-        Payload::DestinationRegister(REGISTER),
+        Payload::DestinationRegister(register),
         Payload::Base(base),
         Payload::Offset(offset),
         Payload::Len(length),

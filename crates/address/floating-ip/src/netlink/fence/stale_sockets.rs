@@ -9,9 +9,12 @@
 //! resulting resets. See `SOCK_DESTROY` in `sock_diag(7)`; it needs Linux 4.5 with
 //! `CONFIG_INET_DIAG_DESTROY`.
 //!
+//! Kept connections are spared. Their sockets are bound to a relay's device, and cannot reach the network.
+//!
 //! Listing the connections takes milliseconds, because the kernel scans its whole table. A blocked address gains no
 //! connections, so the addresses of one takeover share a list.
 
+use super::rules::RELAY_PREFIX;
 use crate::netlink::kernel::socket::{NetlinkSocket, is_errno, network_namespace};
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
@@ -79,8 +82,9 @@ pub(super) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
     let addresses = sockets.iter().map(|socket| socket.source_address).collect();
     lists.insert(key, ConnectionList { began, addresses });
     drop(lists);
-    let mut broken_off = 0;
-    for socket in sockets.into_iter().filter(|socket| socket.source_address == address) {
+    let (mut broken_off, mut relays) = (0, BTreeMap::new());
+    let mut is_kept = |index| index != 0 && *relays.entry(index).or_insert_with(|| is_relay(index));
+    for socket in sockets.into_iter().filter(|it| it.source_address == address && !is_kept(it.interface_id)) {
         match line.change(SockDiagDestroy::new(about(socket)), 0) {
             Ok(()) => broken_off += 1,
             // The connection has closed meanwhile.
@@ -89,4 +93,10 @@ pub(super) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
         }
     }
     Ok(broken_off)
+}
+
+fn is_relay(interface: u32) -> bool {
+    let socket = std::os::unix::net::UnixDatagram::unbound();
+    let name = socket.and_then(|socket| Ok(rustix::net::netdevice::index_to_name(socket, interface)?));
+    name.is_ok_and(|name| name.starts_with(RELAY_PREFIX))
 }

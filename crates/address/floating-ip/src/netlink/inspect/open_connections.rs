@@ -29,6 +29,8 @@ pub struct OpenConnection {
     pub bytes_queued: u32,
     /// Time since the last segment with an acknowledgement, which may be a repeated one.
     pub last_ack_age: Duration,
+    /// Whether the socket is bound to a device, as that of a kept connection is.
+    pub is_bound: bool,
 }
 
 /// Lists the established connections with one of these local addresses. It blocks while the kernel reports all connections of the host.
@@ -101,5 +103,6 @@ fn connection(response: &InetResponse) -> Option<OpenConnection> {
         bytes_acked: u64::from_ne_bytes(*info.get(BYTES_ACKED_AT..)?.first_chunk()?),
         bytes_queued: response.header.send_queue,
         last_ack_age: Duration::from_millis(age.into()),
+        is_bound: ends.interface_id != 0,
     })
 }

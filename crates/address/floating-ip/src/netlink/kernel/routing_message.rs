@@ -29,18 +29,20 @@ pub(crate) const RTA_SRC: u16 = 2;
 pub(crate) const RTA_OIF: u16 = 4;
 pub(crate) const RTA_GATEWAY: u16 = 5;
 const RTA_PRIORITY: u16 = 6;
+pub(crate) const RTA_METRICS: u16 = 8;
 const RTA_MULTIPATH: u16 = 9;
 pub(crate) const RTA_TABLE: u16 = 15;
 const RTA_VIA: u16 = 18;
 const FRA_DST: u16 = 1;
 pub(crate) const FRA_SRC: u16 = 2;
-const FRA_IIFNAME: u16 = 3;
+pub(crate) const FRA_IIFNAME: u16 = 3;
 const FRA_GOTO: u16 = 4;
 pub(crate) const FRA_PRIORITY: u16 = 6;
 const FRA_FLOW: u16 = 11;
 const FRA_SUPPRESS_IFGROUP: u16 = 13;
 const FRA_SUPPRESS_PREFIXLEN: u16 = 14;
 pub(crate) const FRA_TABLE: u16 = 15;
+pub(crate) const FRA_OIFNAME: u16 = 17;
 const FRA_PAD: u16 = 18;
 const FRA_PROTOCOL: u16 = 21;
 pub(crate) const NDA_DST: u16 = 1;
@@ -66,6 +68,10 @@ impl RawMessage {
 
     pub(crate) fn with_number(self, attribute: u16, number: u32) -> Self {
         self.append(&DefaultNla::new(attribute, number.to_ne_bytes().to_vec()))
+    }
+
+    pub(crate) fn with_bytes(self, attribute: u16, bytes: Vec<u8>) -> Self {
+        self.append(&DefaultNla::new(attribute, bytes))
     }
 
     pub(crate) fn with_address(self, attribute: u16, address: IpAddr) -> Self {

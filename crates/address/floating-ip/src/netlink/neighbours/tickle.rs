@@ -128,17 +128,18 @@ impl TickleSender {
     }
 }
 
-/// Sends all rounds for an address that a provider has just routed here. It blocks for some seconds.
+/// Sends all rounds for an address that this host serves. It blocks for some seconds, and sends only while `may` holds.
 pub fn tickle_clients(
     address: IpAddr,
     earlier: impl Fn() -> Vec<ConnectionTuple> + Send + Sync + 'static,
+    may: &dyn Fn() -> bool,
 ) -> io::Result<()> {
     const PAUSE: Duration = Duration::from_millis(25);
     /// Enough for a full list. It ends the work if the buffers never empty.
     const TIME_MAX: Duration = Duration::from_secs(90);
     let (mut sender, began) = (TickleSender::new(address, Arc::new(earlier)), Instant::now());
-    while (sender.is_sending() || sender.next_round().is_some()) && began.elapsed() < TIME_MAX {
-        sender.send_due(began.elapsed(), &|| true)?;
+    while (sender.is_sending() || sender.next_round().is_some()) && began.elapsed() < TIME_MAX && may() {
+        sender.send_due(began.elapsed(), may)?;
         std::thread::sleep(PAUSE);
     }
     Ok(())
@@ -149,7 +150,8 @@ fn is_buffer_full(error: &io::Error) -> bool {
     is_errno(error, Errno::AGAIN) || is_errno(error, Errno::NOBUFS)
 }
 
-fn open(address: IpAddr) -> io::Result<Socket> {
+/// Opens a socket that sends whole packets from the address.
+pub(crate) fn open(address: IpAddr) -> io::Result<Socket> {
     let domain = Domain::for_address(SocketAddr::new(address, 0));
     let socket = Socket::new(domain, Type::RAW, Some(Protocol::from(HEADER_GIVEN)))?;
     socket.set_nonblocking(true)?;
@@ -193,7 +195,7 @@ fn segment(address: IpAddr, connection: ConnectionTuple, (own, acknowledged): (u
     segment
 }
 
-fn octets(address: IpAddr) -> Vec<u8> {
+pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),

@@ -77,6 +77,7 @@ pub(crate) async fn members(command: &MembersCommand) -> Result<Exit, CliError> 
         MembersCommand::Add(arguments) => add_member(arguments).await,
         MembersCommand::Remove(arguments) => remove(arguments).await,
         MembersCommand::Replace(arguments) => replace(arguments).await,
+        MembersCommand::Wait(arguments) => super::maintenance::wait(arguments).await,
         MembersCommand::Lead(arguments) => {
             let client = connect(&arguments.client)?;
             let node = node_id(&client, &arguments.node).await?;

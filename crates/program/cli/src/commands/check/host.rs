@@ -4,8 +4,8 @@ use super::findings::Findings;
 use super::user::EffectiveUser;
 use std::net::SocketAddr;
 use std::path::Path;
-use twinsite_floating_ip::{HostListener, HostListeners, is_local};
-use twinsite_node::tasks::{may_hold, taken_ports, test_message};
+use twinsite_floating_ip::{HostListener, HostListeners, is_local, relay_obstacle};
+use twinsite_node::tasks::{may_hold, relayed_addresses, taken_ports, test_message};
 use twinsite_node_config::config::HostConfig;
 use twinsite_notify::NotificationTarget;
 
@@ -32,6 +32,9 @@ pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
     let holds_on_interface = |ip| may_hold(loaded, ip) && loaded.node.interface(ip).is_some();
     if loaded.spec.floating_ips.iter().any(holds_on_interface) {
         found.warnings.extend(audit_warning(Path::new("/")));
+    }
+    if let Some(why) = relayed_addresses(loaded).next().and_then(|_| relay_obstacle()) {
+        found.warnings.push(format!("a planned move will close this host's connections: {why}"));
     }
     if loaded.node.cores == Some(0) {
         found.problems.push("cores: write at least 1, or omit the key to use all cores".to_owned());

@@ -29,8 +29,8 @@ pub(crate) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) ->
         ));
     }
     if let (Some(rooms), Some(tunnels)) = (preview.rooms, preview.tunnels) {
-        lines
-            .push(format!("  people    {tunnels} connections in {rooms} rooms would reconnect at each move"));
+        let effect = if preview.keeps_connections { "stay open" } else { "reconnect at each move" };
+        lines.push(format!("  people    {tunnels} connections in {rooms} rooms would {effect}"));
     }
     if !preview.not_measured.is_empty() {
         lines.push(format!("  not measured on a live cluster: {}", preview.not_measured.join(", ")));
@@ -56,6 +56,7 @@ pub(crate) fn preview_json(preview: &v1::DrillPreview) -> Value {
         "predicted_outage_ms": preview.predicted_outage_ms,
         "rooms": preview.rooms,
         "tunnels": preview.tunnels,
+        "keeps_connections": preview.keeps_connections,
         "not_measured": preview.not_measured,
     })
 }

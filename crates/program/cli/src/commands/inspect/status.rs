@@ -207,6 +207,7 @@ impl<'a> StatusScreen<'a> {
             "votes": member.is_some_and(|member| member.votes),
             "leads": member.is_some_and(|member| member.leads),
             "heard": self.is_up(node.id),
+            "carried_connections": member.and_then(|member| member.carried_connections),
         })
     }
 
@@ -253,6 +254,10 @@ impl<'a> StatusScreen<'a> {
         for ip in &self.state.floating_ips {
             text.push('\n');
             text.push_str(&self.ip_text(ip));
+        }
+        for node in &self.state.nodes {
+            let carried = self.view.carried(node.id).map(twinsite_api::view::carrying);
+            text.extend(carried.map(|carried| format!("  kept       {} {carried}\n", node.name)));
         }
         for difference in self.misannounced() {
             text.push_str(&format!("  DIFFERS    {difference}\n"));

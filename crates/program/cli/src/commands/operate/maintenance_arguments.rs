@@ -72,6 +72,13 @@ confirmation before it removes the owner of a floating IP.")]
     #[command(after_help = "Examples:
   twinsite members lead wit-1")]
     Lead(MemberArguments),
+    /// Wait until a host carries no connection from before a move, so that it can reboot
+    #[command(after_help = "Examples:
+  twinsite switchover --to sbg && twinsite members wait gra-1
+  twinsite members wait gra-1 --timeout 30m
+
+The exit code is 1 if the node owns a floating IP, or if the time is up.")]
+    Wait(WaitArguments),
 }
 
 impl MembersCommand {
@@ -82,8 +89,21 @@ impl MembersCommand {
             Self::Remove(arguments) => &arguments.client,
             Self::Replace(arguments) => &arguments.client,
             Self::Lead(arguments) => &arguments.client,
+            Self::Wait(arguments) => &arguments.client,
         }
     }
+}
+
+/// `members wait`.
+#[derive(Debug, Args)]
+pub struct WaitArguments {
+    /// Name of the node
+    pub node: String,
+    /// Longest wait [default: no limit]
+    #[arg(long, value_name = "DURATION")]
+    pub timeout: Option<humantime::Duration>,
+    #[command(flatten)]
+    pub client: ClientArguments,
 }
 
 /// `members add`.

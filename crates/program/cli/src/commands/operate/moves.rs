@@ -130,6 +130,8 @@ fn show_plan(plan: &v1::Plan, json: bool) -> Result<Exit, CliError> {
             "predicted_from_moves": plan.predicted_from_moves,
             "rooms": plan.rooms,
             "tunnels": plan.tunnels,
+            "keeps_connections": plan.keeps_connections,
+            "carried_connections": plan.carried_connections,
         }))?;
     } else {
         output::line(&plan_text(plan))?;
@@ -172,8 +174,16 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
     ));
     if let (Some(rooms), Some(tunnels)) = (plan.rooms, plan.tunnels) {
         let places = if rooms > 0 { format!(" in {rooms} rooms") } else { String::new() };
-        lines.push(format!("  people    {tunnels} connections{places} would reconnect"));
-        lines.extend(CALL_EFFECTS.iter().filter(|_| rooms > 0).map(ToString::to_string));
+        if plan.keeps_connections {
+            let owner = &plan.from_name;
+            lines.push(format!("  people    {tunnels} connections{places} would stay open; {owner} carries them until they end"));
+        } else {
+            lines.push(format!("  people    {tunnels} connections{places} would reconnect"));
+            lines.extend(CALL_EFFECTS.iter().filter(|_| rooms > 0).map(ToString::to_string));
+        }
+    }
+    for (node, count) in plan.carried_connections.iter().collect::<std::collections::BTreeMap<_, _>>() {
+        lines.push(format!("  kept      {node} {}", twinsite_api::view::carrying(*count)));
     }
     if !plan.refusal.is_empty() {
         lines.push(format!("  REFUSED   {}", plan.refusal));

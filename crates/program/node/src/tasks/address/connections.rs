@@ -4,11 +4,9 @@
 use crate::peer::PeerClient;
 use crate::tasks::Raft;
 use crate::tasks::shared::NodeShared;
-use twinsite_cluster_tasks::{
-    ChangedConnections, ConnectionReplicator, Connections, OpenConnections, SyncTargets,
-};
-use twinsite_floating_ip::ConnectionTuple;
-use twinsite_model::spec::ProviderKind;
+use twinsite_cluster_tasks::{ChangedConnections, ConnectionReplicator, OpenConnections, SyncTargets};
+use twinsite_floating_ip::{ConnectionTuple, Flow};
+use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{FloatingIpName, NodeId, Token};
 use twinsite_proxy::{ConnectionChanges, Proxy};
 
@@ -29,15 +27,24 @@ pub(crate) fn replicator(
 }
 
 /// Returns a lookup of the connections that were open at an address under tokens before a given one.
+/// It omits kept connections.
 pub(crate) fn inherited_connections(
-    ip: FloatingIpName,
-    connections: Connections,
-) -> impl Fn(Token) -> Vec<ConnectionTuple> + Send + Sync + 'static {
+    ip: &FloatingIpSpec,
+    shared: &NodeShared,
+) -> impl Fn(Token) -> Vec<ConnectionTuple> + Send + Sync + use<> {
+    let (ip, address, connections) = (ip.name.clone(), ip.address, shared.connections.clone());
+    let relay = shared.relay.as_ref().map(|host| host.relay.clone());
     let is_off = std::env::var(SWITCH).is_ok_and(|value| value == "off");
     if is_off {
         tracing::warn!(%ip, "{SWITCH}=off: clients get no tickle ACK when their owner is gone");
     }
-    move |token| if is_off { Vec::new() } else { connections.before(&ip, token) }
+    move |token| {
+        let mut earlier = if is_off { Vec::new() } else { connections.before(&ip, token) };
+        earlier.retain(|tuple| {
+            relay.as_ref().is_none_or(|relay| !relay.diverts(Flow { address, tuple: *tuple }))
+        });
+        earlier
+    }
 }
 
 /// Exposes the proxy's open connections.

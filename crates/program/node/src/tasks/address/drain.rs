@@ -1,39 +1,44 @@
 //! Lets the responses of a floating IP reach their clients before the address closes.
 
+use super::relay::HostRelay;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use twinsite_floating_ip::{OpenConnection, sending_connections};
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_proxy::Proxy;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A client that acknowledges no data for this long is gone or does not read. It delays no move.
 const STALL_TIME: Duration = Duration::from_secs(3);
 
-/// Starts a drain. The result completes when the running requests have ended, and their clients have all data.
-pub(crate) fn drain_address(proxy: Proxy, ip: &FloatingIpSpec) -> impl Future<Output = ()> + use<> {
-    let (name, address) = (ip.name.clone(), ip.address);
+/// Starts a drain. The result completes when the running requests have ended, and their clients have all data. It does
+/// not wait for the connections that a handover keeps.
+pub(crate) fn drain_address(host: &HostRelay, ip: &FloatingIpSpec) -> impl Future<Output = ()> + use<> {
+    let (proxy, name, address) = (host.proxy.clone(), ip.name.clone(), ip.address);
     tracing::debug!(ip = %name, load = ?proxy.in_flight(&name), "draining");
     proxy.drain_floating(&name);
+    let prepared = host.relay.prepared(&name);
     async move {
-        proxy.drained(&name).await;
+        let keeps = prepared.await == Some(Ok(()));
+        proxy.drained(&name, keeps).await;
         // For the proxy, a response ends when the kernel has it. A slow client needs seconds for the kernel's megabytes.
-        let mut backlog = Backlog::of(&sending(address).await);
+        let mut backlog = Backlog::of(&sending(address, keeps).await);
         while !backlog.0.is_empty() {
             tokio::time::sleep(POLL_INTERVAL).await;
-            backlog.update(&sending(address).await);
+            backlog.update(&sending(address, keeps).await);
         }
-        proxy.drained(&name).await;
+        proxy.drained(&name, keeps).await;
     }
 }
 
-async fn sending(address: IpAddr) -> Vec<OpenConnection> {
+async fn sending(address: IpAddr, keeps: bool) -> Vec<OpenConnection> {
     let listed = tokio::task::spawn_blocking(move || sending_connections(address)).await;
-    listed.unwrap_or_else(|error| Err(error.into())).unwrap_or_else(|error| {
+    let mut listed = listed.unwrap_or_else(|error| Err(error.into())).unwrap_or_else(|error| {
         tracing::warn!(%address, %error, "listing the connections failed; the drain may end early");
         Vec::new()
-    })
+    });
+    listed.retain(|connection| !(keeps && connection.is_bound));
+    listed
 }
 
 /// The number of bytes that each client must acknowledge. Later data does not count, because a tunnel may never pause.
@@ -64,6 +69,7 @@ mod tests {
             peer: ([198, 51, 100, 9], port).into(),
             bytes_acked,
             bytes_queued: 1_000,
+            is_bound: false,
             last_ack_age: Duration::from_secs(silent_seconds),
         }
     }

@@ -3,17 +3,18 @@
 use super::connections;
 use super::guardian_handle::GuardianHandle;
 use super::host_network::read_record;
+use super::relay::HostRelay;
 use crate::tasks::shared::NodeShared;
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::time::Duration;
-use twinsite_cluster_tasks::{Connections, DataPlane, FloatingIpDeps, GuardianApi};
+use std::time::{Duration, Instant};
+use twinsite_cluster_tasks::{DataPlane, FloatingIpDeps, GuardianApi};
+use twinsite_consensus::TokioRuntime;
 use twinsite_controller::LeaseStopReason;
 use twinsite_floating_ip::{
-    AddressProvider, AddressProviderError, ConnectionAcceptor, Lease, Loopback, Netlink, ProviderFuture,
-    TableSharing, install_rules, take_over,
+    AddressProvider, AddressProviderError, Admission, ConnectionAcceptor, Lease, Loopback, Netlink,
+    ProviderFuture, RoutedAddress, ServePermit, TableSharing, install_rules, take_over,
 };
-use twinsite_floating_ip::{Admission, RoutedAddress, ServePermit};
 use twinsite_guardian::{GuardianError, HeldAddress};
 use twinsite_model::spec::{FloatingIpSpec, OnQuorumUnknown};
 use twinsite_model::{BootTime, FloatingIpName, Format, InterfaceName, Token};
@@ -25,25 +26,25 @@ use twinsite_rooms::Quorum;
 pub(crate) fn leased_deps(
     spec: &FloatingIpSpec,
     interface: Option<InterfaceName>,
-    proxy: &Proxy,
+    host: &HostRelay,
     guard: &GuardianHandle,
-    connections: &Connections,
+    shared: &NodeShared,
 ) -> FloatingIpDeps {
-    let (ip, acceptor) = (spec.name.clone(), proxy.clone());
+    let (ip, acceptor) = (spec.name.clone(), host.proxy.clone());
     let accepted = move |lease| {
         let authority: Arc<dyn LeaseCheck> = Arc::new(FloatingLeaseCheck { ip: ip.clone(), lease });
         Arc::new(ProxyAcceptor { proxy: acceptor.clone(), authority }) as Arc<dyn ConnectionAcceptor>
     };
     let provider: Arc<dyn AddressProvider> = match &interface {
         Some(interface) => {
-            let earlier = connections::inherited_connections(spec.name.clone(), connections.clone());
+            let earlier = connections::inherited_connections(spec, shared);
             Arc::new(Netlink::new(&spec.name, spec.address, interface, &spec.ports, accepted, earlier))
         }
         None => Arc::new(Loopback::new(spec.address, &spec.ports, accepted)),
     };
     FloatingIpDeps {
         provider,
-        data_plane: Arc::new(LeasedDataPlane(proxy.clone())),
+        data_plane: Arc::new(LeasedDataPlane(host.clone())),
         guard: Arc::new(guard.clone()),
         interface,
     }
@@ -138,7 +139,7 @@ impl GuardianApi for GuardianHandle {
 }
 
 /// The proxy as the data plane of a leased address.
-struct LeasedDataPlane(Proxy);
+struct LeasedDataPlane(HostRelay);
 
 impl DataPlane for LeasedDataPlane {
     fn close<'a>(
@@ -151,7 +152,13 @@ impl DataPlane for LeasedDataPlane {
             LeaseStopReason::Planned => CloseMode::Planned,
             LeaseStopReason::Involuntary => CloseMode::Involuntary,
         };
-        Box::pin(self.0.close_floating(ip, closing, timeout))
+        Box::pin(async move {
+            let began = Instant::now();
+            if closing == CloseMode::Planned {
+                self.0.relay.finish_handover::<TokioRuntime>(ip, timeout / 2).await;
+            }
+            self.0.proxy.close_floating(ip, closing, timeout.saturating_sub(began.elapsed())).await;
+        })
     }
 }
 

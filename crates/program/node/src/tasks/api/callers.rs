@@ -38,6 +38,17 @@ impl CallerAuthoriser {
         Ok(holder)
     }
 
+    /// Whether the caller is a member that may own addresses.
+    pub(crate) fn may_own(&self, certificates: &[CertificateDer<'_>]) -> bool {
+        let Ok(Principal::Node(node)) = self.caller(certificates) else { return false };
+        self.raft
+            .state()
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.node(node))
+            .is_some_and(|node| node.kind.may_own())
+    }
+
     /// Checks every call to one port. Both ports use this one type, so that the server is compiled once.
     pub(crate) fn interceptor(self, port: Port) -> impl Interceptor + Clone {
         move |request: Request<()>| -> Result<Request<()>, Status> {

@@ -195,6 +195,8 @@ pub(crate) fn plan(state: &State, plan: &Plan) -> v1::Plan {
         predicted_from_moves: plan.predicted_outage.moves,
         rooms: plan.rooms,
         tunnels: plan.tunnels,
+        keeps_connections: plan.keeps_connections,
+        carried_connections: plan.carriers.iter().map(|(node, count)| (name(Some(*node)), *count)).collect(),
     }
 }
 

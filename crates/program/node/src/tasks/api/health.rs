@@ -31,6 +31,7 @@ impl NodeBackend {
             votes: member.role == MemberRole::Voter,
             leads: status.leader == Some(*node),
             heard: heard.as_ref().map(|heard| heard.contains(node)),
+            carried_connections: reports.iter().find(|it| it.node == *node).map(|report| report.load.carried),
             matched: member.matched.map(|index| index.0),
         });
         let voters: Vec<_> = status.voters().collect();

@@ -121,12 +121,17 @@ fn inspect(
         routes.filter_map(|route| Some((route.name.to_string(), digest(&route.files.as_ref()?.root)?)));
     let heartbeat = config.notify.heartbeat.iter().map(|_| "heartbeat".to_owned());
     let unable = now.iter().map(|(ip, why)| format!("floating IP `{ip}`: {why}"));
+    let no_relay = shared.relay.as_ref().and_then(|host| host.obstacle.as_ref());
+    let no_relay = no_relay.map(|why| format!("closes its connections in a planned move: {why}"));
     v1::HostCheck {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         notification_targets: local_targets(&config.notify).keys().into_iter().chain(heartbeat).collect(),
         credentials: credentials(shared, config),
         route_files: digests.collect(),
-        setup_problems: unusable_targets(shared, config, spec).chain(missing_vote(shared, spec)).collect(),
+        setup_problems: unusable_targets(shared, config, spec)
+            .chain(missing_vote(shared, spec))
+            .chain(no_relay)
+            .collect(),
         faults: unable.chain(shared.faults.all().into_values()).collect(),
         obstacles: later.into_iter().collect(),
         ..v1::HostCheck::default()

@@ -222,6 +222,7 @@ impl DrillRunner {
             predicted_outage_ms: millis(preview.predicted_outage),
             rooms: preview.rooms,
             tunnels: preview.tunnels,
+            keeps_connections: preview.keeps_connections,
             not_measured: preview.not_measured.iter().map(|name| (*name).to_owned()).collect(),
         }
     }

@@ -1,5 +1,6 @@
 //! Metrics of this node's view of the cluster. They are read at scrape time, so that they are never stale.
 
+use crate::tasks::address::relay::HostRelay;
 use crate::tasks::shared::NodeShared;
 use std::fmt::Display;
 use twinsite_api::v1;
@@ -46,6 +47,10 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
             page.line("twinsite_headline", &labels, u64::from(severity == headline.severity()));
         }
     }
+    page.gauge(
+        "twinsite_carried_connections",
+        u64::from(shared.relay.as_ref().map_or(0, HostRelay::carried)),
+    );
     page.gauge("twinsite_paused", u64::from(state.pause.is_some()));
     page.gauge("twinsite_revision", state.revision.0);
 

@@ -5,6 +5,7 @@ use super::health_votes::VoteSource;
 use super::readiness::unable_to_serve;
 use crate::tasks::address::paths::{LastTraffic, PathFindings};
 use crate::tasks::address::preflight::PreflightFailures;
+use crate::tasks::address::relay::HostRelay;
 use crate::tasks::traffic::announcing::AnnouncementView;
 use crate::tasks::traffic::media;
 use crate::tasks::traffic::redis::HostRedisStatus;
@@ -54,6 +55,7 @@ pub(crate) struct ObservationSources {
     pub sessions: Sessions,
     /// The data plane; a witness has none.
     pub proxy: Option<Proxy>,
+    pub relay: Option<HostRelay>,
     /// Obstacles that keep this node from serving its addresses.
     pub obstacles: watch::Receiver<Arc<PreflightFailures>>,
     /// Findings about the paths between clients and the addresses.
@@ -112,6 +114,8 @@ impl ProbeSource for ObservationSources {
             load: LoadView {
                 rooms: u32::try_from(rooms.len()).unwrap_or(u32::MAX),
                 tunnels: load.as_ref().map_or(0, |(load, _)| load.tunnels),
+                carried: self.relay.as_ref().map_or(0, HostRelay::carried),
+                relays: self.relay.as_ref().is_some_and(HostRelay::is_enabled),
                 is_full: self.proxy.as_ref().is_some_and(Proxy::is_nearly_full),
                 is_busy: self.paths.borrow().is_busy,
             },

@@ -7,6 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -129,6 +130,14 @@ impl Drop for ConnectionSlot {
 pub(crate) struct AdmittedConnection {
     stream: TcpStream,
     _place: ConnectionSlot,
+}
+
+impl AdmittedConnection {
+    /// Moves the socket to the current runtime, so that it no longer wakes the one that accepted it.
+    pub(crate) fn register_here(&mut self) -> io::Result<&TcpStream> {
+        self.stream = TcpStream::from_std(self.stream.as_fd().try_clone_to_owned()?.into())?;
+        Ok(&self.stream)
+    }
 }
 
 impl Connected for AdmittedConnection {

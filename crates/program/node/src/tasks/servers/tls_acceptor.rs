@@ -1,6 +1,7 @@
 //! Accepts TLS connections with the current certificate. tonic's own server would keep the certificate that
 //! it started with.
 
+use crate::peer::relay_stream::RELAY_PROTOCOL;
 use crate::tasks::api::callers::Port;
 use futures_util::stream::unfold;
 use futures_util::{Stream, StreamExt};
@@ -65,9 +66,11 @@ where
 fn server_config(credentials: &TlsCredentials, port: Port) -> Result<Arc<ServerConfig>, TlsError> {
     let mut config = credentials.server()?;
     Arc::make_mut(&mut config).time_provider = Arc::new(CertificateClock);
-    if matches!(port, Port::Api) {
-        Arc::make_mut(&mut config).alpn_protocols.push(b"http/1.1".to_vec()); // for HTTP/JSON
-    }
+    let besides_grpc = match port {
+        Port::Api => b"http/1.1", // for HTTP/JSON
+        Port::Peer => RELAY_PROTOCOL,
+    };
+    Arc::make_mut(&mut config).alpn_protocols.push(besides_grpc.to_vec());
     Ok(config)
 }
 

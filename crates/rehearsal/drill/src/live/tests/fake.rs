@@ -270,6 +270,7 @@ impl LiveCluster for FakeLiveCluster {
                 outage: Duration::from_millis(40),
                 rooms: Some(3),
                 tunnels: Some(12),
+                keeps_connections: false,
                 rules: vec![rule],
             })
         })

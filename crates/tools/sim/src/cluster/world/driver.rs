@@ -2,6 +2,7 @@
 
 use super::guardian::Guardian;
 use super::kernel::Kernel;
+use super::relay::RelayProcess;
 use crate::cluster::faults::obstacles::Obstacle;
 use crate::cluster::seeded_bug::SeededBug;
 use crate::runtime::{Executor, SimRuntime};
@@ -31,6 +32,7 @@ pub(crate) fn tools(
     incarnation: Incarnation,
     pace: KernelLatency,
     mistake: Option<SeededBug>,
+    relay: Option<Arc<RelayProcess>>,
 ) -> FloatingIpDeps {
     let address = Address {
         ip: ip.clone(),
@@ -42,7 +44,7 @@ pub(crate) fn tools(
     };
     FloatingIpDeps {
         provider: Arc::new(address),
-        data_plane: Arc::new(Connections { pace, random: Mutex::new(Executor::random()) }),
+        data_plane: Arc::new(Connections { relay, pace, random: Mutex::new(Executor::random()) }),
         guard: Arc::new(guardian.line(incarnation)),
         interface: None,
     }
@@ -120,6 +122,7 @@ impl AddressProvider for Address {
 
 /// A data plane that takes time to close its connections.
 struct Connections {
+    relay: Option<Arc<RelayProcess>>,
     pace: KernelLatency,
     random: Mutex<fastrand::Rng>,
 }
@@ -127,7 +130,7 @@ struct Connections {
 impl DataPlane for Connections {
     fn close<'a>(
         &'a self,
-        _: &'a FloatingIpName,
+        ip: &'a FloatingIpName,
         why: LeaseStopReason,
         timeout: Duration,
     ) -> ProviderFuture<'a, ()> {
@@ -135,6 +138,11 @@ impl DataPlane for Connections {
             LeaseStopReason::Planned => up_to(&self.random, self.pace.goodbye_max.min(timeout)),
             LeaseStopReason::Involuntary => Duration::ZERO,
         };
-        Box::pin(SimRuntime::sleep(takes))
+        let Some(process) = &self.relay else { return Box::pin(SimRuntime::sleep(takes)) };
+        let handover = async move {
+            why == LeaseStopReason::Planned
+                && process.relay.finish_handover::<SimRuntime>(ip, timeout / 2).await
+        };
+        Box::pin(process.close(ip, handover))
     }
 }

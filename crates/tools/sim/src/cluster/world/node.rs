@@ -5,6 +5,7 @@ use super::guardian::Guardian;
 use super::kernel::Kernel;
 use super::net::{Net, NetHandle};
 use super::process::{NodeHandles, ProcessStart, begin};
+use super::relay::RelayProcess;
 use crate::cluster::seeded_bug::SeededBug;
 use crate::runtime::{Executor, MachineId, ProcessId, Raft, spawn};
 use parking_lot::{Mutex, MutexGuard};
@@ -41,6 +42,8 @@ pub(crate) struct Node {
     pub(crate) runs_format: Format,
     /// Number of starts.
     pub(crate) incarnations: u64,
+    /// The relays of the node's process and of its predecessors, oldest first.
+    pub(crate) relays: Vec<Arc<RelayProcess>>,
     guardian: Option<(ProcessId, Guardian)>,
     incarnation: Arc<Mutex<NodeProcessState>>,
 }
@@ -63,6 +66,7 @@ impl Node {
             format: Format::NEWEST,
             runs_format: Format::NEWEST,
             incarnations: 0,
+            relays: Vec::new(),
             guardian: None,
             incarnation: Arc::new(Mutex::new(NodeProcessState::Starting)),
         }
@@ -132,8 +136,30 @@ impl Node {
         }));
     }
 
+    /// Starts a graceful shutdown that keeps the connections.
+    pub(crate) fn reload(&self) {
+        let (Some(process), Some(running), Some(relay)) =
+            (self.process, self.running(), self.relays.last().cloned())
+        else {
+            return;
+        };
+        let (incarnation, me) = (Arc::clone(&self.incarnation), self.id);
+        drop(spawn(process, async move {
+            let state = running.raft.state();
+            if relay.prepare_reload(&state).await {
+                running.end(me).await;
+                relay.retire(&state).await;
+                *incarnation.lock() = NodeProcessState::Ended;
+            }
+        }));
+    }
+
     /// Kills the process; the guardian notices after a delay. Returns the number of batches that the disk lost.
     pub(crate) fn kill(&mut self, noticed_after: Duration) -> usize {
+        // A service manager ends the predecessors together with their node.
+        if !self.has_ended() {
+            self.relays.drain(..).for_each(|relay| relay.kill());
+        }
         let Some(process) = self.process.take() else { return 0 };
         self.end.net.detach(self.id);
         Executor::kill(process);
@@ -157,6 +183,7 @@ impl Node {
         if let Some(process) = self.process {
             Executor::freeze(process, frozen);
         }
+        self.relays.iter().for_each(|relay| Executor::freeze(relay.process, frozen));
     }
 
     fn process_state(&self) -> MutexGuard<'_, NodeProcessState> {

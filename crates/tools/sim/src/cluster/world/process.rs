@@ -10,11 +10,13 @@ use super::paths::{HostProbes, PathMonitor};
 use super::probe_model::ProbeModel;
 use super::probes::SimProbes;
 use super::provider::SimProvider;
+use super::relay::RelayProcess;
 use super::rooms::{Meetings, Rooms};
 use crate::cluster::checks::watch::Watches;
 use crate::cluster::managed::servers::{HostRedis, LocalRedisControl};
 use crate::cluster::seeded_bug::SeededBug;
 use crate::runtime::{Executor, JoinHandle, ProcessId, Raft, SimRuntime};
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -30,7 +32,9 @@ use twinsite_cluster_tasks::{
 };
 use twinsite_consensus::{AsyncRuntime, Disk, RaftOptions, RaftStartError, StateChange};
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{ClusterSpec, Event, FloatingIpName, Incarnation, NodeId, NodeName, SiteName, State};
+use twinsite_model::{
+    ClusterSpec, Event, FloatingIpName, Incarnation, NodeId, NodeName, SiteName, State, Step, StepResult,
+};
 
 /// How long a drain takes at most.
 const DRAIN_MAX: Duration = Duration::from_millis(200);
@@ -60,6 +64,7 @@ pub(crate) struct ProcessStart {
     pub(crate) meetings: Meetings,
     /// The managed Redis resources of the host.
     pub(crate) redis: Option<HostRedis>,
+    pub(crate) relay: Option<Arc<RelayProcess>>,
 }
 
 /// The handles of a running node.
@@ -106,6 +111,7 @@ pub(crate) async fn begin(
     let here = SimNodeHooks {
         process_start: process_start.clone(),
         rooms: rooms.clone(),
+        ip_driver: ip_driver.clone(),
         probe_soon: Arc::clone(&probe_soon),
         announce_again: Arc::clone(&announce_again),
         random: Executor::random(),
@@ -251,6 +257,7 @@ impl NodeHandles {
 struct SimNodeHooks {
     process_start: ProcessStart,
     rooms: Rooms,
+    ip_driver: FloatingIpHandles,
     probe_soon: Arc<Notify>,
     announce_again: Arc<Notify>,
     random: fastrand::Rng,
@@ -267,22 +274,38 @@ impl NodeHooks for SimNodeHooks {
         self.process_start.end.set_nodes(spec.nodes.iter().map(|node| node.id).collect());
     }
 
-    fn follow(&mut self, _: &State, events: &[Event]) {
+    fn follow(&mut self, state: &State, events: &[Event]) {
         if events.iter().any(|event| matches!(event, Event::OwnerChanged { .. })) {
             self.probe_soon.notify_one();
         }
         self.rooms.handle_events(events);
+        if let Some(process) = &self.process_start.relay {
+            for event in events {
+                if let Event::StepFinished { ip, step: Step::Observe, result: StepResult::Done, .. } = event
+                    && self.process_start.provider.routes(ip)
+                    && state.owner(ip).is_none_or(|owner| owner.node != process.node)
+                {
+                    drop(SimRuntime::spawn(process.route_ended(ip)));
+                }
+            }
+            process.relay.follow::<SimRuntime>(state, self.process_start.incarnation, &self.ip_driver);
+        }
         self.announce_again.notify_one();
     }
 
     fn driver_deps(&mut self, ip: &FloatingIpSpec) -> Option<FloatingIpDeps> {
-        let ProcessStart { kernel, guardian, incarnation, pace, mistake, .. } = &self.process_start;
-        Some(tools(&ip.name, kernel, guardian, *incarnation, *pace, *mistake))
+        let ProcessStart { kernel, guardian, incarnation, pace, mistake, relay, .. } = &self.process_start;
+        // The connections of a routed address outlive its lease.
+        let relay = relay.clone().filter(|_| !ip.provider.is_routed());
+        Some(tools(&ip.name, kernel, guardian, *incarnation, *pace, *mistake, relay))
     }
 
-    fn drain(&mut self, _: &FloatingIpName) -> BoxFuture<'static, ()> {
+    fn drain(&mut self, ip: &FloatingIpName) -> BoxFuture<'static, ()> {
         let takes = Duration::from_nanos(self.random.u64(..=DRAIN_MAX.as_nanos() as u64));
-        Box::pin(SimRuntime::sleep(takes))
+        match &self.process_start.relay {
+            Some(process) => Box::pin(process.relay.prepared(ip).map(drop)),
+            None => Box::pin(SimRuntime::sleep(takes)),
+        }
     }
 
     fn undrain(&mut self, _: &FloatingIpName) {}

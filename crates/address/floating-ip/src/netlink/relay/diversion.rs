@@ -1,0 +1,189 @@
+//! The nftables table that diverts the clients' packets of kept connections to a relay's device.
+//!
+//! The table belongs to this process. `nft flush ruleset` spares it, and the kernel removes it when the process ends.
+
+use super::routes::gateway;
+use crate::connection::Flow;
+use crate::netlink::fence::rule_set::RuleSet;
+use crate::netlink::fence::rules::{
+    DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP, SOURCE_PORT,
+    TYPE_IPV4, TYPE_IPV6, accept_on_relay, equals, load_into, meta, verdict,
+};
+use crate::netlink::kernel::nftables::{self, Change};
+use crate::netlink::neighbours::tickle::octets;
+use netlink_packet_core::{DefaultNla, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_netfilter::NetfilterProtoFamily;
+use netlink_packet_netfilter::nftables::{
+    ChainAttribute, ChainMessage, DataAttribute, Expressions, Hook, Immediate, InetHookNumber, ListAttribute,
+    Lookup, MetaKey, NfTablesMessage, Register, RuleAttribute, RuleMessage, SetAttribute,
+    SetElementAttribute, SetElementList, SetElementMessage, SetMessage, TableAttribute, TableFlags, Verdict,
+};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+const SET: &str = "kept";
+const CHAIN: &str = "divert";
+/// Ahead of connection tracking, and of the host's own filters.
+const PRIORITY: i32 = -350;
+/// The fence waits for each transaction, so they are short.
+const TRANSACTION_FLOWS_MAX: usize = 256;
+const IPPROTO_TCP: u8 = 6;
+/// `nft`'s number for the type of a port, and the bits of each type in a concatenation.
+const TYPE_PORT: u32 = 13;
+const TYPE_BITS: u32 = 6;
+/// `enum nft_dup_attributes`.
+const NFTA_DUP_SREG_ADDR: u16 = 1;
+const NFTA_DUP_SREG_DEV: u16 = 2;
+
+/// The table of one address family.
+pub(super) struct Diversion {
+    family: NetfilterProtoFamily,
+    table: String,
+    /// The elements of the set. Every transaction must have an effect; see [`RuleSet::commit`].
+    flows: BTreeSet<Flow>,
+    rule_set: Arc<Mutex<RuleSet>>,
+}
+
+impl Diversion {
+    pub(super) fn install(device: &str, index: u32, is_ipv6: bool) -> io::Result<Self> {
+        let family = if is_ipv6 { NetfilterProtoFamily::IPv6 } else { NetfilterProtoFamily::IPv4 };
+        let rule_set = RuleSet::of_this_namespace()?;
+        let this = Self { family, table: device.to_owned(), flows: BTreeSet::new(), rule_set };
+        let mut table = nftables::named(device);
+        table.attributes.push(TableAttribute::Flags(TableFlags::Owner));
+        let changes = vec![
+            (family, NfTablesMessage::NewTable(table), NLM_F_CREATE | NLM_F_EXCL),
+            this.new_set(is_ipv6),
+            this.new_chain(),
+            this.new_rule(accept_on_relay(MetaKey::Iifname)),
+            this.new_rule(divert(index, is_ipv6)),
+        ];
+        this.rule_set.lock().commit(changes)?;
+        Ok(this)
+    }
+
+    pub(super) fn remove(self) {
+        let delete = NfTablesMessage::DeleteTable(nftables::named(&self.table));
+        if let Err(error) = self.rule_set.lock().commit(vec![(self.family, delete, 0)]) {
+            tracing::warn!(%error, "removing the relay's table failed");
+        }
+    }
+
+    /// Adds connections to the set, or removes them.
+    pub(super) fn set<'a>(
+        &mut self,
+        flows: impl Iterator<Item = &'a Flow>,
+        is_diverted: bool,
+    ) -> io::Result<()> {
+        let changed: BTreeSet<_> =
+            flows.filter(|flow| self.flows.contains(flow) != is_diverted).copied().collect();
+        for flows in Vec::from_iter(changed).chunks(TRANSACTION_FLOWS_MAX) {
+            let element = |flow| {
+                ListAttribute::Element(vec![SetElementAttribute::Key(DataAttribute::Value(key(flow)))])
+            };
+            let attributes = vec![
+                SetElementList::Table(self.table.clone()),
+                SetElementList::Set(SET.to_owned()),
+                SetElementList::Elements(flows.iter().map(element).collect()),
+            ];
+            let message = SetElementMessage { attributes };
+            let change = if is_diverted {
+                (self.family, NfTablesMessage::NewSetElement(message), NLM_F_CREATE | NLM_F_EXCL)
+            } else {
+                (self.family, NfTablesMessage::DeleteSetElement(message), 0)
+            };
+            self.rule_set.lock().commit(vec![change])?;
+            for flow in flows {
+                if is_diverted {
+                    self.flows.insert(*flow)
+                } else {
+                    self.flows.remove(flow)
+                };
+            }
+        }
+        Ok(())
+    }
+
+    fn new_set(&self, is_ipv6: bool) -> Change {
+        let (address, length) = if is_ipv6 { (TYPE_IPV6, 40) } else { (TYPE_IPV4, 16) };
+        let key_type =
+            [address, TYPE_PORT, address, TYPE_PORT].into_iter().fold(0, |all, next| all << TYPE_BITS | next);
+        let attributes = vec![
+            SetAttribute::Table(self.table.clone()),
+            SetAttribute::Name(SET.to_owned()),
+            SetAttribute::KeyType(key_type),
+            SetAttribute::KeyLen(length),
+            SetAttribute::Id(1),
+        ];
+        (self.family, NfTablesMessage::NewSet(SetMessage { attributes }), NLM_F_CREATE)
+    }
+
+    fn new_chain(&self) -> Change {
+        let hook =
+            vec![Hook::Number(InetHookNumber::PreRouting.into()), Hook::Priority(PRIORITY.cast_unsigned())];
+        let attributes = vec![
+            ChainAttribute::Table(self.table.clone()),
+            ChainAttribute::Name(CHAIN.to_owned()),
+            ChainAttribute::Hook(hook),
+            ChainAttribute::Type("filter".to_owned()),
+        ];
+        (self.family, NfTablesMessage::NewChain(ChainMessage { attributes }), NLM_F_CREATE)
+    }
+
+    fn new_rule(&self, expressions: Vec<Expressions>) -> Change {
+        let attributes = vec![
+            RuleAttribute::Table(self.table.clone()),
+            RuleAttribute::Chain(CHAIN.to_owned()),
+            RuleAttribute::Expressions(expressions.into_iter().map(ListAttribute::from).collect()),
+        ];
+        (self.family, NfTablesMessage::NewRule(RuleMessage { attributes }), NLM_F_CREATE | NLM_F_APPEND)
+    }
+}
+
+/// Each part of a concatenation is padded to four bytes.
+fn key(Flow { address, tuple }: &Flow) -> Vec<u8> {
+    let port = |port: u16| [port.to_be_bytes(), [0; 2]].concat();
+    [octets(tuple.client), port(tuple.client_port), octets(*address), port(tuple.port)].concat()
+}
+
+/// Copies a TCP packet of a connection in the set to the device, and drops the original.
+fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
+    use Register::{Reg1, Reg2, Reg32_01, Reg32_02, Reg32_03, Reg32_04, Reg32_05, Reg32_09};
+    let key = if is_ipv6 {
+        [
+            (Reg1, IPV6_SOURCE),
+            (Reg32_04, SOURCE_PORT),
+            (Reg32_05, IPV6_DESTINATION),
+            (Reg32_09, DESTINATION_PORT),
+        ]
+    } else {
+        [
+            (Reg1, IPV4_SOURCE),
+            (Reg32_01, SOURCE_PORT),
+            (Reg32_02, IPV4_DESTINATION),
+            (Reg32_03, DESTINATION_PORT),
+        ]
+    };
+    let constant = |register, value| {
+        Expressions::Immediate(vec![
+            Immediate::DestinationRegister(register),
+            Immediate::Data(DataAttribute::Value(value)),
+        ])
+    };
+    let source = |kind, register: Register| DefaultNla::new(kind, u32::from(register).to_be_bytes().to_vec());
+    let mut expressions = vec![meta(MetaKey::L4Proto), equals(&[IPPROTO_TCP])];
+    expressions.extend(key.map(|(register, field)| load_into(register, field)));
+    expressions.extend([
+        Expressions::Lookup(vec![Lookup::Set(SET.to_owned()), Lookup::SourceRegister(Reg1)]),
+        constant(Reg1, octets(gateway(is_ipv6))),
+        constant(Reg2, index.to_ne_bytes().to_vec()),
+        Expressions::Other {
+            expression_type: "dup".to_owned(),
+            attributes: vec![source(NFTA_DUP_SREG_ADDR, Reg1), source(NFTA_DUP_SREG_DEV, Reg2)],
+        },
+        verdict(Verdict::Other(NF_DROP), None),
+    ]);
+    expressions
+}

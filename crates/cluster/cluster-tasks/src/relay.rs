@@ -1,0 +1,233 @@
+//! Keeps TCP connections through a planned move or a reload.
+//!
+//! The process that accepted a connection keeps its socket, and becomes its *carrier*. The *forwarder* of the address's
+//! owner relays the packets in both directions. So only the owner ever sends from the address, through its own fence.
+//!
+//! ```text
+//! client ◄──► owner's kernel ◄──► forwarder ◄── link ──► carrier ◄──► bound socket ◄──► proxy
+//! ```
+//!
+//! A carrier links to every possible owner, itself included. A later move or failover therefore needs no further step.
+//! If a link is silent for a lease, the carrier aborts the sockets, and the owner resets the clients.
+
+mod addresses;
+mod carrier;
+mod forwarder;
+mod handover;
+mod link;
+mod packet;
+#[cfg(test)]
+mod tests;
+
+pub use addresses::can_keep;
+pub use carrier::KeptSocket;
+pub use forwarder::RelayKernel;
+pub use handover::{ClientSockets, HandoverError};
+pub use link::{FlowChange, ForwarderStatus, RelayChannel, RelayMessage};
+pub use packet::{TcpHeader, model_packet};
+
+use crate::address::floating_ip_supervisor::FloatingIpHandles;
+use crate::runtime::NodeRuntime;
+use addresses::AddressRoles;
+use carrier::{Carrier, Peer};
+use forwarder::Forwarder;
+use futures_util::future::BoxFuture;
+use handover::Handovers;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use twinsite_floating_ip::Flow;
+use twinsite_model::{BootTime, ClusterSpec, Incarnation, NodeId, State};
+
+const TICK: Duration = Duration::from_millis(50);
+/// Interval at which ended connections are removed, and rules restored.
+const CLEAN_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause after a link has failed.
+const REDIAL_PAUSE: Duration = Duration::from_millis(100);
+/// Lower limit of the timeout of links. The relay has no real-time priority, unlike the lease.
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// Opens channels to the forwarders of other processes.
+pub trait RelayDialer: Send + Sync {
+    fn connect(&self, node: NodeId) -> BoxFuture<'static, Option<RelayChannel>>;
+}
+
+/// The relay of one process. Clones share it.
+#[derive(Clone)]
+pub struct Relay(Arc<Inner>);
+
+struct Inner {
+    me: NodeId,
+    kernel: Arc<dyn RelayKernel>,
+    sockets: Arc<dyn ClientSockets>,
+    roles: AddressRoles,
+    timeout: Mutex<Duration>,
+    carrier: Mutex<Carrier>,
+    forwarder: Mutex<Forwarder>,
+    handovers: Mutex<Handovers>,
+    /// The peers to which a link is being opened, or has just failed.
+    dialling: Mutex<BTreeSet<Peer>>,
+    /// The peers to which a link has failed since the last handover began.
+    refusals: Mutex<BTreeSet<Peer>>,
+    links_changed: watch::Sender<()>,
+    /// Wakes an idle relay, which has no timer.
+    busy: Notify,
+}
+
+impl Relay {
+    pub fn new(me: NodeId, kernel: Arc<dyn RelayKernel>, sockets: Arc<dyn ClientSockets>) -> Self {
+        let roles = AddressRoles::default();
+        Self(Arc::new(Inner {
+            me,
+            forwarder: Mutex::new(Forwarder::new(Arc::clone(&kernel), roles.clone())),
+            kernel,
+            sockets,
+            roles,
+            timeout: Mutex::new(TIMEOUT_MIN),
+            carrier: Mutex::default(),
+            handovers: Mutex::default(),
+            dialling: Mutex::default(),
+            refusals: Mutex::default(),
+            links_changed: watch::Sender::default(),
+            busy: Notify::new(),
+        }))
+    }
+
+    /// Follows the agreed state. It begins the handover of a planned move from this incarnation.
+    pub fn follow<M: NodeRuntime>(
+        &self,
+        state: &State,
+        incarnation: Incarnation,
+        handles: &FloatingIpHandles,
+    ) {
+        if let Some(spec) = &state.spec {
+            *self.0.timeout.lock() = spec.timing().lease.max(TIMEOUT_MIN);
+        }
+        self.0.roles.follow(self.0.me, state, handles);
+        self.follow_moves::<M>(state, incarnation);
+    }
+
+    /// Continues without the node, which a new process replaces. Call it again when the members change.
+    pub fn retire(&self, spec: &ClusterSpec) {
+        self.0.roles.retire();
+        self.0.roles.set_candidates(spec);
+    }
+
+    /// Returns the number of connections that this process carries.
+    pub fn carried(&self) -> usize {
+        self.0.carrier.lock().count()
+    }
+
+    /// Whether any process's connections depend on this one, or did so in the last seconds.
+    pub fn is_needed(&self) -> bool {
+        self.0.forwarder.lock().has_links()
+    }
+
+    /// Whether a carrier has listed this connection.
+    pub fn diverts(&self, flow: Flow) -> bool {
+        self.0.forwarder.lock().diverts(flow)
+    }
+
+    /// Takes a packet from the kernel: a reply from a bound socket, or a client's diverted packet.
+    pub fn dispatch(&self, packet: &[u8], now: BootTime) {
+        let Some(header) = TcpHeader::parse(packet) else { return };
+        let is_reply = self.0.carrier.lock().send(&header, packet, now);
+        if !is_reply {
+            self.0.forwarder.lock().forward(&header, packet);
+        }
+    }
+
+    /// Keeps the carrier's links open, and runs all timers. Never returns.
+    pub async fn run<M: NodeRuntime>(self, dialer: Arc<dyn RelayDialer>) {
+        let mut cleaned_at = M::boot_now();
+        loop {
+            let now = M::boot_now();
+            if now.since(cleaned_at) >= CLEAN_INTERVAL {
+                cleaned_at = now;
+                self.0.carrier.lock().expire(now, self.timeout());
+                self.0.forwarder.lock().repair();
+            }
+            self.0.forwarder.lock().tick(now);
+            let peers = self.peers();
+            for peer in &peers {
+                if !self.0.carrier.lock().is_linked(*peer) && self.0.dialling.lock().insert(*peer) {
+                    drop(M::spawn(self.clone().link::<M>(*peer, Arc::clone(&dialer))));
+                }
+            }
+            if peers.is_empty() && self.0.forwarder.lock().is_idle() {
+                self.0.busy.notified().await;
+            } else {
+                let _tick = M::timeout(TICK, self.0.busy.notified()).await;
+            }
+        }
+    }
+
+    /// Forwards for one carrier until its link ends.
+    pub async fn serve<M: NodeRuntime>(self, channel: RelayChannel) {
+        let (id, outbox) = self.0.forwarder.lock().connect();
+        self.0.busy.notify_one();
+        let receive = |message| {
+            let received = self.0.forwarder.lock().receive(id, message, M::boot_now());
+            received.inspect_err(|error| tracing::warn!(%error, "connections cannot be relayed")).is_ok()
+        };
+        channel.run::<M>(&outbox, self.timeout(), receive).await;
+        self.0.forwarder.lock().disconnect(id, M::boot_now());
+        self.0.busy.notify_one();
+    }
+
+    /// Returns the forwarders that the carrier needs.
+    fn peers(&self) -> BTreeSet<Peer> {
+        let addresses: Vec<_> = self.0.carrier.lock().addresses().collect();
+        let is_other = |node: &NodeId| *node != self.0.me || self.0.roles.is_retiring();
+        let nodes = addresses.iter().flat_map(|address| self.0.roles.candidates(*address)).filter(is_other);
+        nodes.map(Peer::Node).chain(addresses.first().map(|_| Peer::Local)).collect()
+    }
+
+    /// Runs one link of the carrier.
+    async fn link<M: NodeRuntime>(self, peer: Peer, dialer: Arc<dyn RelayDialer>) {
+        let channel = match peer {
+            Peer::Local => {
+                let (own, forwarder) = RelayChannel::pair();
+                drop(M::spawn(self.clone().serve::<M>(forwarder)));
+                Some(own)
+            }
+            Peer::Node(node) => M::timeout(self.timeout(), dialer.connect(node)).await.ok().flatten(),
+        };
+        let mut is_dialling = true;
+        if let Some(channel) = channel {
+            let (id, outbox) = self.0.carrier.lock().connect(peer);
+            let mut checked_at = M::boot_now();
+            let receive = |message: RelayMessage| {
+                let (now, status) = (M::boot_now(), message.status.as_ref().map(|status| status.is_retiring));
+                let packets = self.0.carrier.lock().receive(id, message, now, self.timeout());
+                packets.iter().for_each(|packet| self.0.kernel.deliver(packet));
+                if status.is_some() {
+                    if std::mem::take(&mut is_dialling) {
+                        self.0.dialling.lock().remove(&peer);
+                    }
+                    self.0.links_changed.send_replace(());
+                }
+                if now.since(checked_at) < TICK {
+                    return true;
+                }
+                checked_at = now;
+                self.peers().contains(&peer) && self.0.carrier.lock().successor(id).is_none()
+            };
+            channel.run::<M>(&outbox, self.timeout(), receive).await;
+            self.0.carrier.lock().disconnect(id);
+        }
+        if is_dialling {
+            self.0.refusals.lock().insert(peer);
+            self.0.links_changed.send_replace(());
+            M::sleep(REDIAL_PAUSE).await;
+            self.0.dialling.lock().remove(&peer);
+        }
+        self.0.busy.notify_one();
+    }
+
+    fn timeout(&self) -> Duration {
+        *self.0.timeout.lock()
+    }
+}

@@ -1,0 +1,118 @@
+//! This node's role at each floating IP whose connections can be kept.
+
+use crate::address::floating_ip_driver::FloatingIpHandle;
+use crate::address::floating_ip_supervisor::FloatingIpHandles;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
+use twinsite_model::{ClusterSpec, NodeId, State, Step, StepResult};
+
+/// Whether the connections of an address can be kept. A loopback address belongs to a cluster on one machine.
+pub const fn can_keep(ip: &FloatingIpSpec) -> bool {
+    !matches!(ip.provider, ProviderKind::Loopback) && !ip.address.is_loopback()
+}
+
+pub(super) enum Role {
+    /// The owner adds the address to an interface, under a lease.
+    Leased(Weak<FloatingIpHandle>),
+    /// A provider routes the address. Every candidate answers the packets that it gets.
+    Routed { is_confirmed_here: bool },
+}
+
+#[derive(Default)]
+struct Roles {
+    roles: BTreeMap<IpAddr, Role>,
+    candidates: BTreeMap<IpAddr, BTreeSet<NodeId>>,
+    is_retiring: bool,
+}
+
+/// Clones share the roles.
+#[derive(Clone, Default)]
+pub(super) struct AddressRoles(Arc<Mutex<Roles>>);
+
+impl AddressRoles {
+    pub(super) fn follow(&self, me: NodeId, state: &State, handles: &FloatingIpHandles) {
+        let Some(spec) = &state.spec else { return };
+        let own = spec
+            .floating_ips
+            .iter()
+            .filter(|ip| can_keep(ip) && spec.candidates(ip).any(|node| node.id == me));
+        let roles = own.map(|ip| {
+            let role = if ip.provider.is_routed() {
+                let operation = state.floating_ips.get(&ip.name).and_then(|entry| entry.operation.as_ref());
+                let is_pending = operation.filter(|it| it.token.is_some()).is_some_and(|operation| {
+                    !matches!(
+                        operation.step(Step::Observe).and_then(|it| it.finished),
+                        Some((_, StepResult::Done))
+                    )
+                });
+                let is_owner = state.owner(&ip.name).is_some_and(|owner| owner.node == me);
+                Role::Routed { is_confirmed_here: is_owner && !is_pending }
+            } else {
+                Role::Leased(handles.of(&ip.name).as_ref().map(Arc::downgrade).unwrap_or_default())
+            };
+            (ip.address, role)
+        });
+        let roles = roles.collect();
+        self.0.lock().roles = roles;
+        self.set_candidates(spec);
+    }
+
+    pub(super) fn set_candidates(&self, spec: &ClusterSpec) {
+        let of_address =
+            |ip: &FloatingIpSpec| (ip.address, spec.candidates(ip).map(|node| node.id).collect());
+        let candidates = spec.floating_ips.iter().filter(|ip| can_keep(ip)).map(of_address).collect();
+        self.0.lock().candidates = candidates;
+    }
+
+    /// Ends all claims, because this process no longer learns of moves.
+    pub(super) fn retire(&self) {
+        let mut roles = self.0.lock();
+        roles.is_retiring = true;
+        for role in roles.roles.values_mut() {
+            *role = match role {
+                Role::Leased(_) => Role::Leased(Weak::new()),
+                Role::Routed { .. } => Role::Routed { is_confirmed_here: false },
+            };
+        }
+    }
+
+    pub(super) fn is_retiring(&self) -> bool {
+        self.0.lock().is_retiring
+    }
+
+    pub(super) fn candidates(&self, address: IpAddr) -> BTreeSet<NodeId> {
+        self.0.lock().candidates.get(&address).cloned().unwrap_or_default()
+    }
+
+    /// Whether this process has learnt of an address for which it is a candidate.
+    pub(super) fn are_known(&self) -> bool {
+        !self.0.lock().roles.is_empty()
+    }
+
+    pub(super) fn is_known(&self, address: IpAddr) -> bool {
+        self.0.lock().roles.contains_key(&address)
+    }
+
+    /// Whether the clients' packets are known to arrive here.
+    pub(super) fn holds(&self, address: IpAddr) -> bool {
+        match self.0.lock().roles.get(&address) {
+            Some(Role::Leased(handle)) => handle.upgrade().is_some_and(|handle| handle.answers()),
+            Some(Role::Routed { is_confirmed_here }) => *is_confirmed_here,
+            None => false,
+        }
+    }
+
+    /// Whether this node may send from the address now.
+    pub(super) fn may_send(&self, address: IpAddr) -> bool {
+        let is_routed = matches!(self.0.lock().roles.get(&address), Some(Role::Routed { .. }));
+        is_routed || self.holds(address)
+    }
+
+    #[cfg(test)]
+    pub(super) fn set(&self, address: IpAddr, role: Role) {
+        self.0.lock().roles.insert(address, role);
+    }
+}

@@ -1,0 +1,214 @@
+//! The forwarder runs on every possible owner. It passes the clients' packets of kept connections to their carriers.
+//! It sends the replies only while this node may answer for the address.
+
+use super::addresses::AddressRoles;
+use super::link::{FlowChange, ForwarderStatus, Outbox, RelayMessage};
+use super::packet::TcpHeader;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use twinsite_floating_ip::{ConnectionTuple, Flow};
+use twinsite_model::BootTime;
+
+/// Time for which the clients of a lost carrier are remembered, in case this node gets the address. They time out earlier.
+const ORPHAN_TIME: Duration = Duration::from_secs(120);
+/// Maximum number of connections of one carrier.
+const FLOWS_MAX: usize = 250_000;
+
+/// The host's kernel, as the relay uses it.
+pub trait RelayKernel: Send + Sync {
+    /// Adds the rules that an address needs. It is repeated each second while the address has kept connections.
+    fn prepare(&self, address: IpAddr) -> io::Result<()>;
+    /// Removes all rules.
+    fn release(&self);
+    /// Starts or stops diverting the clients' packets of these connections.
+    fn divert(&self, flows: &[Flow], is_diverted: bool) -> io::Result<()>;
+    /// Passes a client's packet to its socket on this host.
+    fn deliver(&self, packet: &[u8]);
+    /// Sends a reply to its client.
+    fn transmit(&self, flow: Flow, packet: &[u8]);
+    /// Makes clients notice that their connections are gone. It sends only while `may` holds.
+    fn reset(&self, address: IpAddr, clients: Vec<ConnectionTuple>, may: Box<dyn Fn() -> bool + Send>);
+}
+
+#[derive(Default)]
+struct Link {
+    outbox: Arc<Outbox>,
+    flows: BTreeMap<IpAddr, BTreeSet<ConnectionTuple>>,
+    /// The version of the carrier's list; `None` before its first message.
+    version: Option<u64>,
+    sent: Option<ForwarderStatus>,
+}
+
+impl Link {
+    fn has(&self, flow: Flow) -> bool {
+        self.flows.get(&flow.address).is_some_and(|tuples| tuples.contains(&flow.tuple))
+    }
+
+    /// Tells the carrier if the status has changed.
+    fn update_status(&mut self, roles: &AddressRoles) {
+        let Some(confirmed) = self.version.filter(|_| roles.are_known()) else { return };
+        let held = self.flows.keys().copied().filter(|address| roles.holds(*address)).collect();
+        let status = Some(ForwarderStatus { confirmed, held, is_retiring: roles.is_retiring() });
+        if self.sent != status {
+            self.outbox.write(|message| message.status.clone_from(&status));
+            self.sent = status;
+        }
+    }
+}
+
+pub(super) struct Forwarder {
+    kernel: Arc<dyn RelayKernel>,
+    roles: AddressRoles,
+    links: BTreeMap<u64, Link>,
+    next_link: u64,
+    /// The connections that their carrier has lost, with the time of the loss.
+    orphans: BTreeMap<Flow, BootTime>,
+    prepared: BTreeSet<IpAddr>,
+}
+
+impl Forwarder {
+    pub(super) fn new(kernel: Arc<dyn RelayKernel>, roles: AddressRoles) -> Self {
+        Self {
+            kernel,
+            roles,
+            links: BTreeMap::new(),
+            next_link: 0,
+            orphans: BTreeMap::new(),
+            prepared: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn has_links(&self) -> bool {
+        !self.links.is_empty()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.links.is_empty() && self.orphans.is_empty()
+    }
+
+    pub(super) fn diverts(&self, flow: Flow) -> bool {
+        self.links.values().any(|link| link.has(flow))
+    }
+
+    pub(super) fn connect(&mut self) -> (u64, Arc<Outbox>) {
+        self.next_link += 1;
+        (self.next_link, Arc::clone(&self.links.entry(self.next_link).or_default().outbox))
+    }
+
+    /// Removes a link. Its clients will be reset, unless another link lists them.
+    pub(super) fn disconnect(&mut self, id: u64, now: BootTime) {
+        let flows = self.links.remove(&id).into_iter().flat_map(|link| link.flows);
+        let flows =
+            flows.flat_map(|(address, tuples)| tuples.into_iter().map(move |tuple| Flow { address, tuple }));
+        let flows: Vec<_> = flows.filter(|flow| !self.diverts(*flow)).collect();
+        self.orphans.extend(flows.iter().map(|flow| (*flow, now)));
+        if self.links.is_empty() {
+            self.prepared.clear();
+            self.kernel.release();
+        } else if let Err(error) = self.kernel.divert(&flows, false) {
+            tracing::error!(%error, "the packets of lost connections are still diverted");
+        }
+    }
+
+    /// Takes a client's packet from this host's kernel.
+    pub(super) fn forward(&mut self, header: &TcpHeader, packet: &[u8]) {
+        let flow = header.as_request();
+        if let Some(link) = self.links.values_mut().rfind(|link| link.has(flow)) {
+            // The first packet shows a new owner sooner than the next tick.
+            if link.sent.as_ref().is_none_or(|status| !status.held.contains(&flow.address)) {
+                link.update_status(&self.roles);
+            }
+            link.outbox.push(flow, packet.to_vec());
+        }
+    }
+
+    /// Takes a carrier's message. After an error the link must close.
+    pub(super) fn receive(&mut self, id: u64, message: RelayMessage, now: BootTime) -> io::Result<()> {
+        self.apply(id, &message.changes, now)?;
+        self.prepare_addresses()?;
+        let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
+        link.version = message.version.or(link.version);
+        for packet in &message.packets {
+            let flow = TcpHeader::parse(packet).map(|header| header.as_reply());
+            // The lease is checked for each packet, as for each write of the proxy.
+            if let Some(flow) = flow.filter(|flow| link.has(*flow) && self.roles.may_send(flow.address)) {
+                self.kernel.transmit(flow, packet);
+            }
+        }
+        link.update_status(&self.roles);
+        Ok(())
+    }
+
+    fn apply(&mut self, id: u64, changes: &[(Flow, FlowChange)], now: BootTime) -> io::Result<()> {
+        let Some(link) = self.links.get_mut(&id).filter(|_| !changes.is_empty()) else { return Ok(()) };
+        let mut touched = Vec::new();
+        for (flow, change) in changes {
+            if flow.address.is_ipv4() != flow.tuple.client.is_ipv4() {
+                return Err(io::Error::other("a connection has addresses of two families"));
+            }
+            let tuples = link.flows.entry(flow.address).or_default();
+            match change {
+                FlowChange::Added => tuples.insert(flow.tuple),
+                FlowChange::Closed | FlowChange::Aborted => tuples.remove(&flow.tuple),
+            };
+            match change {
+                FlowChange::Aborted => self.orphans.insert(*flow, now),
+                FlowChange::Added | FlowChange::Closed => self.orphans.remove(flow),
+            };
+            touched.extend(Some(*flow).filter(|flow| self.prepared.contains(&flow.address)));
+        }
+        if link.flows.values().map(BTreeSet::len).sum::<usize>() > FLOWS_MAX {
+            return Err(io::Error::other(format!("a node lists more than {FLOWS_MAX} connections")));
+        }
+        let (listed, unlisted): (Vec<_>, Vec<_>) = touched.into_iter().partition(|flow| self.diverts(*flow));
+        self.kernel.divert(&listed, true)?;
+        self.kernel.divert(&unlisted, false)
+    }
+
+    /// Begins to divert each listed address for which this node is a candidate. A starting node learns that late.
+    fn prepare_addresses(&mut self) -> io::Result<()> {
+        let lists = || self.links.values().flat_map(|link| &link.flows);
+        let is_due = |address: &IpAddr| !self.prepared.contains(address) && self.roles.is_known(*address);
+        for address in lists().map(|(address, _)| *address).filter(is_due).collect::<BTreeSet<_>>() {
+            self.kernel.prepare(address)?;
+            let tuples = lists().filter(|(listed, _)| **listed == address).flat_map(|(_, tuples)| tuples);
+            self.kernel
+                .divert(&tuples.map(|tuple| Flow { address, tuple: *tuple }).collect::<Vec<_>>(), true)?;
+            self.prepared.insert(address);
+        }
+        Ok(())
+    }
+
+    /// Updates the carriers, and resets the clients of lost connections at the addresses that this node holds.
+    pub(super) fn tick(&mut self, now: BootTime) {
+        // After an error, the next message of a link repeats this, and closes the link.
+        if self.prepare_addresses().is_ok() {
+            self.links.values_mut().for_each(|link| link.update_status(&self.roles));
+        }
+        let mut due: BTreeMap<IpAddr, Option<Vec<_>>> = BTreeMap::new();
+        self.orphans.retain(|flow, lost_at| {
+            let clients =
+                due.entry(flow.address).or_insert_with(|| self.roles.holds(flow.address).then(Vec::new));
+            clients.as_mut().map(|clients| clients.push(flow.tuple)).is_none()
+                && now.since(*lost_at) < ORPHAN_TIME
+        });
+        for (address, clients) in due.into_iter().filter_map(|(address, clients)| Some((address, clients?))) {
+            let roles = self.roles.clone();
+            self.kernel.reset(address, clients, Box::new(move || roles.holds(address)));
+        }
+    }
+
+    /// Restores the rules that another program has removed.
+    pub(super) fn repair(&self) {
+        let of_each_family =
+            [IpAddr::is_ipv4, IpAddr::is_ipv6].map(|is| self.prepared.iter().find(|address| is(address)));
+        for error in
+            of_each_family.into_iter().flatten().filter_map(|address| self.kernel.prepare(*address).err())
+        {
+            tracing::debug!(%error, "restoring the relay's rules failed");
+        }
+    }
+}

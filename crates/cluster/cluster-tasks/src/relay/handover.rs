@@ -1,0 +1,191 @@
+//! Hands the connections of an address to the relay, before a planned move.
+//!
+//! 1. The next owner confirms that it diverts the connections. Without that, nothing has changed yet.
+//! 2. Their sockets are bound. The owner now relays for itself, and repeats this for each new connection.
+//! 3. When the address leaves, the data plane detaches the connections from the lease. It does so only if all are bound.
+
+use super::Relay;
+use super::carrier::{KeptSocket, Peer};
+use crate::runtime::NodeRuntime;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use twinsite_controller::keeps_connections;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{FloatingIpName, Incarnation, NodeId, OperationId, State, Step};
+
+/// Interval at which new connections are bound. A provider's switch resets those that are newer.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
+/// Pause while a connection is between its accept and its first read, or between its close and its end.
+const DETACH_RETRY: Duration = Duration::from_millis(1);
+
+/// The data plane, as a handover uses it.
+pub trait ClientSockets: Send + Sync {
+    /// Returns the open sockets of an address that are not bound to the relay.
+    fn unbound(&self, ip: &FloatingIpName) -> Vec<Arc<dyn KeptSocket>>;
+    /// Lets the connections of an address outlive its lease, if all their sockets are bound. Returns whether it did.
+    fn detach(&self, ip: &FloatingIpName) -> bool;
+}
+
+/// Why connections cannot be kept.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum HandoverError {
+    #[error("node {0} does not relay connections")]
+    Refused(NodeId),
+    #[error("this host's relay failed: {0}")]
+    Local(String),
+}
+
+/// The result of the first two steps; `None` while they run.
+type Readiness = Option<Result<(), HandoverError>>;
+
+pub(super) struct Handover {
+    /// `None` for a reload.
+    operation: Option<OperationId>,
+    sweep: Sweep,
+    readiness: watch::Receiver<Readiness>,
+    _stop: DropGuard,
+}
+
+pub(super) type Handovers = BTreeMap<FloatingIpName, Handover>;
+
+#[derive(Clone)]
+struct Sweep {
+    ip: FloatingIpName,
+    address: IpAddr,
+    is_routed: bool,
+    /// The nodes that may get the address.
+    targets: Vec<NodeId>,
+}
+
+impl Relay {
+    /// Begins and ends the handovers of this incarnation's moves.
+    pub(super) fn follow_moves<M: NodeRuntime>(&self, state: &State, incarnation: Incarnation) {
+        let operation = |ip: &FloatingIpName| state.floating_ips.get(ip)?.operation.as_ref();
+        let mut handovers = self.0.handovers.lock();
+        handovers.retain(|ip, it| {
+            it.operation.is_none_or(|id| operation(ip).is_some_and(|running| running.id == id))
+        });
+        for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
+            let Some(operation) = operation(&ip.name).filter(|it| it.current() == Some(Step::Drain)) else {
+                continue;
+            };
+            let is_own = operation
+                .from
+                .as_ref()
+                .is_some_and(|it| (it.node, it.incarnation) == (self.0.me, incarnation));
+            if is_own
+                && keeps_connections(operation.kind, operation.reason)
+                && self.0.roles.is_known(ip.address)
+            {
+                let start = || self.start::<M>(ip, vec![operation.target], Some(operation.id));
+                handovers.entry(ip.name.clone()).or_insert_with(start);
+            }
+        }
+    }
+
+    /// Begins a handover for a reload, after which any of `targets` may get the address.
+    pub fn begin_handover<M: NodeRuntime>(&self, ip: &FloatingIpSpec, targets: Vec<NodeId>) {
+        let handover = self.start::<M>(ip, targets, None);
+        self.0.handovers.lock().insert(ip.name.clone(), handover);
+    }
+
+    /// Ends the handovers of a reload. Sockets that are bound already keep using the relay.
+    pub fn cancel_handovers(&self) {
+        self.0.handovers.lock().retain(|_, handover| handover.operation.is_some());
+    }
+
+    fn start<M: NodeRuntime>(
+        &self,
+        ip: &FloatingIpSpec,
+        targets: Vec<NodeId>,
+        operation: Option<OperationId>,
+    ) -> Handover {
+        let sweep =
+            Sweep { ip: ip.name.clone(), address: ip.address, is_routed: ip.provider.is_routed(), targets };
+        let ((ready, readiness), stop) = (watch::channel(None), CancellationToken::new());
+        let (relay, own) = (self.clone(), sweep.clone());
+        drop(M::spawn(stop.clone().run_until_cancelled_owned(async move {
+            let Err(error) = relay.keep_binding::<M>(&own, &ready).await;
+            tracing::warn!(ip = %own.ip, %error, "connections cannot be kept; their clients will reconnect");
+            ready.send_replace(Some(Err(error)));
+        })));
+        Handover { operation, sweep, readiness, _stop: stop.drop_guard() }
+    }
+
+    async fn keep_binding<M: NodeRuntime>(
+        &self,
+        sweep: &Sweep,
+        ready: &watch::Sender<Readiness>,
+    ) -> Result<std::convert::Infallible, HandoverError> {
+        self.0.refusals.lock().clear();
+        self.bind::<M>(sweep, Vec::new(), &sweep.targets).await?;
+        self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &sweep.targets).await?;
+        ready.send_replace(Some(Ok(())));
+        loop {
+            M::sleep(SWEEP_INTERVAL).await;
+            // The list reaches the next owner sooner than the address does.
+            self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &[]).await?;
+        }
+    }
+
+    /// Binds sockets once this host and `targets` divert them. A packet that missed its bound socket would cause a reset.
+    async fn bind<M: NodeRuntime>(
+        &self,
+        sweep: &Sweep,
+        sockets: Vec<Arc<dyn KeptSocket>>,
+        targets: &[NodeId],
+    ) -> Result<(), HandoverError> {
+        let mut changes = self.0.links_changed.subscribe();
+        let version = self.0.carrier.lock().list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
+        self.0.busy.notify_one();
+        let deadline = M::boot_now() + self.timeout();
+        for peer in std::iter::once(Peer::Local).chain(targets.iter().copied().map(Peer::Node)) {
+            while !self.0.carrier.lock().is_confirmed(peer, version) {
+                let is_refused = self.0.refusals.lock().contains(&peer);
+                if is_refused || M::timeout(deadline.since(M::boot_now()), changes.changed()).await.is_err() {
+                    return Err(match peer {
+                        Peer::Local => HandoverError::Local("it diverts no packets; see its log".to_owned()),
+                        Peer::Node(node) => HandoverError::Refused(node),
+                    });
+                }
+            }
+        }
+        let bound = sockets.iter().try_for_each(|socket| self.0.carrier.lock().bind(socket.flow()));
+        bound.map_err(|error| HandoverError::Local(error.to_string()))
+    }
+
+    /// Waits until the connections of an address are bound. Returns `None` if it has no handover.
+    pub fn prepared(&self, ip: &FloatingIpName) -> impl Future<Output = Readiness> + Send + use<> {
+        let readiness = self.0.handovers.lock().get(ip).map(|handover| handover.readiness.clone());
+        async move { readiness?.wait_for(Option::is_some).await.ok()?.clone() }
+    }
+
+    /// Ends the handover of an address that leaves now. Returns whether its connections are kept.
+    pub fn finish_handover<M: NodeRuntime>(
+        &self,
+        ip: &FloatingIpName,
+        timeout: Duration,
+    ) -> impl Future<Output = bool> + Send + use<M> {
+        let handover = self.0.handovers.lock().remove(ip).filter(|it| *it.readiness.borrow() == Some(Ok(())));
+        let (relay, sweep) = (self.clone(), handover.map(|handover| handover.sweep));
+        let finish = async move {
+            let sweep = sweep?;
+            // Without the next owner, a close frame serves the clients better.
+            let is_linked = |node: &NodeId| relay.0.carrier.lock().is_confirmed(Peer::Node(*node), 0);
+            sweep.targets.iter().all(is_linked).then_some(())?;
+            loop {
+                relay.bind::<M>(&sweep, relay.0.sockets.unbound(&sweep.ip), &[]).await.ok()?;
+                if relay.0.sockets.detach(&sweep.ip) {
+                    tracing::info!(ip = %sweep.ip, connections = relay.carried(), "connections are kept");
+                    return Some(());
+                }
+                M::sleep(DETACH_RETRY).await;
+            }
+        };
+        async move { matches!(M::timeout(timeout, finish).await, Ok(Some(()))) }
+    }
+}

@@ -1,0 +1,260 @@
+//! A carrier and its forwarders, without tasks. The simulation runs the whole relay.
+
+use super::addresses::{AddressRoles, Role};
+use super::carrier::{Carrier, KeptSocket, Peer};
+use super::forwarder::{Forwarder, RelayKernel};
+use super::link::{FlowChange, Outbox, RelayMessage};
+use super::packet::{TcpHeader, model_packet};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use twinsite_floating_ip::{ConnectionTuple, Flow};
+use twinsite_model::{BootTime, NodeId};
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+const FIN: u8 = 0x01;
+const SYN: u8 = 0x02;
+const ACK: u8 = 0x10;
+
+fn flow(port: u16) -> Flow {
+    Flow::new(([198, 51, 100, 9], port).into(), ([192, 0, 2, 1], 443).into())
+}
+
+fn at(seconds: u64) -> BootTime {
+    BootTime(Duration::from_secs(seconds))
+}
+
+#[derive(Default)]
+struct FakeKernel {
+    diverted: Mutex<BTreeSet<Flow>>,
+    sent: Mutex<Vec<Flow>>,
+    reset: Mutex<Vec<ConnectionTuple>>,
+}
+
+impl RelayKernel for FakeKernel {
+    fn prepare(&self, _: IpAddr) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn release(&self) {
+        self.diverted.lock().clear();
+    }
+
+    fn divert(&self, flows: &[Flow], is_diverted: bool) -> io::Result<()> {
+        self.diverted.lock().retain(|flow| !flows.contains(flow));
+        self.diverted.lock().extend(flows.iter().filter(|_| is_diverted));
+        Ok(())
+    }
+
+    fn deliver(&self, _: &[u8]) {}
+
+    fn transmit(&self, flow: Flow, _: &[u8]) {
+        self.sent.lock().push(flow);
+    }
+
+    fn reset(&self, _: IpAddr, clients: Vec<ConnectionTuple>, _: Box<dyn Fn() -> bool + Send>) {
+        self.reset.lock().extend(clients);
+    }
+}
+
+struct FakeSocket(AtomicBool);
+
+impl KeptSocket for FakeSocket {
+    fn flow(&self) -> Flow {
+        flow(1)
+    }
+
+    fn is_open(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn bind(&self) -> io::Result<bool> {
+        Ok(self.is_open())
+    }
+
+    fn abort(&self) {
+        self.0.store(false, Ordering::Relaxed);
+    }
+}
+
+/// A possible owner, and both ends of its link.
+struct Host {
+    kernel: Arc<FakeKernel>,
+    roles: AddressRoles,
+    forwarder: Forwarder,
+    at_forwarder: (u64, Arc<Outbox>),
+    at_carrier: (u64, Arc<Outbox>),
+}
+
+impl Host {
+    fn holds(&self, holds: bool) {
+        let role = if holds { Role::Routed { is_confirmed_here: true } } else { Role::Leased(Weak::new()) };
+        self.roles.set(flow(1).address, role);
+    }
+}
+
+/// One kept connection. The first host holds the address.
+struct Fixture {
+    carrier: Carrier,
+    socket: Arc<FakeSocket>,
+    hosts: [Host; 2],
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let (mut carrier, socket) = (Carrier::default(), Arc::new(FakeSocket(true.into())));
+        let hosts = [1, 2].map(|id| {
+            let (kernel, roles) = (Arc::new(FakeKernel::default()), AddressRoles::default());
+            let mut forwarder = Forwarder::new(Arc::clone(&kernel) as _, roles.clone());
+            let (at_forwarder, at_carrier) = (forwarder.connect(), carrier.connect(Peer::Node(NodeId(id))));
+            let host = Host { kernel, roles, forwarder, at_forwarder, at_carrier };
+            host.holds(id == 1);
+            host
+        });
+        let version = carrier.list(flow(1).address, false, &[Arc::clone(&socket) as _], at(0));
+        assert!(!carrier.is_confirmed(Peer::Node(NodeId(2)), version));
+        let mut this = Self { carrier, socket, hosts };
+        this.exchange(0);
+        assert!(this.carrier.is_confirmed(Peer::Node(NodeId(2)), version));
+        this.carrier.bind(flow(1)).unwrap();
+        this
+    }
+
+    /// Passes one message each way on both links. Returns the number of packets for the socket.
+    fn exchange(&mut self, now: u64) -> usize {
+        let exchange = |host: &mut Host| {
+            host.forwarder.receive(host.at_forwarder.0, host.at_carrier.1.take(), at(now)).unwrap();
+            host.forwarder.tick(at(now));
+            self.carrier.receive(host.at_carrier.0, host.at_forwarder.1.take(), at(now), TIMEOUT).len()
+        };
+        let delivered = self.hosts.iter_mut().map(exchange).sum();
+        self.carrier.expire(at(now), TIMEOUT);
+        delivered
+    }
+
+    fn reply(&mut self, flags: u8, now: u64) {
+        let packet = model_packet(flow(1), true, flags);
+        assert!(self.carrier.send(&TcpHeader::parse(&packet).unwrap(), &packet, at(now)));
+    }
+
+    fn request(&mut self, flags: u8) {
+        let packet = model_packet(flow(1), false, flags);
+        self.hosts[0].forwarder.forward(&TcpHeader::parse(&packet).unwrap(), &packet);
+    }
+
+    fn sent(&self) -> [usize; 2] {
+        self.hosts.each_ref().map(|host| host.kernel.sent.lock().len())
+    }
+
+    fn is_diverted(&self) -> [bool; 2] {
+        self.hosts.each_ref().map(|host| host.kernel.diverted.lock().contains(&flow(1)))
+    }
+}
+
+#[test]
+fn replies_wait_for_the_next_owner() {
+    let mut fixture = Fixture::new();
+    fixture.reply(ACK, 0);
+    fixture.exchange(0);
+    assert_eq!(fixture.sent(), [1, 0]);
+    fixture.reply(ACK, 0);
+    fixture.hosts[0].holds(false);
+    fixture.exchange(0);
+    assert_eq!(fixture.sent(), [1, 0], "a reply in transit is dropped without the lease");
+    fixture.reply(ACK, 1);
+    fixture.hosts[1].holds(true);
+    (1..=2).for_each(|now| assert_eq!(fixture.exchange(now), 0));
+    assert_eq!(fixture.sent(), [1, 1]);
+}
+
+#[test]
+fn a_forwarder_sends_and_diverts_only_listed_connections_of_its_addresses() {
+    let Fixture { hosts: [mut host, _], .. } = Fixture::new();
+    let foreign = Flow { address: [192, 0, 2, 99].into(), ..flow(1) };
+    let packets = [flow(2), foreign].map(|flow| model_packet(flow, true, ACK)).into();
+    let message =
+        RelayMessage { changes: vec![(foreign, FlowChange::Added)], packets, ..RelayMessage::default() };
+    host.forwarder.receive(host.at_forwarder.0, message, at(0)).unwrap();
+    assert_eq!((host.kernel.sent.lock().len(), host.kernel.diverted.lock().clone()), (0, [flow(1)].into()));
+}
+
+#[test]
+fn without_an_owner_the_socket_is_aborted_and_the_next_owner_resets_its_client() {
+    let mut fixture = Fixture::new();
+    fixture.hosts[0].holds(false);
+    fixture.exchange(3);
+    assert!(fixture.socket.is_open());
+    fixture.exchange(4);
+    assert_eq!((fixture.socket.is_open(), fixture.carrier.count()), (false, 0));
+    fixture.exchange(5);
+    assert_eq!(fixture.is_diverted(), [false; 2]);
+    fixture.hosts[1].holds(true);
+    (6..9).for_each(|now| assert_eq!(fixture.exchange(now), 0));
+    assert_eq!(fixture.hosts.map(|host| host.kernel.reset.lock().clone()), [vec![], vec![flow(1).tuple]]);
+}
+
+#[test]
+fn only_the_owner_resets_the_clients_of_a_lost_carrier() {
+    let mut fixture = Fixture::new();
+    for host in &mut fixture.hosts {
+        host.forwarder.disconnect(host.at_forwarder.0, at(1));
+        host.forwarder.tick(at(1));
+    }
+    assert_eq!(fixture.is_diverted(), [false; 2]);
+    assert_eq!(fixture.hosts.each_ref().map(|host| host.kernel.reset.lock().len()), [1, 0]);
+    fixture.hosts[1].forwarder.tick(at(121));
+    assert!(fixture.hosts[1].forwarder.is_idle(), "a standby forgets them");
+}
+
+#[test]
+fn a_frozen_carrier_does_not_trust_the_messages_that_waited() {
+    let mut fixture = Fixture::new();
+    fixture.request(ACK);
+    assert_eq!((fixture.exchange(10), fixture.socket.is_open()), (0, false));
+}
+
+#[test]
+fn a_closed_socket_counts_until_its_last_byte_is_sent() {
+    let mut fixture = Fixture::new();
+    fixture.socket.abort();
+    (1..=60).for_each(|now| assert_eq!(fixture.exchange(now), 0));
+    assert_eq!((fixture.carrier.count(), fixture.is_diverted()), (1, [true; 2]), "the client does not read");
+    fixture.reply(FIN | ACK, 60);
+    fixture.request(ACK);
+    assert_eq!((fixture.exchange(61), fixture.carrier.count()), (1, 0));
+    (62..=67).for_each(|now| assert_eq!(fixture.exchange(now), 0));
+    assert_eq!((fixture.is_diverted(), fixture.carrier.addresses().count()), ([false; 2], 0));
+    assert_eq!(*fixture.hosts[0].kernel.reset.lock(), []);
+}
+
+#[test]
+fn a_syn_never_reaches_the_carriers_kernel_and_frees_only_a_closed_connection() {
+    let mut fixture = Fixture::new();
+    for is_open in [true, false] {
+        fixture.socket.0.store(is_open, Ordering::Relaxed);
+        fixture.request(SYN);
+        assert_eq!(fixture.exchange(1) + fixture.exchange(1), 0);
+        assert_eq!(fixture.is_diverted(), [is_open; 2]);
+    }
+}
+
+#[test]
+fn a_starting_node_confirms_only_what_it_diverts() {
+    let (kernel, roles) = (Arc::new(FakeKernel::default()), AddressRoles::default());
+    let mut forwarder = Forwarder::new(Arc::clone(&kernel) as _, roles.clone());
+    let (id, outbox) = forwarder.connect();
+    let list = RelayMessage {
+        changes: vec![(flow(1), FlowChange::Added)],
+        version: Some(1),
+        ..RelayMessage::default()
+    };
+    forwarder.receive(id, list, at(0)).unwrap();
+    assert_eq!(outbox.take().status, None);
+    roles.set(flow(1).address, Role::Leased(Weak::new()));
+    forwarder.tick(at(1));
+    assert_eq!((outbox.take().status.map(|it| it.confirmed), kernel.diverted.lock().len()), (Some(1), 1));
+}

@@ -1,0 +1,84 @@
+//! Commands for work on a host: `twinsite reload` and `twinsite members wait`.
+
+use super::retire::ASK_EVERY;
+use crate::commands::arguments::ReloadArguments;
+use crate::commands::connect::connect;
+use crate::commands::operate::maintenance_arguments::WaitArguments;
+use crate::commands::outcome::node_id;
+use crate::error::{CliError, Exit};
+use crate::output;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+use twinsite_api::v1;
+use twinsite_node::tasks::Reloaded;
+
+/// `twinsite reload`.
+pub(crate) async fn reload(arguments: &ReloadArguments) -> Result<Exit, CliError> {
+    let Reloaded { pid, connections } = twinsite_node::tasks::reload(&arguments.config).await?;
+    output::line(&format!(
+        "the node runs as process {pid}; the former process keeps {connections} connections"
+    ))?;
+    Ok(Exit::Done)
+}
+
+/// `twinsite members wait`.
+pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
+    let (client, name, json) = (connect(&arguments.client)?, &arguments.node, arguments.client.json);
+    let node = node_id(&client, name).await?.0;
+    let (began, mut printed) = (Instant::now(), None);
+    loop {
+        // A wait of hours must outlast an election.
+        let load = client.state().await.map_or(HostLoad::Unknown, |response| HostLoad::of(&response, node));
+        let is_late = arguments.timeout.is_some_and(|timeout| began.elapsed() >= *timeout);
+        let is_final = is_late || matches!(load, HostLoad::Carries(0) | HostLoad::Owns(_));
+        if json && is_final {
+            let carried = if let HostLoad::Carries(count) = load { Some(count) } else { None };
+            output::json(
+                &json!({ "node": name, "carried_connections": carried, "free": carried == Some(0) }),
+            )?;
+        } else if !json && printed.replace(load.clone()).as_ref() != Some(&load) {
+            output::line(&format!("{name} {load}"))?;
+        }
+        if is_final {
+            return Ok(if load == HostLoad::Carries(0) { Exit::Done } else { Exit::Refused });
+        }
+        sleep(ASK_EVERY).await;
+    }
+}
+
+/// What a reboot of a host would interrupt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum HostLoad {
+    Owns(String),
+    Moving(String),
+    Carries(u32),
+    Unknown,
+}
+
+impl HostLoad {
+    fn of(response: &v1::GetStateResponse, node: u64) -> Self {
+        let ips = || response.state.iter().flat_map(|state| &state.floating_ips);
+        // The former owner of a routed address serves until the provider has switched.
+        if let Some(ip) = ips().find(|ip| ip.operation.is_some()) {
+            return Self::Moving(ip.name.clone());
+        }
+        if let Some(ip) = ips().find(|ip| ip.owner.as_ref().is_some_and(|owner| owner.node == node)) {
+            return Self::Owns(ip.name.clone());
+        }
+        let member =
+            response.health.iter().flat_map(|health| &health.members).find(|member| member.id == node);
+        member.and_then(|member| member.carried_connections).map_or(Self::Unknown, Self::Carries)
+    }
+}
+
+impl std::fmt::Display for HostLoad {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Owns(ip) => write!(f, "owns {ip}; run `twinsite switchover` first"),
+            Self::Moving(ip) => write!(f, "waits for the move of {ip}"),
+            Self::Carries(0) => write!(f, "carries no connection"),
+            Self::Carries(count) => write!(f, "{}", twinsite_api::view::carrying(*count)),
+            Self::Unknown => write!(f, "does not report to a leader"),
+        }
+    }
+}

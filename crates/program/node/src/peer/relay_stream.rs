@@ -1,0 +1,135 @@
+//! Carries a relay's channel over TLS. It uses the peer port, but not gRPC, whose threads renew the leases.
+
+use super::pb;
+use super::wire::{self, MalformedMessage};
+use prost::Message;
+use std::io;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use twinsite_cluster_tasks::{FlowChange, ForwarderStatus, RelayChannel, RelayMessage};
+use twinsite_floating_ip::Flow;
+
+/// The name of the protocol in the TLS handshake. An earlier version rejects it.
+pub(crate) const RELAY_PROTOCOL: &[u8] = b"twinsite-relay/1";
+/// Enough for the longest list and a full queue.
+const FRAME_BYTES_MAX: usize = 32 << 20;
+
+/// Returns a channel whose messages pass this stream. The stream closes with the channel.
+pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> RelayChannel {
+    let (own, RelayChannel { sender, mut receiver }) = RelayChannel::pair();
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    tokio::spawn(async move {
+        let read = async {
+            while sender.send(read_frame(&mut reader).await?).await.is_ok() {}
+            io::Result::Ok(())
+        };
+        let write = async {
+            while let Some(message) = receiver.recv().await {
+                writer.write_all(&encode(message)).await?;
+                writer.flush().await?;
+            }
+            Ok(())
+        };
+        let ended = tokio::select! {
+            ended = read => ended,
+            ended = write => ended,
+            () = sender.closed() => Ok(()),
+        };
+        tracing::debug!(?ended, "relay link closed");
+    });
+    own
+}
+
+async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<RelayMessage> {
+    let length = reader.read_u32().await? as usize;
+    if length > FRAME_BYTES_MAX {
+        return Err(io::Error::other("a message is too large"));
+    }
+    let mut frame = vec![0; length];
+    reader.read_exact(&mut frame).await?;
+    decode(&frame).map_err(io::Error::other)
+}
+
+/// Returns the message after its length.
+fn encode(RelayMessage { changes, version, status, packets }: RelayMessage) -> Vec<u8> {
+    let changes = changes.into_iter().map(|(flow, change)| pb::RelayChange {
+        address: wire::address_to_pb(flow.address),
+        connection: Some(wire::connection_to_pb(flow.tuple)),
+        removed: change != FlowChange::Added,
+        aborted: change == FlowChange::Aborted,
+    });
+    let status = status.map(|status| pb::RelayStatus {
+        confirmed: status.confirmed,
+        held: status.held.into_iter().map(wire::address_to_pb).collect(),
+        retiring: status.is_retiring,
+    });
+    let frame = pb::RelayFrame { changes: changes.collect(), version, status, packets };
+    let length = frame.encoded_len();
+    let mut bytes = Vec::with_capacity(4 + length);
+    bytes.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+    frame.encode_raw(&mut bytes);
+    bytes
+}
+
+fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
+    let pb::RelayFrame { changes, version, status, packets } =
+        pb::RelayFrame::decode(frame).map_err(|_| MalformedMessage("not a message of the relay"))?;
+    let changes = changes.into_iter().map(|m| {
+        let flow = Flow {
+            address: wire::address(&m.address)?,
+            tuple: wire::connection(m.connection.unwrap_or_default())?,
+        };
+        let end = if m.aborted { FlowChange::Aborted } else { FlowChange::Closed };
+        Ok((flow, if m.removed { end } else { FlowChange::Added }))
+    });
+    let status = status.map(|m| {
+        let held = m.held.iter().map(|address| wire::address(address)).collect::<Result<_, _>>()?;
+        Ok(ForwarderStatus { confirmed: m.confirmed, held, is_retiring: m.retiring })
+    });
+    Ok(RelayMessage {
+        changes: changes.collect::<Result<_, _>>()?,
+        version,
+        status: status.transpose()?,
+        packets,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn sample() -> RelayMessage {
+        let flow = Flow::new("[2001:db8::9]:5000".parse().unwrap(), "[2001:db8::1]:443".parse().unwrap());
+        RelayMessage {
+            changes: [FlowChange::Added, FlowChange::Closed, FlowChange::Aborted]
+                .map(|change| (flow, change))
+                .into(),
+            version: Some(0),
+            status: Some(ForwarderStatus { confirmed: 7, held: [flow.address].into(), is_retiring: true }),
+            packets: vec![vec![1, 2], vec![]],
+        }
+    }
+
+    #[tokio::test]
+    async fn messages_pass_unchanged_until_one_is_too_large() {
+        let (near, mut far) = tokio::io::duplex(4_096);
+        let mut near = channel(near);
+        for message in [sample(), RelayMessage::default()] {
+            near.sender.send(message.clone()).await.unwrap();
+            assert_eq!(read_frame(&mut far).await.unwrap(), message);
+        }
+        far.write_u32(u32::MAX).await.unwrap();
+        assert_eq!(near.receiver.recv().await, None);
+    }
+
+    proptest! {
+        #[test]
+        fn a_damaged_frame_is_rejected_or_can_be_sent_again(at: prop::sample::Index, byte: u8) {
+            let mut frame = encode(sample()).split_off(4);
+            *at.get_mut(&mut frame) = byte;
+            if let Ok(message) = decode(&frame) {
+                prop_assert_eq!(decode(&encode(message.clone())[4..]), Ok(message));
+            }
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! This process's relay of kept connections. It has its own thread, which outlives the node after a reload.
+
+mod dialer;
+mod kernel;
+
+use super::floating_ip_deps::may_hold;
+use crate::peer::relay_stream;
+use crate::tasks::servers::incoming::AdmittedConnection;
+use crate::tasks::shared::NodeShared;
+use arc_swap::ArcSwap;
+use dialer::{PeerDialer, prefer_latency};
+use kernel::{HostKernel, ProxySockets};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio_rustls::server::TlsStream;
+use twinsite_cluster_tasks::{Relay, RelayKernel, can_keep};
+use twinsite_consensus::TokioRuntime;
+use twinsite_model::{ClusterSpec, State};
+use twinsite_node_config::config::HostConfig;
+use twinsite_node_config::live_credentials::LiveCredentials;
+use twinsite_proxy::Proxy;
+
+/// Interval at which the time limit of kept connections is checked.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for the last packets of closed connections.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+const FLUSH_POLL: Duration = Duration::from_millis(10);
+
+/// Clones share the relay.
+#[derive(Clone)]
+pub(crate) struct HostRelay {
+    pub(crate) relay: Relay,
+    pub(crate) proxy: Proxy,
+    /// `keep_connections` of `node.toml`.
+    pub(crate) limit: Duration,
+    /// Why this host cannot relay, with the remedy.
+    pub(crate) obstacle: Option<Arc<str>>,
+    /// The connections of earlier processes of this node, by their PID.
+    pub(crate) predecessors: Arc<Mutex<BTreeMap<u32, u32>>>,
+    spec: Arc<ArcSwap<ClusterSpec>>,
+    runtime: Handle,
+}
+
+/// Returns the addresses whose connections this host should be able to keep.
+pub fn relayed_addresses(loaded: &HostConfig) -> impl Iterator<Item = IpAddr> {
+    let ips = loaded.spec.floating_ips.iter().filter(|_| !loaded.node.keep_connections.0.is_zero());
+    ips.filter(|ip| can_keep(ip) && may_hold(loaded, ip)).map(|ip| ip.address)
+}
+
+impl HostRelay {
+    /// Tries the kernel's part once, and starts the relay's tasks on `runtime`.
+    pub(crate) fn start(
+        loaded: &HostConfig,
+        proxy: Proxy,
+        credentials: LiveCredentials,
+        runtime: &Handle,
+    ) -> Self {
+        let kernel = Arc::new(HostKernel::new(runtime.clone()));
+        let of_each_family = [IpAddr::is_ipv4, IpAddr::is_ipv6].map(|is| relayed_addresses(loaded).find(is));
+        let tried = of_each_family.into_iter().flatten().try_for_each(|address| kernel.prepare(address));
+        kernel.release();
+        let obstacle = tried.err().map(|error| Arc::from(error.to_string()));
+        if let Some(why) = &obstacle {
+            tracing::warn!(%why, "planned moves will close this host's connections");
+        }
+        let sockets = Arc::new(ProxySockets { proxy: proxy.clone(), kernel: Arc::clone(&kernel) });
+        let relay = Relay::new(loaded.me.id, Arc::clone(&kernel) as Arc<dyn RelayKernel>, sockets);
+        let spec = Arc::new(ArcSwap::from_pointee(loaded.spec.clone()));
+        let dialer = PeerDialer { spec: Arc::clone(&spec), credentials, dial: loaded.node.dial.clone() };
+        runtime.spawn(relay.clone().run::<TokioRuntime>(Arc::new(dialer)));
+        runtime.spawn(kernel.read_packets(relay.clone()));
+        let limit = loaded.node.keep_connections.0;
+        Self { relay, proxy, limit, obstacle, predecessors: Arc::default(), spec, runtime: runtime.clone() }
+    }
+
+    pub(crate) const fn is_enabled(&self) -> bool {
+        self.obstacle.is_none() && !self.limit.is_zero()
+    }
+
+    pub(crate) fn configure(&self, spec: &ClusterSpec) {
+        self.spec.store(Arc::new(spec.clone()));
+    }
+
+    pub(in crate::tasks) fn follow(&self, state: &State, shared: &NodeShared) {
+        if self.is_enabled() {
+            self.relay.follow::<TokioRuntime>(state, shared.incarnation, &shared.ip_driver);
+        }
+    }
+
+    /// Returns the number of connections that a reboot of this host would close, apart from those that it serves as an owner.
+    pub(crate) fn carried(&self) -> u32 {
+        let own = u32::try_from(self.relay.carried()).unwrap_or(u32::MAX);
+        self.predecessors.lock().values().fold(own, |sum, count| sum.saturating_add(*count))
+    }
+
+    /// Forwards for the carrier at the other end of an authorised connection.
+    pub(crate) fn accept(&self, mut stream: TlsStream<AdmittedConnection>) {
+        if !self.is_enabled() {
+            return;
+        }
+        let relay = self.relay.clone();
+        self.runtime.spawn(async move {
+            if stream.get_mut().0.register_here().and_then(prefer_latency).is_ok() {
+                relay.serve::<TokioRuntime>(relay_stream::channel(stream)).await;
+            }
+        });
+    }
+
+    /// Closes the kept connections that exceed the time limit, unless their address is back here. Never returns.
+    pub(in crate::tasks) async fn enforce_limit(self, shared: Arc<NodeShared>) {
+        loop {
+            tokio::time::sleep(LIMIT_INTERVAL).await;
+            let state = shared.raft.state();
+            let is_here = |ip: &_| state.owner(ip).is_some_and(|owner| owner.node == shared.me);
+            self.proxy.close_kept(|ip, age| age > self.limit && !ip.is_some_and(is_here)).await;
+        }
+    }
+
+    /// Closes all kept connections, and waits until their clients have been told.
+    pub(crate) async fn close_all(&self) {
+        if self.proxy.kept(false).connections + self.proxy.kept(true).connections == 0 {
+            return;
+        }
+        self.proxy.close_kept(|_, _| true).await;
+        let flushed = async {
+            while self.relay.carried() > 0 {
+                tokio::time::sleep(FLUSH_POLL).await;
+            }
+        };
+        let _late = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
+    }
+}

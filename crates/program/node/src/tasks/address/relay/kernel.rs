@@ -1,0 +1,124 @@
+//! Connects the relay with this host's kernel, and with the proxy's sockets.
+
+use parking_lot::Mutex;
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use twinsite_cluster_tasks::{ClientSockets, KeptSocket, Relay, RelayKernel};
+use twinsite_floating_ip::{ConnectionTuple, Flow, RelayDevice, boot_now, tickle_clients};
+use twinsite_model::FloatingIpName;
+use twinsite_proxy::{ClientSocket, Proxy};
+
+pub(super) struct HostKernel {
+    /// Created for the first address that needs it.
+    device: OnceLock<RelayDevice>,
+    opening: Mutex<()>,
+    opened: Notify,
+    runtime: Handle,
+}
+
+impl HostKernel {
+    pub(super) fn new(runtime: Handle) -> Self {
+        Self { device: OnceLock::new(), opening: Mutex::default(), opened: Notify::new(), runtime }
+    }
+
+    fn device(&self) -> io::Result<&RelayDevice> {
+        if let Some(device) = self.device.get() {
+            return Ok(device);
+        }
+        let (_opening, _entered) = (self.opening.lock(), self.runtime.enter());
+        let device = self
+            .device
+            .get()
+            .map_or_else(|| RelayDevice::open().map(|new| self.device.get_or_init(|| new)), Ok)?;
+        self.opened.notify_one();
+        Ok(device)
+    }
+
+    /// Passes the device's packets to the relay.
+    pub(super) async fn read_packets(self: Arc<Self>, relay: Relay) {
+        self.opened.notified().await;
+        let (Some(device), mut buffer) = (self.device.get(), vec![0; usize::from(u16::MAX)]) else { return };
+        loop {
+            match device.receive(&mut buffer).await {
+                Ok(length) => relay.dispatch(&buffer[..length], boot_now()),
+                Err(error) => return tracing::error!(%error, "the relay's device is gone; restart the node"),
+            }
+        }
+    }
+}
+
+impl RelayKernel for HostKernel {
+    fn prepare(&self, address: IpAddr) -> io::Result<()> {
+        self.device()?.prepare(address)
+    }
+
+    fn release(&self) {
+        self.device.get().into_iter().for_each(RelayDevice::release);
+    }
+
+    fn divert(&self, flows: &[Flow], is_diverted: bool) -> io::Result<()> {
+        self.device.get().map_or(Ok(()), |device| device.divert(flows, is_diverted))
+    }
+
+    fn deliver(&self, packet: &[u8]) {
+        self.device.get().into_iter().for_each(|device| device.deliver(packet));
+    }
+
+    fn transmit(&self, flow: Flow, packet: &[u8]) {
+        self.device.get().into_iter().for_each(|device| device.transmit(flow, packet));
+    }
+
+    fn reset(&self, address: IpAddr, clients: Vec<ConnectionTuple>, may: Box<dyn Fn() -> bool + Send>) {
+        self.runtime.spawn_blocking(move || {
+            if let Err(error) = tickle_clients(address, move || clients.clone(), &may) {
+                tracing::warn!(ip = %address, %error, "resetting the clients of a lost carrier failed");
+            }
+        });
+    }
+}
+
+pub(super) struct ProxySockets {
+    pub(super) proxy: Proxy,
+    pub(super) kernel: Arc<HostKernel>,
+}
+
+impl ClientSockets for ProxySockets {
+    fn unbound(&self, ip: &FloatingIpName) -> Vec<Arc<dyn KeptSocket>> {
+        let sockets = self.proxy.unbound_sockets(ip).into_iter().map(|it| {
+            let (flow, kernel) = (Flow::new(it.client, it.server), Arc::clone(&self.kernel));
+            Arc::new(ProxySocket { socket: it.socket, flow, kernel }) as Arc<dyn KeptSocket>
+        });
+        sockets.collect()
+    }
+
+    fn detach(&self, ip: &FloatingIpName) -> bool {
+        self.proxy.keep_floating(ip)
+    }
+}
+
+struct ProxySocket {
+    socket: ClientSocket,
+    flow: Flow,
+    kernel: Arc<HostKernel>,
+}
+
+impl KeptSocket for ProxySocket {
+    fn flow(&self) -> Flow {
+        self.flow
+    }
+
+    fn is_open(&self) -> bool {
+        self.socket.is_open()
+    }
+
+    fn bind(&self) -> io::Result<bool> {
+        self.socket.bind(|socket| self.kernel.device()?.bind(socket, self.flow))
+    }
+
+    fn abort(&self) {
+        self.socket.abort();
+    }
+}

@@ -1,0 +1,50 @@
+//! `twinsite reload`: replaces a node's process, and closes no connection.
+//!
+//! The node hands its connections to the relay, and stops as it does after a signal. Its process then starts the
+//! successor, and stays only for those connections. The successor is an ordinary new incarnation. It inherits no lease,
+//! token or database lock, so no safety rule has an exception for it.
+
+mod predecessor;
+mod protocol;
+mod server;
+mod successor;
+
+pub(super) use predecessor::Predecessor;
+pub(super) use server::{ReloadOrder, serve};
+
+use crate::error::NodeError;
+use protocol::{ControlStream, Request, Response};
+use std::path::Path;
+use twinsite_node_config::{config, live_credentials};
+
+/// The result of a reload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Reloaded {
+    /// The PID of the new process.
+    pub pid: u32,
+    /// The connections that the former process still carries.
+    pub connections: u32,
+}
+
+/// Asks this host's node to replace itself with the calling program. Returns when the new process is ready.
+pub async fn reload(config_file: &Path) -> Result<Reloaded, NodeError> {
+    // Files that this program cannot use must not stop the running node.
+    let loaded = config::load(config_file)?;
+    live_credentials::load(&loaded)?;
+    let program =
+        std::env::current_exe().map_err(|source| NodeError::System { what: "find this program", source })?;
+    let mut stream = ControlStream::connect(&loaded.node.data).await.map_err(|error| {
+        let socket = protocol::socket_path(&loaded.node.data);
+        NodeError::Reload(format!(
+            "{}: {error}; the node is not running, or is too old to reload: restart it",
+            socket.display()
+        ))
+    })?;
+    match stream.call(&Request::Reload { program }).await {
+        Ok(Response::Reloaded(reloaded)) => Ok(reloaded),
+        Ok(Response::Failed(why)) => Err(NodeError::Reload(why)),
+        Ok(Response::Close(_)) | Err(_) => {
+            Err(NodeError::Reload("the node ended during the reload; see its log".to_owned()))
+        }
+    }
+}

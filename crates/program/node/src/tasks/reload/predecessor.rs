@@ -1,0 +1,178 @@
+//! What remains of a node after a reload: the proxy and the relay, until their last connection has ended.
+
+use super::protocol::{ControlStream, Request, Response};
+use super::server::ReloadOrder;
+use super::{Reloaded, successor};
+use crate::error::NodeError;
+use crate::tasks::address::guardian_handle::{GuardianHandle, GuardianTimeouts};
+use crate::tasks::address::relay::HostRelay;
+use crate::tasks::shared::NodeShared;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use twinsite_model::{Incarnation, NodeId, State};
+use twinsite_node_config::known_spec::KnownSpec;
+use twinsite_node_config::service_manager;
+use twinsite_proxy::{Proxy, RoomTunnels};
+
+/// Interval of the reports to the successor.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause between attempts, if neither program starts.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const GUARDIAN_TIMEOUT: Duration = Duration::from_hours(24);
+
+pub(in crate::tasks) struct Predecessor {
+    host: Option<HostRelay>,
+    /// The incarnation that the guardian watches, if this node has one.
+    guarded: Option<Incarnation>,
+    data: PathBuf,
+    program: PathBuf,
+}
+
+impl Predecessor {
+    /// Takes what it needs from the stopped node. Returns the task that runs on `runtime` after all others have ended.
+    pub(in crate::tasks) fn succeed(
+        shared: &NodeShared,
+        data: PathBuf,
+        ReloadOrder { program, caller, state }: ReloadOrder,
+        runtime: &tokio::runtime::Handle,
+        ended: CancellationToken,
+    ) -> impl Future<Output = Result<(), NodeError>> + use<> {
+        if let Some((host, spec)) = shared.relay.as_ref().zip(state.spec.as_ref()) {
+            host.relay.retire(spec);
+            close_rooms_without_media(&host.proxy, &state, shared.me);
+        }
+        let caller = {
+            let _entered = runtime.enter();
+            caller.register_here().ok()
+        };
+        let guarded = shared.guard.as_ref().map(|_| shared.incarnation);
+        let this = Self { host: shared.relay.clone(), guarded, data, program };
+        async move {
+            tokio::spawn(stay_guarded(this.data.clone(), this.guarded));
+            let result = ended.run_until_cancelled(this.run(caller)).await;
+            if let Some(host) = &this.host {
+                host.close_all().await;
+            }
+            result.unwrap_or(Ok(()))
+        }
+    }
+
+    async fn run(&self, caller: Option<ControlStream>) -> Result<(), NodeError> {
+        let pings = tokio::spawn(service_manager::send_watchdog_pings());
+        let carry = async {
+            if let Some(host) = &self.host {
+                self.carry(host).await;
+            }
+        };
+        let start = async {
+            let started = self.start_successor(caller).await;
+            pings.abort();
+            started
+        };
+        tokio::join!(start, carry).0
+    }
+
+    /// Starts the new program, or else this one again.
+    async fn start_successor(&self, mut caller: Option<ControlStream>) -> Result<(), NodeError> {
+        let start = async |program: &Path| {
+            let started = successor::start(program, &self.data).await;
+            match &started {
+                Ok(pid) => service_manager::pass_on(*pid),
+                Err(error) => {
+                    tracing::error!(program = %program.display(), %error, "the successor did not start")
+                }
+            }
+            started
+        };
+        // This path still works after the program's file has been replaced.
+        let former = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
+        loop {
+            let (response, runs) = match start(&self.program).await {
+                Ok(pid) => (Response::Reloaded(Reloaded { pid, connections: self.connections() }), true),
+                Err(error) => {
+                    let runs = start(&former).await.is_ok();
+                    let effect =
+                        if runs { "the former program runs again" } else { "this host has no node now" };
+                    let why = format!(
+                        "{} did not start ({error}), and {effect}; see the node's log",
+                        self.program.display()
+                    );
+                    (Response::Failed(why), runs)
+                }
+            };
+            if let Some(mut caller) = caller.take() {
+                drop(caller.send(&response).await);
+            }
+            if runs {
+                return Ok(());
+            }
+            if self.connections() == 0 {
+                return Err(NodeError::Reload("no successor has started; see the errors above".to_owned()));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn connections(&self) -> u32 {
+        let relayed = |host: &HostRelay| u32::try_from(host.relay.carried()).unwrap_or(u32::MAX);
+        self.host.as_ref().map_or(0, |host| relayed(host).saturating_add(host.proxy.kept(true).connections))
+    }
+
+    /// Reports to the node of this host, until no connection depends on this process.
+    async fn carry(&self, host: &HostRelay) {
+        let (mut node, mut spec_time) = (None, None);
+        while self.connections() > 0 || host.relay.is_needed() {
+            host.proxy.close_kept(|_, age| age > host.limit).await;
+            let modified = KnownSpec::path(&self.data).metadata().and_then(|file| file.modified()).ok();
+            if std::mem::replace(&mut spec_time, modified) != modified
+                && let Some(known) = KnownSpec::read(&self.data)
+            {
+                host.configure(&known.spec);
+                host.relay.retire(&known.spec);
+            }
+            node = timeout(REPORT_TIMEOUT, self.report(host, node)).await.ok().flatten();
+            sleep(if node.is_some() { REPORT_INTERVAL } else { REPORT_INTERVAL / 10 }).await;
+        }
+        tracing::info!("the former process has no connection left");
+    }
+
+    /// Returns the stream, if it still works.
+    async fn report(&self, host: &HostRelay, node: Option<ControlStream>) -> Option<ControlStream> {
+        let mut node = match node {
+            Some(node) => node,
+            None => ControlStream::connect(&self.data).await.ok()?,
+        };
+        let tunnels =
+            host.proxy.tunnel_places().into_iter().map(|(place, count)| (place.into(), count)).collect();
+        if let Response::Close(places) =
+            node.call(&Request::Carrying { connections: self.connections(), tunnels }).await.ok()?
+        {
+            places.into_iter().for_each(|place| host.proxy.close_tunnels(&place.into()));
+        }
+        Some(node)
+    }
+}
+
+/// Reconnects the rooms whose media went to a released address. No process learns of their new announcement in time.
+fn close_rooms_without_media(proxy: &Proxy, state: &State, me: NodeId) {
+    let Some(spec) = state.spec.as_ref().filter(|spec| !spec.media.forward) else { return };
+    let owned =
+        spec.floating_ips.iter().filter(|ip| state.owner(&ip.name).is_some_and(|owner| owner.node == me));
+    let released: Vec<_> = owned.map(|ip| Some(ip.address)).collect();
+    for upstream in
+        spec.upstreams.iter().filter(|it| released.contains(&state.expected_announcement(&it.site)))
+    {
+        proxy.rooms_at(&upstream.name).into_iter().for_each(RoomTunnels::end);
+    }
+}
+
+/// Reports to each new guardian, which would otherwise take this process for a hung node.
+async fn stay_guarded(data: PathBuf, incarnation: Option<Incarnation>) -> Option<()> {
+    let guard = GuardianHandle::connect(&data, incarnation?, GUARDIAN_TIMEOUT).await.ok()?;
+    let timeouts = GuardianTimeouts { fit: GUARDIAN_TIMEOUT, alive: GUARDIAN_TIMEOUT };
+    guard.maintain(data, incarnation?, timeouts, |_| {}, CancellationToken::new()).await;
+    Some(())
+}

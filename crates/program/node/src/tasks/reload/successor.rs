@@ -1,0 +1,40 @@
+//! Starts the process that replaces this node.
+
+use super::protocol::ControlStream;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use std::io;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+use tokio::process::Command;
+
+/// The node reads its whole database at the start.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const READY_POLL: Duration = Duration::from_millis(20);
+/// Starts a program and prints its PID. The shell exits at once, so that the service manager becomes the parent and
+/// notices the program's exit. A background job would otherwise lose the standard input.
+const DETACH: &str = r#"exec 3<&0; "$@" <&3 3<&- >&2 & echo $!"#;
+
+/// Starts `program` with this process's arguments, and returns its PID once it is ready. After an error it has exited.
+pub(super) async fn start(program: &Path, data: &Path) -> io::Result<u32> {
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", DETACH, "sh"]).arg(program).args(std::env::args_os().skip(1));
+    let output = shell.env_remove("WATCHDOG_PID").stdout(Stdio::piped()).spawn()?.wait_with_output().await?;
+    let pid: u32 = String::from_utf8_lossy(&output.stdout).trim().parse().map_err(io::Error::other)?;
+    let exited = || io::Error::other("it exited");
+    let process = Pid::from_raw(pid.cast_signed()).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
+    let (process, began) = (process.ok_or_else(exited)?, Instant::now());
+    while !ControlStream::connect(data).await.is_ok_and(|stream| stream.peer_pid() == Some(pid)) {
+        let is_late = began.elapsed() > START_TIMEOUT;
+        if poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&Timespec::default())) == Ok(1) {
+            let late = || io::Error::other(format!("it was not ready within {} s", START_TIMEOUT.as_secs()));
+            return Err(if is_late { late() } else { exited() });
+        }
+        if is_late {
+            pidfd_send_signal(&process, Signal::KILL).ok(); // the next poll shows the exit
+        }
+        tokio::time::sleep(READY_POLL).await;
+    }
+    Ok(pid)
+}

@@ -1,0 +1,234 @@
+//! Switchovers and reloads while clients keep their connections, with one fault at a chosen step.
+//!
+//! The clients and the relay would make every run slower, so they have a run of their own before the ordinary one.
+
+use crate::clock::{MS, TrueTime, nanos};
+use crate::cluster::pending::FaultRepair;
+use crate::cluster::plan::Plan;
+use crate::cluster::report::{Run, SeedReport};
+use crate::cluster::run_seed::SimulationRun;
+use crate::cluster::seeded_bug::SeededBug;
+use crate::cluster::world::clients::Clients;
+use crate::cluster::world::operators::operate;
+use crate::runtime::{Executor, spawn};
+use crate::violation::Rule;
+use std::sync::Arc;
+use std::time::Duration;
+use twinsite_controller::OperatorAction;
+use twinsite_model::spec::{PolicySpec, ProviderKind};
+use twinsite_model::{
+    FloatingIpName, InterfaceName, MoveKind, MoveRequest, MoveTarget, NodeId, Operation, Step,
+};
+
+/// One seed in this many has a run of this kind.
+const SEEDS_PER_RUN: u64 = 2;
+const EPISODES: usize = 6;
+const STEP: TrueTime = 2 * MS;
+/// The steps at which a fault can strike, with their counters. A move's other steps end within one commit.
+const STEPS: [(Step, &str); 5] = [
+    (Step::Drain, "faults in the drain of a handover"),
+    (Step::Fence, "faults in the fence of a handover"),
+    (Step::Observe, "faults while a handover is observed"),
+    (Step::Announce, "faults while a handover is announced"),
+    (Step::Verify, "faults while a handover is verified"),
+];
+
+struct MaintenanceRun {
+    cluster: SimulationRun,
+    /// The frozen or suspended node.
+    stopped: Option<NodeId>,
+    /// The relay's timeout, plus the delays of a link.
+    patience: TrueTime,
+}
+
+/// Executes the seed's run of this kind, if it has one.
+pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
+    let binds_nothing = run.mistake == Some(SeededBug::KeptSocketNotBound);
+    (binds_nothing || run.mistake.is_none() && run.seed % SEEDS_PER_RUN == 1).then(|| {
+        let mut cluster = SimulationRun::begin_with(run, |plan| {
+            *plan = Plan { managed: None, lasting: None, ..plan.clone() }.without_random_failures();
+            // A drain must be long enough for a handover, as the default is.
+            Arc::make_mut(&mut plan.spec).policy.drain_timeout = PolicySpec::default().drain_timeout;
+            // The model is that of `netlink`, and a loopback address has no relay.
+            let ips = Arc::make_mut(&mut plan.spec).floating_ips.iter_mut();
+            for (ip, number) in ips.zip(10..) {
+                ip.address = [203, 0, 113, number].into();
+                if !ip.provider.is_routed() {
+                    (ip.provider, ip.interface) = (ProviderKind::Netlink, InterfaceName::new("eth0").ok());
+                }
+            }
+        });
+        let (net, provider) = (cluster.net.clone(), cluster.provider.clone());
+        cluster.clients = Some(Clients::new(&cluster.plan.spec, net, provider, binds_nothing));
+        let timeout = nanos(cluster.plan.spec.timing().lease.max(Duration::from_secs(1)));
+        let patience = timeout + 10 * cluster.plan.network_conditions.delay_max + 300 * MS;
+        cluster.found();
+        let mut run = MaintenanceRun { cluster, stopped: None, patience };
+        for _ in 0..EPISODES {
+            if run.cluster.oracle.has_no_violation() {
+                run.episode();
+            }
+        }
+        let relayed = run.clients().relayed;
+        run.cluster.count("replies that an owner relayed", relayed);
+        run.cluster.report()
+    })
+}
+
+impl MaintenanceRun {
+    fn episode(&mut self) {
+        self.clients().add();
+        self.settle();
+        let (resets, has_fault) = (self.clients().resets.len(), self.cluster.random.u32(..3) > 0);
+        let ips = &self.cluster.plan.spec.floating_ips;
+        let ip = ips[self.cluster.random.usize(..ips.len())].name.clone();
+        let owner = self.cluster.some_leader().and_then(|(raft, ..)| Some(raft.state().owner(&ip)?.node));
+        let Some(owner) = owner.and_then(|owner| self.index(owner)) else { return };
+        if self.cluster.random.u32(..3) == 0 {
+            self.reload(owner, has_fault);
+        } else {
+            self.switch_over(&ip, owner, has_fault);
+        }
+        self.settle();
+        if let Some(reset) = self.clients().resets.get(resets).filter(|_| !has_fault).cloned() {
+            self.cluster.oracle.report(Rule::ConnectionsKept, Executor::now(), reset);
+        }
+        self.cluster.count("handovers without a fault", u64::from(!has_fault));
+    }
+
+    fn switch_over(&mut self, ip: &FloatingIpName, owner: usize, has_fault: bool) {
+        let Some((_, controller, process)) = self.cluster.some_leader() else { return };
+        let (kind, to) = (MoveKind::Switchover, MoveTarget::Best);
+        let request = MoveRequest { ip: ip.clone(), kind, to, overrides: Vec::new() };
+        self.cluster.note(|| format!("a person wants {request:?}"));
+        drop(spawn(process, async move { drop(operate(&controller, OperatorAction::Move(request)).await) }));
+        let (step, counter) = STEPS[self.cluster.random.usize(..STEPS.len())];
+        let has_begun = |run: &Self| run.operation(ip).is_some_and(|it| it.step(step).is_some());
+        if self.wait(self.patience, has_begun) && has_fault {
+            let target = self.operation(ip).and_then(|operation| self.index(operation.target));
+            self.cluster.count(counter, 1);
+            self.inject(owner, target.unwrap_or(owner));
+        }
+    }
+
+    fn reload(&mut self, owner: usize, has_fault: bool) {
+        let count = self.cluster.nodes.len();
+        let [node, other] = [
+            if self.cluster.random.bool() { owner } else { self.cluster.random.usize(..count) },
+            self.cluster.random.usize(..count),
+        ];
+        self.cluster.note(|| format!("node {} reloads", node + 1));
+        self.cluster.nodes[node].reload();
+        let incarnation = self.cluster.nodes[node].incarnation();
+        let is_replaced = |run: &Self| run.cluster.nodes[node].incarnation() != incarnation;
+        let phase = self.cluster.random.u32(..3);
+        let (reached, counter) = match phase {
+            0 => (true, "faults while a reload binds its sockets"),
+            1 => (
+                self.wait(self.patience, |run| run.cluster.nodes[node].is_ending()),
+                "faults while a node stops for a reload",
+            ),
+            _ => (self.wait(self.patience, is_replaced), "faults while a successor starts"),
+        };
+        if reached && has_fault {
+            let delay = self.cluster.random.u64(..=4 * self.cluster.plan.network_conditions.delay_max);
+            self.wait(delay, |_| false);
+            self.cluster.count(counter, 1);
+            self.inject(node, other);
+        }
+    }
+
+    /// Breaks one of two nodes, or the link between them. It is repaired before or after the relay's timeout.
+    fn inject(&mut self, one: usize, other: usize) {
+        let (node, peer) = if self.cluster.random.bool() { (one, other) } else { (other, one) };
+        let (id, peer, kind) =
+            (self.cluster.nodes[node].id, self.cluster.nodes[peer].id, self.cluster.random.u32(..5));
+        self.cluster.note(|| {
+            format!("{} ({id}, {peer})", ["Crash", "PowerLoss", "Freeze", "Suspend", "Cut"][kind as usize])
+        });
+        let repair = match kind {
+            0 => return self.cluster.crash(node),
+            1 => return self.cluster.power_loss(node),
+            2 => {
+                self.cluster.nodes[node].freeze(true);
+                FaultRepair::Thaw
+            }
+            3 => {
+                Executor::pause_machine(self.cluster.nodes[node].machine, false);
+                FaultRepair::GoOn
+            }
+            _ => {
+                self.cluster.net.cut(id, peer, id != peer);
+                FaultRepair::Rejoin
+            }
+        };
+        self.stopped = (kind < 4).then_some(id);
+        let duration = self.cluster.random.u64(..3 * self.patience);
+        self.wait(duration, |_| false);
+        self.cluster.undo(node, repair);
+        self.stopped = None;
+    }
+
+    /// Waits until the cluster has been whole, and all clients served, for longer than any timeout of the relay.
+    fn settle(&mut self) {
+        let deadline = Executor::now() + 2 * self.cluster.plan.convergence_timeout();
+        let is_settled = |run: &Self| {
+            let state = run.cluster.some_leader().map(|(raft, ..)| raft.state());
+            let is_quiet =
+                state.is_some_and(|state| state.floating_ips.values().all(|it| it.operation.is_none()));
+            let run_all =
+                run.cluster.nodes.iter().all(|node| node.peek(|_| ()).is_some() && !node.is_ending());
+            is_quiet
+                && run_all
+                && run.cluster.clients.as_ref().is_some_and(|it| it.are_served(run.patience / 2))
+        };
+        while self.cluster.oracle.has_no_violation() {
+            if !self.wait(deadline.saturating_sub(Executor::now()), is_settled) {
+                let detail =
+                    format!("the clients were not served after maintenance;{}", self.cluster.describe());
+                return self.cluster.oracle.report(Rule::Recovers, Executor::now(), detail);
+            }
+            if !self.wait(self.patience, |run| !is_settled(run)) {
+                return;
+            }
+        }
+    }
+
+    /// Advances time until a condition holds, and returns whether it does.
+    fn wait(&mut self, timeout: TrueTime, holds: impl Fn(&Self) -> bool) -> bool {
+        let deadline = Executor::now() + timeout;
+        while !holds(self) {
+            if Executor::now() >= deadline || !self.cluster.oracle.has_no_violation() {
+                return false;
+            }
+            let cluster = &mut self.cluster;
+            // The clients of this run check the waits themselves.
+            cluster.liveness.excuse(Executor::now() + self.patience);
+            cluster.advance(STEP.max(cluster.plan.network_conditions.delay_min / 2));
+            for node in
+                (0..cluster.nodes.len()).filter(|node| cluster.nodes[*node].has_ended()).collect::<Vec<_>>()
+            {
+                cluster.nodes[node].kill(Duration::ZERO);
+                cluster.start(node);
+            }
+            let is_stopped = |node| self.stopped == Some(node);
+            let clients = cluster.clients.as_mut().expect("this run has clients");
+            if let Err((rule, detail)) = clients.step(&cluster.nodes, is_stopped, self.patience) {
+                cluster.oracle.report(rule, Executor::now(), detail);
+            }
+        }
+        true
+    }
+
+    fn clients(&mut self) -> &mut Clients {
+        self.cluster.clients.as_mut().expect("this run has clients")
+    }
+
+    fn index(&self, id: NodeId) -> Option<usize> {
+        self.cluster.nodes.iter().position(|node| node.id == id)
+    }
+
+    fn operation(&self, ip: &FloatingIpName) -> Option<Operation> {
+        self.cluster.some_leader()?.0.state().floating_ips.get(ip)?.operation.clone()
+    }
+}

@@ -1,0 +1,169 @@
+//! Clients that keep a connection to each floating IP. They check who sends to them, and how long they wait.
+
+use super::kernel::Kernel;
+use super::net::Net;
+use super::node::Node;
+use super::provider::SimProvider;
+use super::relay::{ACK, RelayProcess, RelayWorld, Socket};
+use crate::clock::{MS, TrueTime};
+use crate::runtime::Executor;
+use crate::violation::Rule;
+use parking_lot::Mutex;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use twinsite_cluster_tasks::{KeptSocket, model_packet};
+use twinsite_floating_ip::Flow;
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
+
+/// Interval between the packets of a client.
+const SEND_INTERVAL: TrueTime = 50 * MS;
+
+pub(crate) struct Clients {
+    world: Arc<RelayWorld>,
+    provider: SimProvider,
+    clients: Vec<Client>,
+    next_port: u16,
+    sent_at: TrueTime,
+    /// A description of each reset connection.
+    pub(crate) resets: Vec<String>,
+    /// Number of replies that another host than the socket's has sent.
+    pub(crate) relayed: u64,
+}
+
+struct Client {
+    ip: FloatingIpName,
+    server: SocketAddr,
+    /// The connection, and the node that accepted it.
+    connection: Option<(Arc<Socket>, NodeId)>,
+    /// The running host to which its packets go.
+    entry: Option<NodeId>,
+    /// Time of the last reply, or of the last change of `entry`.
+    waits_since: TrueTime,
+}
+
+impl Clients {
+    pub(crate) fn new(spec: &ClusterSpec, net: Net, provider: SimProvider, binds_nothing: bool) -> Self {
+        let names = spec.floating_ips.iter().map(|ip| (ip.address, ip.name.clone())).collect();
+        let (processes, sent) = (Mutex::default(), Mutex::default());
+        let world = Arc::new(RelayWorld { net, names, processes, sent, binds_nothing });
+        Self {
+            world,
+            provider,
+            clients: Vec::new(),
+            next_port: 0,
+            sent_at: 0,
+            resets: Vec::new(),
+            relayed: 0,
+        }
+    }
+
+    pub(crate) fn start_process(&self, node: NodeId, kernel: Kernel) -> Arc<RelayProcess> {
+        RelayProcess::start(&self.world, node, kernel)
+    }
+
+    /// Adds a client for each address, so that each owner in turn gets connections.
+    pub(crate) fn add(&mut self) {
+        for (address, ip) in self.world.names.clone() {
+            let server = SocketAddr::new(address, 443);
+            self.clients.push(Client {
+                ip,
+                server,
+                connection: None,
+                entry: None,
+                waits_since: Executor::now(),
+            });
+        }
+    }
+
+    /// Whether every client has had a reply within this time.
+    pub(crate) fn are_served(&self, within: TrueTime) -> bool {
+        let is_served = |it: &Client| {
+            it.entry.is_some() && it.connection.is_some() && Executor::now() - it.waits_since < within
+        };
+        self.clients.iter().all(is_served)
+    }
+
+    /// Receives and sends. `is_stopped` selects frozen hosts, and `limit` is the longest wait at a running one.
+    pub(crate) fn step(
+        &mut self,
+        nodes: &[Node],
+        is_stopped: impl Fn(NodeId) -> bool,
+        limit: TrueTime,
+    ) -> Result<(), (Rule, String)> {
+        self.receive()?;
+        let now = Executor::now();
+        if now - self.sent_at < SEND_INTERVAL {
+            return Ok(());
+        }
+        self.sent_at = now;
+        let processes: Vec<_> = self.world.processes.lock().iter().filter_map(Weak::upgrade).collect();
+        for client in &mut self.clients {
+            let answers = nodes.iter().find_map(|node| Some((node.id, node.kernel.answers(&client.ip)?.0)));
+            let (host, token) = match self.provider.routing(&client.ip) {
+                Some(routing) => (routing.to, None),
+                None => answers.unzip(),
+            };
+            let here = || processes.iter().filter(|process| Some(process.node) == host);
+            let entry = host.filter(|host| !is_stopped(*host) && here().any(|process| !process.is_retired()));
+            if std::mem::replace(&mut client.entry, entry) != entry || entry.is_none() {
+                client.waits_since = now;
+            }
+            if now - client.waits_since > limit {
+                return Err((
+                    Rule::Served,
+                    format!("a client of {} got no reply and no reset from {entry:?}", client.ip),
+                ));
+            }
+            let Some((socket, node)) = &client.connection else {
+                self.next_port += 1;
+                let flow = Flow::new(SocketAddr::new(client.server.ip(), self.next_port), client.server);
+                let accepted =
+                    here().filter(|_| entry.is_some()).find_map(|process| process.accept(flow, token));
+                client.connection = accepted.zip(host);
+                continue;
+            };
+            if let Some(process) = here().find(|process| process.diverts(socket.flow)) {
+                process.read(model_packet(socket.flow, false, ACK));
+            } else if host == Some(*node) && socket.is_open() && !socket.is_bound() {
+                client.waits_since = now;
+            } else if here().next().is_some() {
+                self.resets.push(format!(
+                    "{host:?} lacks a connection of {node}, at {} ms; open: {}",
+                    now / MS,
+                    socket.is_open()
+                ));
+                (client.connection, client.waits_since) = (None, now);
+            }
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self) -> Result<(), (Rule, String)> {
+        for packet in std::mem::take(&mut *self.world.sent.lock()) {
+            let ip = &self.world.names[&packet.flow.address];
+            match self.provider.routing(ip) {
+                // The provider drops a packet from another host.
+                Some(routing) if routing.to != Some(packet.node) => continue,
+                None if !packet.had_lease => {
+                    return Err((
+                        Rule::OneAnswer,
+                        format!("{} sent from {ip} without its lease", packet.node),
+                    ));
+                }
+                _ => {}
+            }
+            let is_receiver = |it: &&mut Client| {
+                it.connection.as_ref().is_some_and(|(socket, _)| socket.flow == packet.flow)
+            };
+            let Some(client) = self.clients.iter_mut().find(is_receiver) else { continue };
+            client.waits_since = Executor::now();
+            self.relayed +=
+                u64::from(client.connection.as_ref().is_some_and(|(_, node)| *node != packet.node));
+            if packet.is_reset {
+                client.connection = None;
+                self.resets.push(format!("{} sent a reset, at {} ms", packet.node, Executor::now() / MS));
+            }
+        }
+        Ok(())
+    }
+}

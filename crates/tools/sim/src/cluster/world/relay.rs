@@ -1,0 +1,316 @@
+//! The real relay in a process of its own, with a model of its sockets, its kernel rules and its links.
+
+use super::kernel::Kernel;
+use super::net::Net;
+use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use twinsite_cluster_tasks::{
+    ClientSockets, KeptSocket, NodeRuntime, Relay, RelayChannel, RelayDialer, RelayKernel, RelayMessage,
+    TcpHeader, model_packet,
+};
+use twinsite_consensus::AsyncRuntime;
+use twinsite_floating_ip::{ConnectionTuple, Flow};
+use twinsite_model::{FloatingIpName, NodeId, State, Token};
+
+pub(super) const ACK: u8 = 0x10;
+const RST: u8 = 0x04;
+/// Pause between two attempts of TCP on a cut link.
+const RETRANSMIT: Duration = Duration::from_millis(50);
+/// Time for the last step of a handover, if no lease limits it.
+const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A packet from a floating IP that a host has put on the network.
+pub(super) struct SentPacket {
+    pub(super) node: NodeId,
+    pub(super) flow: Flow,
+    pub(super) is_reset: bool,
+    /// Whether the host's kernel could answer for the address then. The model has no firewall, as after a flush.
+    pub(super) had_lease: bool,
+}
+
+/// What all relay processes of a run share.
+pub(super) struct RelayWorld {
+    pub(super) net: Net,
+    pub(super) names: BTreeMap<IpAddr, FloatingIpName>,
+    /// The running processes, oldest first.
+    pub(super) processes: Mutex<Vec<Weak<RelayProcess>>>,
+    pub(super) sent: Mutex<Vec<SentPacket>>,
+    /// The seeded bug: a socket counts as bound, but is not.
+    pub(super) binds_nothing: bool,
+}
+
+pub(super) struct Socket {
+    pub(super) flow: Flow,
+    is_open: AtomicBool,
+    counts_as_bound: AtomicBool,
+    is_detached: AtomicBool,
+    binds_nothing: bool,
+}
+
+impl Socket {
+    pub(super) fn is_bound(&self) -> bool {
+        self.counts_as_bound.load(Ordering::Relaxed) && !self.binds_nothing
+    }
+}
+
+impl KeptSocket for Socket {
+    fn flow(&self) -> Flow {
+        self.flow
+    }
+
+    fn is_open(&self) -> bool {
+        self.is_open.load(Ordering::Relaxed)
+    }
+
+    fn bind(&self) -> io::Result<bool> {
+        self.counts_as_bound.store(true, Ordering::Relaxed);
+        Ok(self.is_open())
+    }
+
+    fn abort(&self) {
+        self.is_open.store(false, Ordering::Relaxed);
+    }
+}
+
+pub(crate) struct RelayProcess {
+    pub(super) node: NodeId,
+    pub(super) process: ProcessId,
+    pub(crate) relay: Relay,
+    host: Arc<Host>,
+    is_retired: AtomicBool,
+    /// The newest token of each address under which the listener has closed.
+    closed: Mutex<BTreeMap<FloatingIpName, Token>>,
+}
+
+struct Host {
+    node: NodeId,
+    kernel: Kernel,
+    world: Arc<RelayWorld>,
+    process: Weak<RelayProcess>,
+    diverted: Mutex<BTreeSet<Flow>>,
+    sockets: Mutex<Vec<Arc<Socket>>>,
+}
+
+impl RelayProcess {
+    pub(super) fn start(world: &Arc<RelayWorld>, node: NodeId, kernel: Kernel) -> Arc<Self> {
+        let process = Executor::add_process(kernel.machine());
+        let this = Arc::new_cyclic(|this| {
+            let (world, diverted, sockets) = (Arc::clone(world), Mutex::default(), Mutex::default());
+            let host = Arc::new(Host { node, kernel, world, process: Weak::clone(this), diverted, sockets });
+            let relay = Relay::new(node, Arc::clone(&host) as _, Arc::clone(&host) as _);
+            Self { node, process, relay, host, is_retired: AtomicBool::new(false), closed: Mutex::default() }
+        });
+        world.processes.lock().push(Arc::downgrade(&this));
+        drop(spawn(process, this.relay.clone().run::<SimRuntime>(Arc::clone(&this.host) as _)));
+        this
+    }
+
+    pub(super) fn kill(&self) {
+        self.host
+            .world
+            .processes
+            .lock()
+            .retain(|other| other.upgrade().is_some_and(|it| it.process != self.process));
+        self.host.sockets.lock().iter().for_each(|socket| socket.abort());
+        Executor::kill(self.process);
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Relaxed)
+    }
+
+    /// Accepts a connection, unless the listener of this token has closed. A routed address has no token.
+    pub(super) fn accept(&self, flow: Flow, token: Option<Token>) -> Option<Arc<Socket>> {
+        let is_closed = token.is_some()
+            && self.closed.lock().get(&self.host.world.names[&flow.address]).copied() >= token;
+        let [is_open, counts_as_bound, is_detached] = [true, false, false].map(AtomicBool::new);
+        let binds_nothing = self.host.world.binds_nothing;
+        let socket = Arc::new(Socket { flow, is_open, counts_as_bound, is_detached, binds_nothing });
+        (!is_closed && !self.is_retired())
+            .then_some(socket)
+            .inspect(|it| self.host.sockets.lock().push(Arc::clone(it)))
+    }
+
+    pub(super) fn diverts(&self, flow: Flow) -> bool {
+        self.host.diverted.lock().contains(&flow)
+    }
+
+    /// Passes a packet from the kernel to the relay, which reads it when it runs.
+    pub(super) fn read(&self, packet: Vec<u8>) {
+        let relay = self.relay.clone();
+        drop(spawn(self.process, async move { relay.dispatch(&packet, SimRuntime::boot_now()) }));
+    }
+
+    /// Closes the listener, and all connections of an address that `handover` does not keep.
+    pub(super) async fn close(&self, ip: &FloatingIpName, handover: impl Future<Output = bool>) {
+        if let Some(token) = self.host.kernel.has_answered(ip) {
+            self.closed.lock().insert(ip.clone(), token);
+        }
+        handover.await;
+        self.host.attached(ip).iter().for_each(|socket| socket.abort());
+    }
+
+    /// Keeps or closes the connections of a routed address, whose packets no longer come here.
+    pub(super) fn route_ended(self: &Arc<Self>, ip: &FloatingIpName) -> impl Future<Output = ()> + use<> {
+        let (this, ip) = (Arc::clone(self), ip.clone());
+        let handover = self.relay.finish_handover::<SimRuntime>(&ip, FINISH_TIMEOUT);
+        async move { this.close(&ip, handover).await }
+    }
+
+    /// Hands over the connections of all own addresses. Returns whether the node may stop for a reload.
+    pub(super) async fn prepare_reload(&self, state: &State) -> bool {
+        let Some(spec) = &state.spec else { return false };
+        for ip in
+            spec.floating_ips.iter().filter(|ip| state.owner(&ip.name).is_some_and(|it| it.node == self.node))
+        {
+            let targets = spec.candidates(ip).map(|node| node.id).filter(|node| *node != self.node);
+            self.relay.begin_handover::<SimRuntime>(ip, targets.collect());
+            if self.relay.prepared(&ip.name).await != Some(Ok(())) {
+                self.relay.cancel_handovers();
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Continues without the node, which has stopped for a reload.
+    pub(super) async fn retire(self: &Arc<Self>, state: &State) {
+        self.is_retired.store(true, Ordering::Relaxed);
+        let Some(spec) = &state.spec else { return };
+        for ip in spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
+            self.route_ended(&ip.name).await;
+        }
+        self.relay.retire(spec);
+    }
+}
+
+impl Host {
+    /// Returns the open sockets of an address that depend on its lease.
+    fn attached(&self, ip: &FloatingIpName) -> Vec<Arc<Socket>> {
+        let mut sockets = self.sockets.lock();
+        sockets.retain(|socket| socket.is_open());
+        let is_attached = |it: &&Arc<Socket>| {
+            self.world.names[&it.flow.address] == *ip && !it.is_detached.load(Ordering::Relaxed)
+        };
+        sockets.iter().filter(is_attached).cloned().collect()
+    }
+
+    fn send(&self, flow: Flow, is_reset: bool) {
+        let had_lease = self.kernel.answers(&self.world.names[&flow.address]).is_some();
+        self.world.sent.lock().push(SentPacket { node: self.node, flow, is_reset, had_lease });
+    }
+}
+
+impl ClientSockets for Host {
+    fn unbound(&self, ip: &FloatingIpName) -> Vec<Arc<dyn KeptSocket>> {
+        let unbound = self.attached(ip).into_iter().filter(|it| !it.counts_as_bound.load(Ordering::Relaxed));
+        unbound.map(|socket| socket as _).collect()
+    }
+
+    fn detach(&self, ip: &FloatingIpName) -> bool {
+        let is_bound = self.unbound(ip).is_empty();
+        self.attached(ip).iter().for_each(|socket| socket.is_detached.store(is_bound, Ordering::Relaxed));
+        is_bound
+    }
+}
+
+impl RelayKernel for Host {
+    fn prepare(&self, _: IpAddr) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn release(&self) {
+        self.diverted.lock().clear();
+    }
+
+    fn divert(&self, flows: &[Flow], is_diverted: bool) -> io::Result<()> {
+        let mut diverted = self.diverted.lock();
+        diverted.retain(|flow| !flows.contains(flow));
+        diverted.extend(flows.iter().filter(|_| is_diverted));
+        Ok(())
+    }
+
+    /// The server answers each packet.
+    fn deliver(&self, packet: &[u8]) {
+        let (Some(header), Some(process)) = (TcpHeader::parse(packet), self.process.upgrade()) else {
+            return;
+        };
+        let flow = header.as_request();
+        let socket = self.sockets.lock().iter().find(|it| it.flow == flow && it.is_open()).cloned();
+        match socket {
+            Some(socket) if socket.is_bound() => process.read(model_packet(flow, true, ACK)),
+            Some(socket) if socket.is_detached.load(Ordering::Relaxed) => self.send(flow, false),
+            // The proxy checks the lease of an attached socket.
+            Some(_) if self.kernel.answers(&self.world.names[&flow.address]).is_some() => {
+                self.send(flow, false)
+            }
+            Some(_) => {}
+            None => process.read(model_packet(flow, true, RST)),
+        }
+    }
+
+    fn transmit(&self, flow: Flow, packet: &[u8]) {
+        self.send(flow, *packet == model_packet(flow, true, RST));
+    }
+
+    fn reset(&self, address: IpAddr, clients: Vec<ConnectionTuple>, may: Box<dyn Fn() -> bool + Send>) {
+        // A tickle ACK resets only a client whose response no process diverts.
+        let processes = self.world.processes.lock().clone();
+        let is_diverted = |flow| {
+            processes.iter().filter_map(Weak::upgrade).any(|it| it.node == self.node && it.diverts(flow))
+        };
+        let flows = clients.into_iter().map(|tuple| Flow { address, tuple });
+        flows.filter(|flow| may() && !is_diverted(*flow)).for_each(|flow| self.send(flow, true));
+    }
+}
+
+impl RelayDialer for Host {
+    fn connect(&self, to: NodeId) -> BoxFuture<'static, Option<RelayChannel>> {
+        let (world, from) = (Arc::clone(&self.world), self.node);
+        async move {
+            travel(&world.net, from, to).await;
+            let processes = world.processes.lock().clone();
+            let listener =
+                processes.iter().filter_map(Weak::upgrade).find(|it| it.node == to && !it.is_retired())?;
+            let ((own, near), (far, accepted)) = (RelayChannel::pair(), RelayChannel::pair());
+            drop(spawn(listener.process, listener.relay.clone().serve::<SimRuntime>(accepted)));
+            drop(spawn(ProcessId::WORLD, pump(world.net.clone(), [from, to], near.receiver, far.sender)));
+            drop(spawn(ProcessId::WORLD, pump(world.net.clone(), [to, from], far.receiver, near.sender)));
+            Some(own)
+        }
+        .boxed()
+    }
+}
+
+/// Carries one direction of a TCP connection, and at last its close.
+async fn pump(
+    net: Net,
+    [from, to]: [NodeId; 2],
+    mut input: mpsc::Receiver<RelayMessage>,
+    output: mpsc::Sender<RelayMessage>,
+) {
+    loop {
+        let message = input.recv().await;
+        travel(&net, from, to).await;
+        let Some(message) = message else { return };
+        if output.send(message).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn travel(net: &Net, from: NodeId, to: NodeId) {
+    while !net.is_open(from, to) {
+        SimRuntime::sleep(RETRANSMIT).await;
+    }
+    SimRuntime::sleep(net.draw_delay(from, to).unwrap_or(RETRANSMIT)).await;
+}

@@ -1,0 +1,120 @@
+//! Connections that outlive their floating IP or their node: after a planned move, and after a reload.
+
+use super::Proxy;
+use super::floating::{CLOSE_TIMEOUT, close_groups};
+use crate::accept::client_socket::FloatingSocket;
+use crate::accept::group::{CloseMode, ConnectionCounts, Group, Phase};
+use crate::balance::live_rooms::LiveRoom;
+use crate::route::table::UpstreamGuard;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use twinsite_model::{FloatingIpName, RoomKey, UpstreamName};
+
+/// The upstream of a tunnel, and its room if it has one.
+pub type TunnelPlace = (UpstreamName, Option<RoomKey>);
+
+pub(super) struct KeptGroup {
+    /// `None` for the node's own addresses.
+    ip: Option<FloatingIpName>,
+    group: Arc<Group>,
+    /// Time at which the address last left this node.
+    since: Instant,
+}
+
+/// A tunnel of an earlier process of this node. It counts like an own tunnel until it is dropped.
+pub struct AdoptedTunnel {
+    upstream: UpstreamGuard,
+    room: Option<LiveRoom>,
+}
+
+impl AdoptedTunnel {
+    /// Whether an own tunnel would be closed now.
+    pub fn must_close(&self) -> bool {
+        *self.upstream.load.given_up.borrow()
+            || self.room.as_ref().is_some_and(|room| room.close_signal.is_sent())
+    }
+}
+
+impl Proxy {
+    /// Returns the sockets that a handover of this floating IP still has to bind.
+    pub fn unbound_sockets(&self, ip: &FloatingIpName) -> Vec<FloatingSocket> {
+        self.groups(ip).map(|groups| groups.keepable.unbound_sockets()).unwrap_or_default()
+    }
+
+    /// Lets the connections of a floating IP outlive its lease, if all their sockets are bound. Returns whether it did.
+    pub fn keep_floating(&self, ip: &FloatingIpName) -> bool {
+        let floating = &mut *self.floating();
+        let Some(current) = floating.groups.get_mut(ip).map(|groups| &mut groups.keepable) else {
+            return true;
+        };
+        if matches!(current.phase(), Phase::Closed(_)) || !current.detach() {
+            return false;
+        }
+        let next = Group::new(current.authority.clone());
+        next.set_phase(current.phase());
+        let (group, ip, since) = (std::mem::replace(current, next), Some(ip.clone()), Instant::now());
+        group.set_phase(Phase::Kept);
+        floating.kept.iter_mut().filter(|kept| kept.ip == ip).for_each(|kept| kept.since = since);
+        floating.kept.push(KeptGroup { ip, group, since });
+        true
+    }
+
+    /// Stops accepting at the node's own addresses, so that a new process can listen there. Their connections are kept.
+    pub async fn retire(&self) {
+        self.stop_accepting().await;
+        self.inner.own.set_phase(Phase::Kept);
+        let group = Arc::clone(&self.inner.own);
+        self.floating().kept.push(KeptGroup { ip: None, group, since: Instant::now() });
+    }
+
+    /// Returns the counts of the kept connections. `is_own` selects those at the node's own addresses.
+    pub fn kept(&self, is_own: bool) -> ConnectionCounts {
+        self.floating()
+            .kept
+            .iter()
+            .filter(|kept| kept.ip.is_none() == is_own)
+            .map(|kept| kept.group.load())
+            .sum()
+    }
+
+    /// Closes the kept connections that `is_due` selects by their floating IP, and by the time since it left.
+    pub async fn close_kept(&self, is_due: impl Fn(Option<&FloatingIpName>, Duration) -> bool) {
+        let is_over = |kept: &mut KeptGroup| {
+            kept.group.load().connections == 0 || is_due(kept.ip.as_ref(), kept.since.elapsed())
+        };
+        let due: Vec<_> = self.floating().kept.extract_if(.., is_over).collect();
+        close_groups(
+            &due.iter().map(|kept| &kept.group).collect::<Vec<_>>(),
+            CloseMode::Planned,
+            CLOSE_TIMEOUT,
+        )
+        .await;
+    }
+
+    /// Returns the number of tunnels at each place.
+    pub fn tunnel_places(&self) -> BTreeMap<TunnelPlace, u32> {
+        let mut places: BTreeMap<_, _> =
+            self.connections().into_iter().map(|(name, count)| ((name, None), count)).collect();
+        for (room, upstream) in self.live_rooms() {
+            *places.entry((upstream.clone(), Some(room))).or_default() += 1;
+            places.entry((upstream, None)).and_modify(|count| *count = count.saturating_sub(1));
+        }
+        places.retain(|_, count| *count > 0);
+        places
+    }
+
+    /// Counts a tunnel of an earlier process. Returns `None` if its upstream is unknown.
+    pub fn adopt_tunnel(&self, (name, room): &TunnelPlace) -> Option<AdoptedTunnel> {
+        let upstream = self.inner.table.load().upstream(name)?.load.open(true);
+        Some(AdoptedTunnel { upstream, room: room.map(|room| self.inner.live.register(room, name)) })
+    }
+
+    /// Closes a room's tunnels to an upstream, or without a room all of them.
+    pub fn close_tunnels(&self, (name, room): &TunnelPlace) {
+        match room {
+            Some(room) => self.inner.live.close(*room, |upstream| upstream == name),
+            None => self.inner.table.load().upstream(name).iter().for_each(|it| it.load.set_given_up(true)),
+        }
+    }
+}

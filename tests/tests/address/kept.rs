@@ -1,0 +1,245 @@
+//! Connections outlast planned moves and reloads, and a failure of the relay costs one reconnect.
+#![allow(clippy::print_stdout, reason = "the manual has these figures")]
+
+mod fixture;
+mod traffic;
+
+use fixture::{Fixture, SOON};
+use serde_json::Value;
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
+use traffic::{Kind, Record};
+use twinsite_tests::{is_strict, lab_is_possible, owner, require, time_limit, wait_until};
+
+const SECOND: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The time of the liveness rule with `wan`.
+const LIVENESS: Duration = Duration::from_millis(13_900);
+
+/// Starts a lab in which `gra-1` serves these WebSockets, an event stream, a download and an upload.
+fn start(is_ipv6: bool, is_routed: bool, sockets: usize) -> Option<Fixture> {
+    require("nft").filter(|_| lab_is_possible())?;
+    let fixture = Fixture::start(is_ipv6, is_routed);
+    fixture.switch_to("gra-1");
+    fixture.clients.add(Kind::Talking, sockets, SECOND * (1 + sockets as u32 / 300));
+    for kind in [Kind::Listening, Kind::Events, Kind::Download, Kind::Upload] {
+        fixture.clients.add(kind, 1, Duration::ZERO);
+    }
+    assert_eq!(fixture.closes(), 0);
+    fixture.clients.records.forget_pauses();
+    fixture.take_senders();
+    Some(fixture)
+}
+
+fn carried(fixture: &Fixture, node: &str, count: usize) -> Value {
+    let has = |it: &Value| it["name"] == node && it["carried_connections"] == count;
+    fixture.lab.wait(&format!("{node} carries {count}"), |status| {
+        status["nodes"].as_array().unwrap().iter().any(has)
+    })
+}
+
+#[track_caller]
+fn assert_undisturbed(fixture: &Fixture) {
+    assert_eq!(fixture.closes(), 0);
+    let records = fixture.clients.records.all();
+    let (kind, record) = records.iter().max_by_key(|(_, record)| record.longest_pause).unwrap();
+    println!("{} connections; longest pause {:.0?} ({kind:?})", records.len(), record.longest_pause);
+    assert!(record.longest_pause < time_limit(PAUSE_MAX));
+}
+
+/// Moves the address there and back, and then through three hosts. Each owner accepts connections of its own.
+fn connections_outlast_moves(is_ipv6: bool, is_routed: bool) {
+    let (sockets, round_trips) = if is_strict() { (1_000, 3) } else { (50, 1) };
+    let Some(fixture) = start(is_ipv6, is_routed, sockets) else { return };
+    let plan = fixture.lab.ask(&["switchover", "--to", "sbg-1", "--plan"]).out;
+    assert!(plan.contains("would stay open; gra-1 carries them"), "{plan}");
+    let owners = [["sbg-1", "gra-1"].repeat(round_trips), vec!["sbg-1", "gra-2"]].concat();
+    for node in &owners {
+        fixture.switch_to(node);
+        fixture.clients.add(Kind::Talking, 1, Duration::ZERO);
+        assert_eq!(fixture.closes(), 0, "at {node}");
+    }
+    assert_undisturbed(&fixture);
+    // The former owner of a routed address learns of the switch from the first relayed packet.
+    let senders = fixture.take_senders();
+    assert!(fixture.is_routed() || senders == [&["gra-1"], &owners[..]].concat(), "{senders:?}");
+    fixture.wait_for_data(SOON);
+    assert_eq!(fixture.take_senders(), ["gra-2"]);
+
+    let kept = sockets + 4 + round_trips;
+    carried(&fixture, "gra-1", kept);
+    let status = fixture.lab.ask(&["status"]).out;
+    assert!(status.contains(&format!("gra-1 still carries {kept} connections")), "{status}");
+    let wait = |node, timeout| fixture.lab.ask(&["members", "wait", node, "--timeout", timeout]).code;
+    assert_eq!([wait("gra-1", "1s"), wait("gra-2", "1m"), wait("sbg-2", "1m")], [1, 1, 0]);
+    let Fixture { clients, lab, .. } = fixture;
+    drop(clients);
+    lab.ask(&["members", "wait", "gra-1", "--timeout", "1m"]).assert_success();
+    let rules = || {
+        lab.run_on("gra-1", "nft list tables")
+            + &lab.run_on("gra-1", "ip rule")
+            + &lab.run_on("gra-1", "ip -6 rule")
+    };
+    wait_until("the relay's rules are gone", SOON, || !rules().contains("twrelay"));
+}
+
+#[test]
+fn connections_outlast_moves_of_an_ipv4_address() {
+    connections_outlast_moves(false, false);
+}
+
+#[test]
+fn connections_outlast_moves_of_a_routed_ipv6_address() {
+    connections_outlast_moves(true, true);
+}
+
+#[test]
+fn rare_connections_outlast_moves_of_an_ipv6_address() {
+    connections_outlast_moves(true, false);
+}
+
+#[test]
+fn rare_connections_outlast_moves_of_a_routed_ipv4_address() {
+    connections_outlast_moves(false, true);
+}
+
+/// Reloads owners, carriers and standbys, and once with a program that fails.
+fn connections_outlast_reloads(is_routed: bool) {
+    let Some(fixture) = start(false, is_routed, 20) else { return };
+    for node in ["gra-1", "gra-2", "gra-1", "sbg-1"] {
+        fixture.reload(node);
+        assert_eq!(fixture.closes(), 0, "after the reload of {node}");
+    }
+    fixture.switch_to("gra-1");
+    carried(&fixture, "gra-1", 24);
+    let mut control = UnixStream::connect(fixture.config("gra-1").with_file_name("data/node.sock")).unwrap();
+    writeln!(control, r#"{{"reload": {{"program": "/bin/false"}}}}"#).unwrap();
+    let response = BufReader::new(control).lines().next().unwrap().unwrap();
+    assert!(response.contains("the former program runs again"), "{response}");
+    fixture.switch_to("gra-1");
+    // A new guardian must not take the first process for a hung node.
+    fixture.lab.done("kill", &["gra-1/guardian"]);
+    fixture.lab.done("start", &["gra-1/guardian"]);
+    std::thread::sleep(2 * SECOND);
+    assert_undisturbed(&fixture);
+
+    // The first process has no state any more. Its successor tells it that a room has moved.
+    for site in ["sbg", "gra"] {
+        fixture
+            .lab
+            .ask(&["sessions", "move", "--to", site, "--within", "0s", "--over", "1s"])
+            .assert_success();
+        fixture.lab.ask(&["sessions", "stay"]).assert_success();
+    }
+    let has_moved = |(kind, record): &(Kind, Record)| *kind != Kind::Talking || record.closes > 0;
+    wait_until("all rooms have moved", SOON, || fixture.clients.records.all().iter().all(has_moved));
+}
+
+#[test]
+fn connections_outlast_reloads_of_every_role() {
+    connections_outlast_reloads(false);
+}
+
+#[test]
+fn rare_connections_outlast_reloads_with_a_routed_address() {
+    connections_outlast_reloads(true);
+}
+
+/// `gra-1` carries the connections and `sbg-1` relays them, when each fault strikes.
+#[test]
+fn rare_a_failure_of_the_relay_costs_one_reconnect() {
+    let Some(fixture) = start(true, false, 20) else { return };
+    let lab = &fixture.lab;
+    let epoch = |status: &Value| {
+        status["floating_ips"][0]["owner"]["token"].as_str().unwrap()[2..].parse::<usize>().unwrap()
+    };
+    let flush = |host| {
+        ["nft flush ruleset", "ip -6 rule delete priority 10", "ip -6 rule delete priority 10"]
+            .map(|line| lab.run_on(host, line))
+    };
+    let faults = [
+        ("kill", "gra-1"),
+        ("freeze", "gra-1"),
+        ("kill", "sbg-1"),
+        ("freeze", "sbg-1"),
+        ("cut", "sbg"),
+        ("flush", "gra-1"),
+        ("flush", "sbg-1"),
+    ];
+    for (fault, host) in faults {
+        // A restart ends the connections of the last round.
+        fixture.switch_to("gra-1");
+        for other in ["gra-2", "sbg-1", "sbg-2"] {
+            lab.done("kill", &[other]);
+            lab.done("start", &[other]);
+            fixture.settle();
+        }
+        fixture.wait_for_data(SOON);
+        fixture.switch_to("sbg-1");
+        let (before, closes) = (epoch(&carried(&fixture, "gra-1", 24)), fixture.wait_for_data(SOON));
+        fixture.take_senders();
+        let began = Instant::now();
+        match fault {
+            "cut" => drop(lab.done("link", &["gra", host, "--cut"])),
+            "flush" => drop(flush(host)),
+            _ => drop(lab.done(fault, &[host])),
+        }
+        std::thread::sleep(SECOND / 5); // packets in transit prove nothing
+        let after = fixture.wait_for_data(time_limit(LIVENESS));
+        let took = began.elapsed();
+        let reconnects =
+            after.iter().zip(closes).map(|(after, before)| after.1.closes - before.1.closes).max();
+        let (senders, status) =
+            (fixture.take_senders(), lab.wait("an owner", |status| owner(status).is_some()));
+        println!(
+            "{fault} {host}: all have data after {took:.1?}, with {reconnects:?} reconnects; sent by {senders:?}"
+        );
+        assert!(reconnects <= Some(1) && senders.len() <= 1 + epoch(&status) - before);
+        lab.done("link", &["gra", "sbg", "--heal"]);
+        lab.control("thaw", &[host]);
+        lab.control("start", &[host]);
+    }
+}
+
+#[test]
+fn rare_ten_thousand_relayed_websockets_take_half_a_core() {
+    let Some(fixture) = start(false, false, 10_000) else { return };
+    let measure = |when| {
+        let time = || ["gra-1", "sbg-1"].map(|node| processor_time(&fixture, node));
+        let (before, began) = (time(), Instant::now());
+        std::thread::sleep(10 * SECOND);
+        let cores = [0, 1].map(|node| (time()[node] - before[node]).div_duration_f64(began.elapsed()));
+        let records = fixture.wait_for_data(SOON).into_iter().filter(|(kind, _)| *kind == Kind::Talking);
+        let mut round_trips: Vec<_> = records.map(|(_, record)| record.last_pause).collect();
+        round_trips.sort_unstable();
+        let median = round_trips[round_trips.len() / 4];
+        println!(
+            "{when}: cores of carrier and owner {cores:.2?}; first quartile of the round trips {median:.1?}"
+        );
+        (cores, median)
+    };
+    let (_, direct) = measure("direct");
+    fixture.switch_to("sbg-1");
+    let (cores, relayed) = measure("relayed");
+    assert_eq!(fixture.closes(), 0);
+    println!("{:?}", (cores, relayed - direct));
+}
+
+/// Returns the processor time of all processes on a host.
+fn processor_time(fixture: &Fixture, host: &str) -> Duration {
+    let pids = fixture.lab.run_on(host, &format!("ip netns pids {}", fixture.lab.namespace(host)));
+    let ticks = pids.lines().filter_map(|pid| {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        Some(
+            stat.rsplit(')')
+                .next()?
+                .split(' ')
+                .skip(12)
+                .take(2)
+                .map(|ticks| ticks.parse::<u64>().unwrap())
+                .sum::<u64>(),
+        )
+    });
+    Duration::from_millis(10 * ticks.sum::<u64>())
+}
