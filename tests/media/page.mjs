@@ -41,7 +41,7 @@ setInterval(async () => {
     const now = Date.now();
     [path, silence, heardAt, steadySince] = [`${server.protocol} ${server.address}`, Math.max(silence, now - heardAt), now, Math.min(steadySince, now)];
   });
-}, 100);
+}, 40);
 
 /**
  * Waits for 3 s of sound, and reports on the time since the last report.
@@ -52,7 +52,9 @@ async function report(order) {
   const began = Date.now();
   const hears = () => (joins > 0 || order === "stay") && heardAt - Math.max(steadySince, began) > 3000;
   while (!hears() && Date.now() - began < 40000) await new Promise((resolve) => setTimeout(resolve, 100));
-  const result = { hears: hears(), joins, silence, path };
+  // Media outlasts a stalled WebSocket by most of a minute.
+  const signals = await socket.timeout(5000).emitWithAck("capabilities", null).then(() => true, () => false);
+  const result = { hears: hears() && signals, joins, silence, path };
   joins = silence = 0;
   return result;
 }

@@ -27,21 +27,21 @@
   when: (item.owner | default({}, true)).node | default('') == inventory_hostname
   changed_when: true
 
-- name: Stop the node gracefully
-  ansible.builtin.systemd:
-    name: twinsite-node
-    state: stopped
-    daemon_reload: true
-
 - name: Restart its guardian
   ansible.builtin.systemd:
     name: twinsite-guardian
     state: restarted
+    daemon_reload: true
 
-- name: Start the node
+- name: Find out whether the running version can reload
+  ansible.builtin.stat:
+    path: /var/lib/twinsite/node.sock
+  register: twinsite_control
+
+- name: Replace the node; after a reload, the former process keeps its connections
   ansible.builtin.systemd:
     name: twinsite-node
-    state: started
+    state: "{{ 'reloaded' if twinsite_control.stat.exists and not twinsite_restart | default(false) | bool else 'restarted' }}"
 
 - name: Wait until the node reports, and the cluster tolerates as many failures as before
   ansible.builtin.command: twinsite status --json

@@ -1,5 +1,6 @@
 //! The effect on idle clients when a floating IP moves between hosts, in a lab with wide-area timings.
 
+use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::thread;
@@ -130,7 +131,7 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
     }
 }
 
-/// In a planned move the client gets all data, the Service Restart close frame and a normal close. Only then
+/// If the next owner does not relay, the client gets all data, the Service Restart close frame and a normal close. Only then
 /// is the old host blocked.
 #[test]
 fn a_participant_is_notified_of_a_planned_move() {
@@ -138,10 +139,17 @@ fn a_participant_is_notified_of_a_planned_move() {
         return;
     }
     let running = LabFixture::start(&[]);
-    let before = running.lab.owner();
+    let to = if running.lab.owner().starts_with("gra") { "sbg-1" } else { "gra-1" };
+    let config = running.lab.directory().join(to).join("node.toml");
+    fs::write(&config, format!("keep_connections = \"0s\"\n{}", fs::read_to_string(&config).unwrap()))
+        .unwrap();
+    running.lab.done("kill", &[to]);
+    running.lab.done("start", &[to]);
+    wait_until("the node is ready", SOON, || {
+        running.lab.ask(&["switchover", "--to", to, "--plan"]).code == 0
+    });
     let participant = running.participant();
     let listening = thread::spawn(move || listen(participant, SOON));
-    let to = if before.starts_with("gra") { "sbg" } else { "gra" };
     running.lab.ask(&["switchover", "--to", to]).assert_success();
     let (heard, end) = listening.join().unwrap();
     assert!(heard.ends_with(&SERVICE_RESTART), "{heard:x?}");

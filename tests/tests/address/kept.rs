@@ -5,12 +5,15 @@ mod fixture;
 mod traffic;
 
 use fixture::{Fixture, SOON};
+use rustix::process::{Resource, getrlimit};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 use traffic::{Kind, Record};
-use twinsite_tests::{is_strict, lab_is_possible, owner, require, time_limit, wait_until};
+use twinsite_lab::layout::PEER_PORT;
+use twinsite_tests::{in_namespace, is_strict, lab_is_possible, owner, require, time_limit, wait_until};
 
 const SECOND: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -202,28 +205,51 @@ fn rare_a_failure_of_the_relay_costs_one_reconnect() {
     }
 }
 
+/// The limit on open files may allow a node fewer WebSockets. The limit on its processor time shrinks with them.
 #[test]
 fn rare_ten_thousand_relayed_websockets_take_half_a_core() {
-    let Some(fixture) = start(false, false, 10_000) else { return };
+    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    let sockets = (files.saturating_sub(2_000) / 2).min(9_900) as usize;
+    let Some(fixture) = start(false, false, sockets) else { return };
     let measure = |when| {
         let time = || ["gra-1", "sbg-1"].map(|node| processor_time(&fixture, node));
         let (before, began) = (time(), Instant::now());
         std::thread::sleep(10 * SECOND);
-        let cores = [0, 1].map(|node| (time()[node] - before[node]).div_duration_f64(began.elapsed()));
-        let records = fixture.wait_for_data(SOON).into_iter().filter(|(kind, _)| *kind == Kind::Talking);
-        let mut round_trips: Vec<_> = records.map(|(_, record)| record.last_pause).collect();
-        round_trips.sort_unstable();
-        let median = round_trips[round_trips.len() / 4];
-        println!(
-            "{when}: cores of carrier and owner {cores:.2?}; first quartile of the round trips {median:.1?}"
-        );
-        (cores, median)
+        let (after, took) = (time(), began.elapsed());
+        let cores = [0, 1].map(|node| after[node].saturating_sub(before[node]).div_duration_f64(took));
+        println!("{sockets} {when}: cores of gra-1 and sbg-1 {cores:.2?}");
+        cores
     };
-    let (_, direct) = measure("direct");
+    measure("direct");
     fixture.switch_to("sbg-1");
-    let (cores, relayed) = measure("relayed");
+    let cores = measure("relayed");
     assert_eq!(fixture.closes(), 0);
-    println!("{:?}", (cores, relayed - direct));
+    assert!(cores.iter().all(|cores| *cores <= 0.5 * sockets as f64 / 10_000.0));
+}
+
+#[test]
+fn rare_a_relayed_message_takes_one_more_round_trip_between_the_sites() {
+    let Some(fixture) = start(false, false, 200) else { return };
+    let round_trips = || {
+        let records = fixture.wait_for_data(SOON).into_iter().filter(|(kind, _)| *kind == Kind::Talking);
+        records.map(|(_, record)| record.last_pause).collect::<Vec<_>>()
+    };
+    let direct = round_trips();
+    fixture.switch_to("sbg-1");
+    fixture.wait_for_data(SOON);
+    let mut added: Vec<_> =
+        round_trips().iter().zip(direct).map(|(relayed, direct)| relayed.saturating_sub(direct)).collect();
+    added.sort_unstable();
+    let peer = SocketAddr::new(fixture.private_address("gra-1"), PEER_PORT);
+    let connect = move || {
+        Some(Instant::now()).filter(|_| TcpStream::connect(peer).is_ok()).map(|began| began.elapsed())
+    };
+    let mut link: Vec<_> =
+        in_namespace(&fixture.lab.namespace("sbg-1"), move || (0..21).filter_map(|_| connect()).collect());
+    link.sort_unstable();
+    let link = link[10];
+    println!("the relay adds {:.1?} in the median; the link takes {link:.1?}", added[100]);
+    assert!(added[100] < time_limit(link + Duration::from_millis(1)));
 }
 
 /// Returns the processor time of all processes on a host.

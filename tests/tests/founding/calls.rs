@@ -2,14 +2,14 @@
 
 use super::SOON;
 use super::hosts::{DESK, are_possible};
-use super::two_sites::{GRA, ROUTER, SBG, TwoSites, has_alarm, use_provider};
+use super::two_sites::{GRA, ROUTER, SBG, TwoSites, WITNESS, has_alarm, use_provider};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::AnnounceMode;
-use twinsite_tests::{installed_scripts, is_strict, require, require_file, wait_until};
+use twinsite_tests::{installed_scripts, is_strict, require, require_file, time_limit, wait_until};
 
 const AT_GRA: &str = "udp 203.0.113.1";
 const AT_SBG: &str = "udp 203.0.113.2";
@@ -106,7 +106,8 @@ fn a_routed_move_reconnects_each_participant_once() {
     call.sites.wait("the site's address", |status| status["upstreams"][0]["announced"] == "203.0.113.1");
     assert!(call.sites.1.as_ref().unwrap().route_age() > began.elapsed(), "the route changed first");
     call.hears("join", &[AT_GRA]);
-    call.survives(|sites| sites.switch_to("gra"), &[AT_GRA, AT_FLOATING]);
+    call.sites.switch_to("gra");
+    call.hears("stay", &[AT_GRA]);
 }
 
 #[allow(clippy::print_stdout, reason = "the manual has these times")]
@@ -116,11 +117,20 @@ fn every_event(mode: AnnounceMode, forward: bool) {
     let away = if forward { &[AT_GRA, AT_FLOATING][..] } else { &[AT_GRA] };
     call.hears("join", &[if floats { AT_FLOATING } else { AT_GRA }]);
     let control = call.hears("close", &[AT_GRA, AT_FLOATING]);
-    let switchover = call.survives(|sites| sites.switch_to("sbg"), away);
-    call.survives(|sites| sites.switch_to("gra"), &[AT_GRA, AT_FLOATING]);
+    // Only a call that loses its media address reconnects in a planned move.
+    let switch = |call: &mut Call, site, paths: &[&str]| {
+        let (began, client) = (Instant::now(), call.sites.visitor());
+        call.sites.switch_to(site);
+        [
+            call.hears(if floats && !forward && site == "sbg" { "join" } else { "stay" }, paths),
+            client.longest_gap(began),
+        ]
+    };
+    let switchover = switch(&mut call, "sbg", away);
+    switch(&mut call, "gra", &[AT_GRA, AT_FLOATING]);
     let node = call.survives(kill_the_node, away);
     call.outlasts_the_return_of_the_node(away);
-    call.survives(|sites| sites.switch_to("gra"), &[AT_GRA, AT_FLOATING]);
+    switch(&mut call, "gra", &[AT_GRA, AT_FLOATING]);
     if floats {
         call.sites.filter(GRA, "input", "udp dport 40999 drop");
         let blocked = Instant::now();
@@ -151,4 +161,36 @@ fn every_event_with_the_floating_ip() {
 #[test]
 fn every_event_with_forwarding() {
     every_event(AnnounceMode::Floating, true);
+}
+
+/// Six switchovers and a reload of every node, without a reconnect. Returns the longest silence.
+#[allow(clippy::print_stdout, reason = "the manual has these times")]
+fn maintenance(mode: AnnounceMode, forward: bool) -> Option<Duration> {
+    let (mut call, paths) = (Call::start(mode, forward, |_| {})?, [AT_GRA, AT_FLOATING]);
+    call.hears("join", &paths);
+    let control = call.hears("stay", &paths);
+    let switchovers = ["sbg", "gra", "sbg", "gra", "sbg", "gra"].map(|site| {
+        call.sites.switch_to(site);
+        call.hears("stay", &paths)
+    });
+    let reloads = [WITNESS, GRA, SBG].map(|host| {
+        call.sites.wait("all is well", |status| status["headline"]["severity"] == "good");
+        call.sites.0.run(host, "systemctl restart twinsite-guardian; systemctl reload twinsite-node");
+        call.hears("stay", &paths)
+    });
+    println!("silence: control {control:.0?}; switchovers {switchovers:.0?}; reloads {reloads:.0?}");
+    switchovers.into_iter().chain(reloads).max()
+}
+
+#[test]
+fn maintenance_with_the_address_of_the_site() {
+    let silence = maintenance(AnnounceMode::Site, false);
+    assert!(silence <= Some(time_limit(Duration::from_millis(200))));
+}
+
+#[test]
+fn maintenance_with_forwarding() {
+    // The instance accepts media from the new owner's address after the browser's next connectivity check.
+    let silence = maintenance(AnnounceMode::Floating, true);
+    assert!(silence <= Some(time_limit(Duration::from_secs(6))));
 }

@@ -1,4 +1,4 @@
-//! A move closes no connection without need, and leaves no dead one open.
+//! Without the relay, a move closes no connection without need, and leaves no dead one open.
 
 use super::SOON;
 use super::hosts::{DESK, are_possible};
@@ -64,7 +64,7 @@ fn a_switchover_and_a_stop_close_each_tunnel_once_and_finish_downloads() {
     if !are_possible() {
         return;
     }
-    let sites = TwoSites::new(|spec| spec.policy.drain_timeout.0 = SOON).serving();
+    let sites = TwoSites::new(|spec| spec.policy.drain_timeout.0 = SOON).without_relay().serving();
     let tunnels = Tunnels::open(&sites);
     let request = |path: &'static str| {
         in_namespace(&sites.0.namespace(DESK), move || {
@@ -96,7 +96,7 @@ fn quiet_clients_behind_a_source_filter_follow_a_routed_move() {
     if !are_possible() {
         return;
     }
-    let sites = TwoSites::new(use_provider).serving();
+    let sites = TwoSites::new(use_provider).without_relay().serving();
     let (tunnels, began) = (Tunnels::open(&sites), Instant::now());
     sites.ask(&["switchover", "--to", "sbg", "--no-wait"]).assert_success();
     assert_eq!(tunnels.closes(began), TUNNELS);

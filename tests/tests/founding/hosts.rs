@@ -25,17 +25,20 @@ while [ "$1" != -- ]; do shift; done
 exec unshare --mount sh -c "mount --bind $HOSTS/$2/etc/twinsite /etc/twinsite && exec $SFTP_SERVER"
 "#;
 
-/// Stub of `systemctl` that runs the `ExecStart` line of the units in `deploy/systemd`.
+/// Stub of `systemctl` that runs the `ExecStart` and `ExecReload` lines of the units in `deploy/systemd`.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 stop() {
-  for unit in twinsite-node twinsite-guardian; do
+  for unit in ${*:-twinsite-node twinsite-guardian}; do
     kill "$(cat /run/twinsite/$unit.pid)" && flock /run/twinsite/$unit.pid true || exit 1
   done
 }
 case "$1 $2" in
 "enable --now") shift 2 ;;
-"restart "*) stop; shift ;;
+"restart twinsite-guardian") [ $# = 2 ] && stop twinsite-guardian || stop; shift ;;
 "stop "*) stop; exit ;;
+"reload twinsite-node")
+  result=$(twinsite $(sed -n 's/^ExecReload=[^ ]*twinsite //p' "$UNITS/twinsite-node.service")) || exit 1
+  echo "$result" | sed 's/^[^0-9]*//; s/;.*//' >/run/twinsite/twinsite-node.pid; exit ;;
 *) exit 64 ;;
 esac
 for unit in "$@"; do

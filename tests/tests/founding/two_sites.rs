@@ -16,7 +16,7 @@ use twinsite_tests::{CommandOutput, owner, program, retry, run_command};
 
 pub(super) const GRA: &str = "10.1.0.1";
 pub(super) const SBG: &str = "10.2.0.1";
-const WITNESS: &str = "10.3.0.1";
+pub(super) const WITNESS: &str = "10.3.0.1";
 pub(super) const ROUTER: &str = "switch";
 pub(super) const FLOATING: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 10)), 80);
 /// Each host with its port at the switch, its bridge, its public network and its number there.
@@ -76,6 +76,14 @@ impl TwoSites {
             }
         }
         this
+    }
+
+    /// Makes every planned move close the connections.
+    pub(super) fn without_relay(self) -> Self {
+        for host in [GRA, SBG] {
+            self.0.run(host, "sed -i '1i keep_connections = \"0s\"' /etc/twinsite/node.toml");
+        }
+        self
     }
 
     /// Starts the nodes, and waits until `gra` serves and a failover is possible.

@@ -3,11 +3,14 @@
 
 use std::collections::HashSet;
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 use twinsite_model::{ClusterName, NodeId};
 use twinsite_pki::CertificateAuthority;
-use twinsite_tests::{DebianContainer, program, run_command, run_command_within, skip};
+use twinsite_tests::{DebianContainer, in_namespace, program, run_command, run_command_within, skip};
 
 /// A cluster of one node, with the names of the example's `node.toml`.
 const CLUSTER: &str = r#"
@@ -125,7 +128,7 @@ fn the_package_installs_runs_upgrades_and_purges_cleanly() {
     let mut lintian = Command::new("lintian");
     lintian.args(["--allow-root", "--fail-on", "error,warning"]);
     lintian.arg(shared.path().join(package.trim_start_matches("/mnt/")));
-    let output = run_command_within(lintian, std::time::Duration::from_mins(20));
+    let output = run_command_within(lintian, Duration::from_mins(20));
     assert!(output.code == 0, "{}{}", output.out, output.err);
 
     let machine = DebianContainer::boot("gra-1", &root, shared.path());
@@ -284,6 +287,41 @@ fn survives_an_upgrade(machine: &DebianContainer, package: &str) {
     let output = machine.must(&format!("dpkg --install {package}"));
     assert!(output.contains("keeps running the former version"), "{output}");
     assert_eq!(SERVICES.map(|service| process(machine, service)), processes);
+    keeps_a_connection_through_a_reload(machine);
+}
+
+/// The client has its own namespace, because the connection of a local client is not kept.
+fn keeps_a_connection_through_a_reload(machine: &DebianContainer) {
+    let (clients, node) = (format!("tw-p{}", std::process::id()), process(machine, "twinsite-node"));
+    let link = format!(
+        "ip netns add {clients}; ip link add eth9 up type veth peer name eth0 netns {clients}; ip route add 192.0.2.9 dev eth9
+         ip -n {clients} address add 192.0.2.9 dev eth0; ip -n {clients} link set eth0 up; ip -n {clients} route add default dev eth0"
+    );
+    machine.network(&["sh", "-ec", &link]);
+    let mut client = in_namespace(&clients, || TcpStream::connect("10.1.0.200:80").unwrap());
+    let websocket = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==";
+    write!(client, "GET /ws?roomId=r&peerId=p HTTP/1.1\r\nHost: meet\r\n{websocket}\r\n\r\n").unwrap();
+    client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    let mut is_answered = |ping: u8| {
+        let pong = [0x8a, 1, ping];
+        let (mut received, mut byte) = (Vec::new(), [0]);
+        client.write_all(&[0x89, 0x81, 0, 0, 0, 0, ping]).unwrap();
+        while !received.ends_with(&pong) && client.read_exact(&mut byte).is_ok() {
+            received.extend(byte);
+        }
+        received.ends_with(&pong)
+    };
+    assert!(is_answered(1));
+    machine.must("systemctl restart twinsite-guardian && systemctl reload twinsite-node");
+    let successor = process(machine, "twinsite-node");
+    assert!(successor != node && is_answered(2));
+    std::thread::sleep(Duration::from_secs(25)); // longer than the watchdog's timeout
+    assert!(process(machine, "twinsite-node") == successor && is_answered(3));
+    // systemd notices the end of a main process that it did not start.
+    machine.must(&format!("kill -KILL {successor}"));
+    machine.wait(&format!("test ! -e /proc/{node} && systemctl is-active twinsite-node"));
+    holds_the_address(machine);
+    machine.network(&["ip", "netns", "delete", &clients]);
 }
 
 fn removed_and_purged(machine: &DebianContainer, before: &str) {

@@ -29,6 +29,7 @@ scenarios! {
     guardian_killed
     ipv6_host_cut
     leader_lost
+    maintenance
     majority_lost
     node_paused
     one_way_cut

@@ -2363,6 +2363,9 @@ pub struct Plan {
         ::prost::alloc::string::String,
         u32,
     >,
+    /// Whether media goes through the address, so that calls pause even if their connections are kept.
+    #[prost(bool, tag = "14")]
+    pub moves_media: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlannedStep {

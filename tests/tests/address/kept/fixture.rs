@@ -104,6 +104,10 @@ impl Fixture {
         }
     }
 
+    pub(super) fn private_address(&self, host: &str) -> IpAddr {
+        address_of(&self.lab, host, "eth1")
+    }
+
     pub(super) fn config(&self, node: &str) -> PathBuf {
         self.lab.directory().join(node).join("node.toml")
     }

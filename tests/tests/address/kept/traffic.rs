@@ -172,7 +172,7 @@ async fn open(
     };
     let request = format!(
         "{method} /{kind:?}/{client}?roomId=r{} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n",
-        client / 10
+        client % 100
     );
     stream.write_all(request.as_bytes()).await?;
     stream.flush().await?;

@@ -1,6 +1,6 @@
 //! Forwards media from a floating IP to the instance that owns the port, in a separate nftables table.
 
-use super::forwarding_rules::{CHAINS, Chain, ChainHook, Rule, of_address, to_instance};
+use super::forwarding_rules::{CHAINS, Chain, ChainHook, Rule, of_address, relayed, to_instance};
 use super::kernel::nftables::{self, Change, comment, commit, is_dormant};
 use super::kernel::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
@@ -86,7 +86,8 @@ fn rules(wanted: &[ForwardedAddress]) -> Vec<Rule> {
     let wanted: Vec<_> = wanted.iter().filter(|forwarded| !forwarded.routes.is_empty()).collect();
     let routes: BTreeSet<_> = wanted.iter().flat_map(|forwarded| &forwarded.routes).copied().collect();
     let of_addresses = wanted.iter().flat_map(|forwarded| of_address(forwarded.address));
-    routes.into_iter().map(to_instance).chain(of_addresses).collect()
+    let relayed = relayed().into_iter().filter(|_| !wanted.is_empty());
+    relayed.chain(routes.into_iter().map(to_instance)).chain(of_addresses).collect()
 }
 
 fn is_same(mut found: Vec<(String, Vec<u8>)>, wanted: &[Rule]) -> bool {

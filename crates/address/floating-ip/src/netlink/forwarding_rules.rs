@@ -6,7 +6,7 @@
 
 use super::fence::rules::{
     DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP, NFPROTO_IPV4,
-    NFPROTO_IPV6, PacketField, REGISTER, compare, equals, jump, load, meta, verdict,
+    NFPROTO_IPV6, PacketField, REGISTER, accept_on_relay, compare, equals, jump, load, meta, verdict,
 };
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::nftables::{
@@ -113,6 +113,15 @@ fn bytes(address: IpAddr) -> Vec<u8> {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
     }
+}
+
+/// Passes the packets of kept connections, which continue on a host without the address.
+pub(super) fn relayed() -> [Rule; 2] {
+    [("arrive", MetaKey::Iifname), ("leave", MetaKey::Oifname)].map(|(chain, interface)| Rule {
+        chain,
+        name: "relayed".to_owned(),
+        expressions: accept_on_relay(interface),
+    })
 }
 
 /// The rules of one floating IP.

@@ -16,6 +16,9 @@ const LINGER: Duration = Duration::from_secs(5);
 /// The same, while the kernel still has data for a client that does not read. Its probes are at most this far apart.
 const UNSENT_LINGER: Duration = Duration::from_secs(125);
 
+/// Timeouts for which connections wait after their owner has released the address. That covers an election.
+const VACANCY_TIMEOUTS: u32 = 5;
+
 /// The socket of a client's connection.
 pub trait KeptSocket: Send + Sync {
     fn flow(&self) -> Flow;
@@ -70,6 +73,8 @@ struct ReplyPath {
     /// Whether a provider routes the address. Its route may be ahead of the agreed owner, or behind.
     is_routed: bool,
     link: Option<u64>,
+    /// Whether the last link has reported a release, instead of falling silent. No owner has then reset the clients.
+    is_vacant: bool,
     /// Time of the last message on that link.
     alive_at: BootTime,
     /// Time at which a handover last listed connections.
@@ -79,8 +84,12 @@ struct ReplyPath {
 }
 
 impl ReplyPath {
+    fn is_lost(&self, now: BootTime, timeout: Duration) -> bool {
+        now.since(self.alive_at) > if self.is_vacant { VACANCY_TIMEOUTS * timeout } else { timeout }
+    }
+
     fn switch_to(&mut self, id: u64, link: &Link, now: BootTime) {
-        (self.link, self.alive_at) = (Some(id), now);
+        (self.link, self.is_vacant, self.alive_at) = (Some(id), false, now);
         for (flow, packet) in std::mem::take(&mut self.waiting).into_packets() {
             link.outbox.push(flow, packet);
         }
@@ -218,7 +227,7 @@ impl Carrier {
             } else if path.link == Some(id) && (path.is_routed || link.holds(*address)) {
                 path.alive_at = now;
             } else if path.link == Some(id) {
-                path.link = None;
+                (path.link, path.is_vacant) = (None, true);
             }
         }
         let mut packets = message.packets;
@@ -265,10 +274,10 @@ impl Carrier {
         });
     }
 
-    /// Gives up the connections of each address that no forwarder has served for `timeout`.
+    /// Gives up the connections of each address that no forwarder has served in time.
     fn abort_unserved(&mut self, now: BootTime, timeout: Duration) {
         let mut changes = Vec::new();
-        for (address, path) in self.paths.iter_mut().filter(|(_, path)| now.since(path.alive_at) > timeout) {
+        for (address, path) in self.paths.iter_mut().filter(|(_, path)| path.is_lost(now, timeout)) {
             (path.link, path.alive_at, path.waiting) = (None, now, PacketQueue::default());
             for (flow, kept) in
                 self.flows.iter().filter(|(flow, kept)| flow.address == *address && kept.is_bound)

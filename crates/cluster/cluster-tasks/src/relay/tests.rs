@@ -187,13 +187,14 @@ fn without_an_owner_the_socket_is_aborted_and_the_next_owner_resets_its_client()
     let mut fixture = Fixture::new();
     fixture.hosts[0].holds(false);
     fixture.exchange(3);
+    fixture.exchange(15);
     assert!(fixture.socket.is_open());
-    fixture.exchange(4);
+    fixture.exchange(16);
     assert_eq!((fixture.socket.is_open(), fixture.carrier.count()), (false, 0));
-    fixture.exchange(5);
+    fixture.exchange(17);
     assert_eq!(fixture.is_diverted(), [false; 2]);
     fixture.hosts[1].holds(true);
-    (6..9).for_each(|now| assert_eq!(fixture.exchange(now), 0));
+    (18..21).for_each(|now| assert_eq!(fixture.exchange(now), 0));
     assert_eq!(fixture.hosts.map(|host| host.kernel.reset.lock().clone()), [vec![], vec![flow(1).tuple]]);
 }
 

@@ -261,6 +261,7 @@ fn a_plan_shows_steps_rules_and_the_refusal() {
         rooms: Some(3),
         tunnels: Some(12),
         keeps_connections: false,
+        moves_media: false,
         carried_connections: [("sbg-1".to_owned(), 3)].into(),
     };
     assert_screen("plan", &moves::plan_text(&plan));

@@ -108,6 +108,7 @@ exercises![
     "owner-killed-redis-hung",
     "switchover",
     "switchover-and-back",
+    "maintenance",
     "leader-handover",
     "switchover-target-dies",
     "bad-candidate",

@@ -131,6 +131,7 @@ fn show_plan(plan: &v1::Plan, json: bool) -> Result<Exit, CliError> {
             "rooms": plan.rooms,
             "tunnels": plan.tunnels,
             "keeps_connections": plan.keeps_connections,
+            "moves_media": plan.moves_media,
             "carried_connections": plan.carried_connections,
         }))?;
     } else {
@@ -145,6 +146,9 @@ const CALL_EFFECTS: [&str; 3] = [
     "            edumeet 3 also mutes people in larger rooms, and forgets granted roles and raised hands",
     "            after an hour in a call, it does not let them back into a locked room",
 ];
+
+const FORWARDED_CALL_EFFECT: &str =
+    "  calls     sound and picture stop for 1 to 5 s, because their media is forwarded";
 
 pub(crate) fn plan_text(plan: &v1::Plan) -> String {
     let or_nobody = |name: &str| if name.is_empty() { "nobody".to_owned() } else { name.to_owned() };
@@ -177,6 +181,7 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
         if plan.keeps_connections {
             let owner = &plan.from_name;
             lines.push(format!("  people    {tunnels} connections{places} would stay open; {owner} carries them until they end"));
+            lines.extend((rooms > 0 && plan.moves_media).then(|| FORWARDED_CALL_EFFECT.to_owned()));
         } else {
             lines.push(format!("  people    {tunnels} connections{places} would reconnect"));
             lines.extend(CALL_EFFECTS.iter().filter(|_| rooms > 0).map(ToString::to_string));

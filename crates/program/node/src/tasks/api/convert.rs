@@ -175,7 +175,12 @@ fn forecast(state: &State, forecast: &Forecast) -> v1::Forecast {
 /// Converts the plan of a move.
 pub(crate) fn plan(state: &State, plan: &Plan) -> v1::Plan {
     let name = |node: Option<NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();
+    let moves_media = state.spec.as_ref().is_some_and(|spec| {
+        let address = spec.floating_ip(&plan.ip).map(|ip| ip.address);
+        spec.sites.iter().any(|site| address.is_some() && state.expected_announcement(&site.name) == address)
+    });
     v1::Plan {
+        moves_media,
         floating_ip: plan.ip.to_string(),
         kind: kind_to_pb(plan.kind).into(),
         from_name: name(plan.from),
