@@ -56,6 +56,8 @@ impl DebianContainer {
                 this.init = init;
                 let output = this.run("systemctl is-system-running --wait");
                 if ["running", "degraded"].contains(&output.out.trim()) {
+                    // On a real host, udev sets this mode. A mounted file would belong to this machine.
+                    this.must("grep --quiet ' /dev/net/tun ' /proc/self/mounts || chmod 666 /dev/net/tun");
                     return this;
                 }
             }

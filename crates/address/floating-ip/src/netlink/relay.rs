@@ -142,7 +142,7 @@ pub fn relay_obstacle() -> Option<String> {
     }
     let error = File::options().read(true).write(true).open(TUN_FILE).err()?;
     Some(format!(
-        "{TUN_FILE}: {error}; load the module `tun`, and pass that device to the service or container"
+        "{TUN_FILE}: {error}; load the module `tun`, and let the node's user, unit and container open it"
     ))
 }
 

@@ -15,7 +15,7 @@ pub(super) use server::{ReloadOrder, serve};
 use crate::error::NodeError;
 use protocol::{ControlStream, Request, Response};
 use std::path::Path;
-use twinsite_node_config::{config, live_credentials};
+use twinsite_node_config::config;
 
 /// The result of a reload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -28,9 +28,8 @@ pub struct Reloaded {
 
 /// Asks this host's node to replace itself with the calling program. Returns when the new process is ready.
 pub async fn reload(config_file: &Path) -> Result<Reloaded, NodeError> {
-    // Files that this program cannot use must not stop the running node.
+    // Files that this program cannot use must not stop the running node. systemd passes no credentials to a reload.
     let loaded = config::load(config_file)?;
-    live_credentials::load(&loaded)?;
     let program =
         std::env::current_exe().map_err(|source| NodeError::System { what: "find this program", source })?;
     let mut stream = ControlStream::connect(&loaded.node.data).await.map_err(|error| {
