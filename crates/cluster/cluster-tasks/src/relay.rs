@@ -202,7 +202,9 @@ impl Relay {
             let receive = |message: RelayMessage| {
                 let (now, status) = (M::boot_now(), message.status.as_ref().map(|status| status.is_retiring));
                 let packets = self.0.carrier.lock().receive(id, message, now, self.timeout());
-                packets.iter().for_each(|packet| self.0.kernel.deliver(packet));
+                for packet in &packets {
+                    self.0.kernel.deliver(packet);
+                }
                 if status.is_some() {
                     if std::mem::take(&mut is_dialling) {
                         self.0.dialling.lock().remove(&peer);

@@ -23,7 +23,7 @@ pub(super) enum Role {
 
 #[derive(Default)]
 struct Roles {
-    roles: BTreeMap<IpAddr, Role>,
+    by_address: BTreeMap<IpAddr, Role>,
     candidates: BTreeMap<IpAddr, BTreeSet<NodeId>>,
     is_retiring: bool,
 }
@@ -56,7 +56,7 @@ impl AddressRoles {
             (ip.address, role)
         });
         let roles = roles.collect();
-        self.0.lock().roles = roles;
+        self.0.lock().by_address = roles;
         self.set_candidates(spec);
     }
 
@@ -71,7 +71,7 @@ impl AddressRoles {
     pub(super) fn retire(&self) {
         let mut roles = self.0.lock();
         roles.is_retiring = true;
-        for role in roles.roles.values_mut() {
+        for role in roles.by_address.values_mut() {
             *role = match role {
                 Role::Leased(_) => Role::Leased(Weak::new()),
                 Role::Routed { .. } => Role::Routed { is_confirmed_here: false },
@@ -89,16 +89,16 @@ impl AddressRoles {
 
     /// Whether this process has learnt of an address for which it is a candidate.
     pub(super) fn are_known(&self) -> bool {
-        !self.0.lock().roles.is_empty()
+        !self.0.lock().by_address.is_empty()
     }
 
     pub(super) fn is_known(&self, address: IpAddr) -> bool {
-        self.0.lock().roles.contains_key(&address)
+        self.0.lock().by_address.contains_key(&address)
     }
 
     /// Whether the clients' packets are known to arrive here.
     pub(super) fn holds(&self, address: IpAddr) -> bool {
-        match self.0.lock().roles.get(&address) {
+        match self.0.lock().by_address.get(&address) {
             Some(Role::Leased(handle)) => handle.upgrade().is_some_and(|handle| handle.answers()),
             Some(Role::Routed { is_confirmed_here }) => *is_confirmed_here,
             None => false,
@@ -107,12 +107,12 @@ impl AddressRoles {
 
     /// Whether this node may send from the address now.
     pub(super) fn may_send(&self, address: IpAddr) -> bool {
-        let is_routed = matches!(self.0.lock().roles.get(&address), Some(Role::Routed { .. }));
+        let is_routed = matches!(self.0.lock().by_address.get(&address), Some(Role::Routed { .. }));
         is_routed || self.holds(address)
     }
 
     #[cfg(test)]
     pub(super) fn set(&self, address: IpAddr, role: Role) {
-        self.0.lock().roles.insert(address, role);
+        self.0.lock().by_address.insert(address, role);
     }
 }

@@ -82,7 +82,7 @@ impl Predecessor {
             match &started {
                 Ok(pid) => service_manager::pass_on(*pid),
                 Err(error) => {
-                    tracing::error!(program = %program.display(), %error, "the successor did not start")
+                    tracing::error!(program = %program.display(), %error, "the successor did not start");
                 }
             }
             started
@@ -150,7 +150,9 @@ impl Predecessor {
         if let Response::Close(places) =
             node.call(&Request::Carrying { connections: self.connections(), tunnels }).await.ok()?
         {
-            places.into_iter().for_each(|place| host.proxy.close_tunnels(&place.into()));
+            for place in places {
+                host.proxy.close_tunnels(&place.into());
+            }
         }
         Some(node)
     }

@@ -68,18 +68,17 @@ async fn respond(
         let response = match request {
             Request::Reload { program } => {
                 let mut orders = orders.lock().await;
-                let admitted = if orders.is_some() {
-                    admit(&shared).await
-                } else {
-                    Err("a reload is running".to_owned())
-                };
-                match admitted.map(|state| (state, orders.take())) {
-                    Ok((state, orders)) => {
-                        return drop(
-                            orders.map(|it| it.try_send(ReloadOrder { program, caller: stream, state })),
-                        );
-                    }
-                    Err(why) => Response::Failed(why),
+                match orders.take() {
+                    None => Response::Failed("a reload is running".to_owned()),
+                    Some(sender) => match admit(&shared).await {
+                        Ok(state) => {
+                            return drop(sender.try_send(ReloadOrder { program, caller: stream, state }));
+                        }
+                        Err(why) => {
+                            *orders = Some(sender);
+                            Response::Failed(why)
+                        }
+                    },
                 }
             }
             Request::Carrying { connections, tunnels } => {

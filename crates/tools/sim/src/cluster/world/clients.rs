@@ -21,7 +21,7 @@ const SEND_INTERVAL: TrueTime = 50 * MS;
 pub(crate) struct Clients {
     world: Arc<RelayWorld>,
     provider: SimProvider,
-    clients: Vec<Client>,
+    all: Vec<Client>,
     next_port: u16,
     sent_at: TrueTime,
     /// A description of each reset connection.
@@ -46,15 +46,7 @@ impl Clients {
         let names = spec.floating_ips.iter().map(|ip| (ip.address, ip.name.clone())).collect();
         let (processes, sent) = (Mutex::default(), Mutex::default());
         let world = Arc::new(RelayWorld { net, names, processes, sent, binds_nothing });
-        Self {
-            world,
-            provider,
-            clients: Vec::new(),
-            next_port: 0,
-            sent_at: 0,
-            resets: Vec::new(),
-            relayed: 0,
-        }
+        Self { world, provider, all: Vec::new(), next_port: 0, sent_at: 0, resets: Vec::new(), relayed: 0 }
     }
 
     pub(crate) fn start_process(&self, node: NodeId, kernel: Kernel) -> Arc<RelayProcess> {
@@ -65,13 +57,7 @@ impl Clients {
     pub(crate) fn add(&mut self) {
         for (address, ip) in self.world.names.clone() {
             let server = SocketAddr::new(address, 443);
-            self.clients.push(Client {
-                ip,
-                server,
-                connection: None,
-                entry: None,
-                waits_since: Executor::now(),
-            });
+            self.all.push(Client { ip, server, connection: None, entry: None, waits_since: Executor::now() });
         }
     }
 
@@ -80,7 +66,7 @@ impl Clients {
         let is_served = |it: &Client| {
             it.entry.is_some() && it.connection.is_some() && Executor::now() - it.waits_since < within
         };
-        self.clients.iter().all(is_served)
+        self.all.iter().all(is_served)
     }
 
     /// Receives and sends. `is_stopped` selects frozen hosts, and `limit` is the longest wait at a running one.
@@ -97,7 +83,7 @@ impl Clients {
         }
         self.sent_at = now;
         let processes: Vec<_> = self.world.processes.lock().iter().filter_map(Weak::upgrade).collect();
-        for client in &mut self.clients {
+        for client in &mut self.all {
             let answers = nodes.iter().find_map(|node| Some((node.id, node.kernel.answers(&client.ip)?.0)));
             let (host, token) = match self.provider.routing(&client.ip) {
                 Some(routing) => (routing.to, None),
@@ -155,7 +141,7 @@ impl Clients {
             let is_receiver = |it: &&mut Client| {
                 it.connection.as_ref().is_some_and(|(socket, _)| socket.flow == packet.flow)
             };
-            let Some(client) = self.clients.iter_mut().find(is_receiver) else { continue };
+            let Some(client) = self.all.iter_mut().find(is_receiver) else { continue };
             client.waits_since = Executor::now();
             self.relayed +=
                 u64::from(client.connection.as_ref().is_some_and(|(_, node)| *node != packet.node));

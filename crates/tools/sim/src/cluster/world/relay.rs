@@ -251,7 +251,7 @@ impl RelayKernel for Host {
             Some(socket) if socket.is_detached.load(Ordering::Relaxed) => self.send(flow, false),
             // The proxy checks the lease of an attached socket.
             Some(_) if self.kernel.answers(&self.world.names[&flow.address]).is_some() => {
-                self.send(flow, false)
+                self.send(flow, false);
             }
             Some(_) => {}
             None => process.read(model_packet(flow, true, RST)),
