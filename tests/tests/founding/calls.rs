@@ -163,10 +163,11 @@ fn every_event_with_forwarding() {
     every_event(AnnounceMode::Floating, true);
 }
 
-/// Six switchovers and a reload of every node, without a reconnect. Returns the longest silence.
+/// Six switchovers and a reload of every node, without a reconnect.
 #[allow(clippy::print_stdout, reason = "the manual has these times")]
-fn maintenance(mode: AnnounceMode, forward: bool) -> Option<Duration> {
-    let (mut call, paths) = (Call::start(mode, forward, |_| {})?, [AT_GRA, AT_FLOATING]);
+fn maintenance(mode: AnnounceMode, forward: bool) {
+    let Some(mut call) = Call::start(mode, forward, |_| {}) else { return };
+    let paths = [if forward { AT_FLOATING } else { AT_GRA }];
     call.hears("join", &paths);
     let control = call.hears("stay", &paths);
     let switchovers = ["sbg", "gra", "sbg", "gra", "sbg", "gra"].map(|site| {
@@ -179,18 +180,15 @@ fn maintenance(mode: AnnounceMode, forward: bool) -> Option<Duration> {
         call.hears("stay", &paths)
     });
     println!("silence: control {control:.0?}; switchovers {switchovers:.0?}; reloads {reloads:.0?}");
-    switchovers.into_iter().chain(reloads).max()
+    assert!(switchovers.into_iter().chain(reloads).all(|it| it <= time_limit(Duration::from_millis(200))));
 }
 
 #[test]
 fn maintenance_with_the_address_of_the_site() {
-    let silence = maintenance(AnnounceMode::Site, false);
-    assert!(silence <= Some(time_limit(Duration::from_millis(200))));
+    maintenance(AnnounceMode::Site, false);
 }
 
 #[test]
 fn maintenance_with_forwarding() {
-    // The instance accepts media from the new owner's address after the browser's next connectivity check.
-    let silence = maintenance(AnnounceMode::Floating, true);
-    assert!(silence <= Some(time_limit(Duration::from_secs(6))));
+    maintenance(AnnounceMode::Floating, true);
 }

@@ -19,7 +19,7 @@ impl ConnectionTuple {
     }
 }
 
-/// A TCP connection, with the floating IP at which it arrived.
+/// A TCP connection or a UDP flow, with the floating IP at which it arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Flow {
     pub address: IpAddr,

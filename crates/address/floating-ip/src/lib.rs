@@ -24,7 +24,7 @@ pub use netlink::{
     obstacle, packets_are_not_forwarded, preflight_check, remove_rules, route_replies, sending_connections,
     take_over, tickle_clients,
 };
-pub use netlink::{RelayDevice, client_path, open_connections, relay_obstacle};
+pub use netlink::{IceCheck, IceCheckReader, RelayDevice, client_path, open_connections, relay_obstacle};
 pub use provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
 };

@@ -14,6 +14,7 @@ mod addresses;
 mod carrier;
 mod forwarder;
 mod handover;
+mod ice_checks;
 mod link;
 mod packet;
 #[cfg(test)]
@@ -38,10 +39,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use twinsite_floating_ip::Flow;
+use twinsite_floating_ip::{Flow, IceCheck};
 use twinsite_model::{BootTime, ClusterSpec, Incarnation, NodeId, State};
 
 const TICK: Duration = Duration::from_millis(50);
+/// The tick while calls wait for this host to get their address.
+const CALL_TICK: Duration = Duration::from_millis(5);
 /// Interval at which ended connections are removed, and rules restored.
 const CLEAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a link has failed.
@@ -135,8 +138,13 @@ impl Relay {
         let Some(header) = TcpHeader::parse(packet) else { return };
         let is_reply = self.0.carrier.lock().send(&header, packet, now);
         if !is_reply {
-            self.0.forwarder.lock().forward(&header, packet);
+            self.0.forwarder.lock().forward(&header, packet, now);
         }
+    }
+
+    /// Remembers a connectivity check that this host has forwarded, for the next handover.
+    pub fn record_ice_check(&self, check: IceCheck, now: BootTime) {
+        self.0.forwarder.lock().own_checks.insert(check, now);
     }
 
     /// Keeps the carrier's links open, and runs all timers. Never returns.
@@ -159,7 +167,8 @@ impl Relay {
             if peers.is_empty() && self.0.forwarder.lock().is_idle() {
                 self.0.busy.notified().await;
             } else {
-                let _tick = M::timeout(TICK, self.0.busy.notified()).await;
+                let tick = if self.0.forwarder.lock().awaits_calls() { CALL_TICK } else { TICK };
+                let _tick = M::timeout(tick, self.0.busy.notified()).await;
             }
         }
     }
@@ -168,7 +177,10 @@ impl Relay {
     pub async fn serve<M: NodeRuntime>(self, channel: RelayChannel) {
         let (id, outbox) = self.0.forwarder.lock().connect();
         self.0.busy.notify_one();
-        let receive = |message| {
+        let receive = |message: RelayMessage| {
+            if !message.ice_checks.is_empty() {
+                self.0.busy.notify_one();
+            }
             let received = self.0.forwarder.lock().receive(id, message, M::boot_now());
             received.inspect_err(|error| tracing::warn!(%error, "connections cannot be relayed")).is_ok()
         };

@@ -856,6 +856,19 @@ pub struct RelayFrame {
     /// Whole IP packets.
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub packets: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// From an owner during a handover, oldest first.
+    #[prost(message, repeated, tag = "5")]
+    pub ice_checks: ::prost::alloc::vec::Vec<RelayIceCheck>,
+}
+/// The newest STUN binding request of a forwarded call.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RelayIceCheck {
+    #[prost(bytes = "vec", tag = "1")]
+    pub address: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, optional, tag = "2")]
+    pub connection: ::core::option::Option<RollConnection>,
+    #[prost(bytes = "vec", tag = "3")]
+    pub request: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RelayChange {

@@ -1,6 +1,6 @@
 //! Forwards media from a floating IP to the instance that owns the port, in a separate nftables table.
 
-use super::forwarding_rules::{CHAINS, Chain, ChainHook, Rule, of_address, relayed, to_instance};
+use super::forwarding_rules::{CHAINS, Chain, ChainHook, Rule, ice_checks, of_address, relayed, to_instance};
 use super::kernel::nftables::{self, Change, comment, commit, is_dormant};
 use super::kernel::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
@@ -12,6 +12,7 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 use twinsite_model::spec::media::MediaRoute;
 
@@ -50,7 +51,16 @@ impl ForwardingError {
 /// Reconciles this host's forwarding rules, and removes them if there are no routes. The rules are read each
 /// time, so that outside changes are repaired. Returns whether any change was needed.
 pub fn forward_media(wanted: &[ForwardedAddress]) -> Result<bool, ForwardingError> {
-    match reconcile(wanted) {
+    // Forwarding works without `nft_log`.
+    static CAN_LOG: AtomicBool = AtomicBool::new(true);
+    let mut result = reconcile(&rules(wanted, CAN_LOG.load(Ordering::Relaxed)));
+    if result.as_ref().is_err_and(|error| is_errno(error, Errno::NOENT)) {
+        result = reconcile(&rules(wanted, false)).inspect(|_| {
+            tracing::warn!("planned moves will interrupt forwarded calls; load the modules nft_log and nfnetlink_log, and reload the node");
+            CAN_LOG.store(false, Ordering::Relaxed);
+        });
+    }
+    match result {
         Err(error) if is_errno(&error, Errno::PERM) || is_errno(&error, Errno::ACCESS) => {
             Err(ForwardingError::NotAllowed)
         }
@@ -58,8 +68,7 @@ pub fn forward_media(wanted: &[ForwardedAddress]) -> Result<bool, ForwardingErro
     }
 }
 
-fn reconcile(wanted: &[ForwardedAddress]) -> io::Result<bool> {
-    let wanted = rules(wanted);
+fn reconcile(wanted: &[Rule]) -> io::Result<bool> {
     let mut line = NetlinkSocket::open(NETLINK_NETFILTER)?;
     let found = nftables::labels(&mut line, FAMILY, TABLE)?;
     // An empty table does not appear in a list of rules.
@@ -73,21 +82,22 @@ fn reconcile(wanted: &[ForwardedAddress]) -> io::Result<bool> {
             removed => removed.map(|()| true),
         };
     }
-    if is_same(found.into_iter().map(|rule| (rule.chain, rule.comment)).collect(), &wanted)
+    if is_same(found.into_iter().map(|rule| (rule.chain, rule.comment)).collect(), wanted)
         && is_there(&mut line)?
     {
         return Ok(false);
     }
-    commit(&mut line, None, replacement(&wanted))?;
+    commit(&mut line, None, replacement(wanted))?;
     Ok(true)
 }
 
-fn rules(wanted: &[ForwardedAddress]) -> Vec<Rule> {
+fn rules(wanted: &[ForwardedAddress], can_log: bool) -> Vec<Rule> {
     let wanted: Vec<_> = wanted.iter().filter(|forwarded| !forwarded.routes.is_empty()).collect();
     let routes: BTreeSet<_> = wanted.iter().flat_map(|forwarded| &forwarded.routes).copied().collect();
     let of_addresses = wanted.iter().flat_map(|forwarded| of_address(forwarded.address));
+    let checks = wanted.iter().filter(|_| can_log).flat_map(|forwarded| ice_checks(forwarded.address));
     let relayed = relayed().into_iter().filter(|_| !wanted.is_empty());
-    relayed.chain(routes.into_iter().map(to_instance)).chain(of_addresses).collect()
+    relayed.chain(routes.into_iter().map(to_instance)).chain(of_addresses).chain(checks).collect()
 }
 
 fn is_same(mut found: Vec<(String, Vec<u8>)>, wanted: &[Rule]) -> bool {

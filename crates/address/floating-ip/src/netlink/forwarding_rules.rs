@@ -6,8 +6,10 @@
 
 use super::fence::rules::{
     DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP, NFPROTO_IPV4,
-    NFPROTO_IPV6, PacketField, REGISTER, accept_on_relay, compare, equals, jump, load, meta, verdict,
+    NFPROTO_IPV6, PacketField, REGISTER, STUN_COOKIE, STUN_TYPE, accept_on_relay, compare, equals, jump,
+    load, meta, verdict,
 };
+use super::ice_checks::LOG_GROUP;
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::nftables::{
     Bitwise, DataAttribute, Expressions, Immediate, InetHookNumber, MetaKey, Operator, Verdict,
@@ -41,6 +43,12 @@ const NFT_CT_DST_IP6: u32 = 22;
 const IP_CT_DIR_ORIGINAL: u8 = 0;
 /// Status bit: the destination was translated (`include/uapi/linux/netfilter/nf_conntrack_common.h`).
 const IPS_DST_NAT: u32 = 1 << 5;
+const IPS_SEEN_REPLY: u32 = 1 << 1;
+/// `enum nft_log_attributes`.
+const NFTA_LOG_GROUP: u16 = 1;
+/// RFC 8489, section 5.
+const BINDING_REQUEST: [u8; 2] = [0, 1];
+const MAGIC_COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
 
 /// The hook of a base chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,12 +77,14 @@ const fn base(name: &'static str, kind: &'static str, hook: InetHookNumber, prio
     Chain { name, base: Some(ChainHook { kind, hook, priority }) }
 }
 
-/// The chains, each after its jump targets. The priorities are `nft`'s `raw`, `dstnat` and `srcnat`; `leave`
+/// The chains, each after its jump targets. The priorities are `nft`'s `raw`, `mangle`, `dstnat` and `srcnat`; `leave`
 /// runs after the reverse translation.
-pub(super) const CHAINS: [Chain; 6] = [
+pub(super) const CHAINS: [Chain; 8] = [
     Chain { name: "instances4", base: None },
     Chain { name: "instances6", base: None },
     base("arrive", "filter", InetHookNumber::PreRouting, -300),
+    base("checks", "filter", InetHookNumber::PreRouting, -150),
+    base("repeat", "nat", InetHookNumber::LocalOut, -100),
     base("send", "nat", InetHookNumber::PreRouting, -100),
     base("return", "nat", InetHookNumber::PostRouting, 100),
     base("leave", "filter", InetHookNumber::PostRouting, 300),
@@ -154,6 +164,35 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
         rule("return", "through here: to", answer_through_here),
         rule("leave", "not held here: from", [&is(source)[..], &elsewhere(NFTA_FIB_F_SADDR)].concat()),
     ]
+}
+
+/// Copies the connectivity checks to a floating IP for this process, and forwards those that it repeats.
+pub(super) fn ice_checks(address: IpAddr) -> [Rule; 2] {
+    let Family { version, destination, instances, .. } = family(address);
+    let is_check = [
+        [meta(MetaKey::Nfproto), equals(&[version])],
+        [meta(MetaKey::L4Proto), equals(&[IPPROTO_UDP])],
+        [load(STUN_COOKIE), equals(&MAGIC_COOKIE)],
+        [load(STUN_TYPE), equals(&BINDING_REQUEST)],
+        [load(destination), equals(&bytes(address))],
+    ]
+    .concat();
+    // Only flows that an instance has answered count. A repeated check would otherwise bypass the host's firewall.
+    let answered = IPS_DST_NAT | IPS_SEEN_REPLY;
+    let group = DefaultNla::new(NFTA_LOG_GROUP, LOG_GROUP.to_be_bytes().to_vec());
+    let copy = vec![
+        tracked(NFT_CT_STATUS, None),
+        masked(answered),
+        equals(&answered.to_ne_bytes()),
+        Expressions::Other { expression_type: "log".to_owned(), attributes: vec![group] },
+    ];
+    let is_repeated = compare(Operator::NotEqual, RTN_LOCAL.to_ne_bytes().to_vec());
+    let forward = vec![lookup(NFTA_FIB_F_SADDR), is_repeated, jump(instances)];
+    [("checks", copy), ("repeat", forward)].map(|(chain, action)| Rule {
+        chain,
+        name: format!("connectivity checks to {address}"),
+        expressions: [is_check.clone(), action].concat(),
+    })
 }
 
 /// The rule that forwards to one instance.

@@ -5,7 +5,7 @@ use crate::{HolderProcess, SOON, V4, V6, holder};
 use socket2::{Domain, Socket, Type};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
-use twinsite_floating_ip::{ForwardedAddress, forward_media};
+use twinsite_floating_ip::{Flow, ForwardedAddress, IceCheck, IceCheckReader, forward_media};
 use twinsite_model::spec::media::MediaRoute;
 
 /// The test port of each instance.
@@ -118,6 +118,54 @@ fn media_reaches_its_instance_through_the_current_holder() {
             assert!(hosts.inside(host, || forward_media(&[]).unwrap()));
             assert!(!hosts.inside(host, || forward_media(&[]).unwrap()), "no leftover remains");
             assert!(!hosts.at(host, "nft list ruleset").contains("twinsite_media"));
+        }
+        b.release();
+    }
+}
+
+#[test]
+fn the_next_holder_repeats_only_the_checks_of_answered_flows() {
+    const CHECK: &[u8] = b"\0\x01\0\0\x21\x12\xa4\x42transaction!";
+    if holder::run_if_child() {
+        return;
+    }
+    let hosts = hosts_or_return!("the_next_holder_repeats_only_the_checks_of_answered_flows");
+    let reader = hosts.inside("a", || IceCheckReader::open().unwrap());
+    for address in [V4, V6] {
+        let [mut a, mut b] = PORTS.map(|(host, port)| {
+            hosts.at(host, "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1");
+            receive(&hosts, host, port, address);
+            hosts.inside(host, move || forward_media(&forwarded(address)).unwrap());
+            HolderProcess::start(&hosts, host, address)
+        });
+        a.hold(1);
+        let calls = PORTS.map(|(host, port)| {
+            let client = Client::new(&hosts, SocketAddr::new(address, port));
+            assert!(client.reaches(host));
+            let unanswered = Client::new(&hosts, SocketAddr::new(address, port + 1));
+            (0..4).for_each(|_| drop(unanswered.0.send(CHECK)));
+            client.0.send(CHECK).unwrap();
+            let deadline = Instant::now() + SOON;
+            let read = std::iter::repeat_with(|| reader.read())
+                .find(|it| !it.is_empty() || Instant::now() > deadline)
+                .unwrap();
+            let flow = Flow::new(client.0.local_addr().unwrap(), client.0.peer_addr().unwrap());
+            let check = IceCheck { flow, request: CHECK.to_vec() };
+            assert_eq!(read, std::slice::from_ref(&check));
+            (client, check)
+        });
+        a.release();
+        b.hold(2);
+        reached(&hosts, address);
+        for (client, check) in calls {
+            while client.0.recv(&mut [0; 64]).is_ok() {}
+            hosts.inside("b", move || check.repeat().unwrap());
+            client.0.set_read_timeout(Some(SOON)).unwrap();
+            assert!(
+                client.0.recv(&mut [0; 64]).is_ok(),
+                "no response through the new holder: {:?}",
+                client.0
+            );
         }
         b.release();
     }

@@ -8,7 +8,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_floating_ip::Flow;
+use twinsite_floating_ip::{Flow, IceCheck};
 use twinsite_model::{BootTime, NodeId};
 
 /// Time for which an ended connection stays listed after its last packet, because that packet may be repeated.
@@ -155,6 +155,13 @@ impl Carrier {
             kept.is_bound = kept.socket.bind()?;
         }
         Ok(())
+    }
+
+    /// Sends connectivity checks to all other possible owners.
+    pub(super) fn send_ice_checks(&self, checks: &[IceCheck]) {
+        for link in self.links.values().filter(|link| link.peer != Peer::Local && !checks.is_empty()) {
+            link.outbox.write(|message| message.ice_checks.extend_from_slice(checks));
+        }
     }
 
     /// Registers a new link, and sends the whole list.

@@ -2,6 +2,7 @@
 //! It sends the replies only while this node may answer for the address.
 
 use super::addresses::AddressRoles;
+use super::ice_checks::IceChecks;
 use super::link::{FlowChange, ForwarderStatus, Outbox, RelayMessage};
 use super::packet::TcpHeader;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +10,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_floating_ip::{ConnectionTuple, Flow};
+use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck};
 use twinsite_model::BootTime;
 
 /// Time for which the clients of a lost carrier are remembered, in case this node gets the address. They time out earlier.
@@ -31,6 +32,8 @@ pub trait RelayKernel: Send + Sync {
     fn transmit(&self, flow: Flow, packet: &[u8]);
     /// Makes clients notice that their connections are gone. It sends only while `may` holds.
     fn reset(&self, address: IpAddr, clients: Vec<ConnectionTuple>, may: Box<dyn Fn() -> bool + Send>);
+    /// Sends connectivity checks to their instances, as if their clients had sent them to this host.
+    fn repeat(&self, checks: Vec<IceCheck>);
 }
 
 #[derive(Default)]
@@ -67,6 +70,10 @@ pub(super) struct Forwarder {
     /// The connections that their carrier has lost, with the time of the loss.
     orphans: BTreeMap<Flow, BootTime>,
     prepared: BTreeSet<IpAddr>,
+    /// The checks of the calls that this host forwards.
+    pub(super) own_checks: IceChecks,
+    /// The checks from a handover. They wait until their address is here.
+    inherited_checks: IceChecks,
 }
 
 impl Forwarder {
@@ -78,6 +85,8 @@ impl Forwarder {
             next_link: 0,
             orphans: BTreeMap::new(),
             prepared: BTreeSet::new(),
+            own_checks: IceChecks::default(),
+            inherited_checks: IceChecks::default(),
         }
     }
 
@@ -86,7 +95,12 @@ impl Forwarder {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.links.is_empty() && self.orphans.is_empty()
+        self.links.is_empty() && self.orphans.is_empty() && !self.awaits_calls()
+    }
+
+    /// Whether calls may continue through this host at any moment.
+    pub(super) fn awaits_calls(&self) -> bool {
+        self.inherited_checks.addresses().next().is_some()
     }
 
     pub(super) fn diverts(&self, flow: Flow) -> bool {
@@ -114,8 +128,12 @@ impl Forwarder {
     }
 
     /// Takes a client's packet from this host's kernel.
-    pub(super) fn forward(&mut self, header: &TcpHeader, packet: &[u8]) {
+    pub(super) fn forward(&mut self, header: &TcpHeader, packet: &[u8], now: BootTime) {
         let flow = header.as_request();
+        // This packet shows a provider's new route before the cluster has confirmed it.
+        if self.awaits_calls() && self.roles.may_send(flow.address) {
+            self.repeat_checks(flow.address, now);
+        }
         if let Some(link) = self.links.values_mut().rfind(|link| link.has(flow)) {
             // The first packet shows a new owner sooner than the next tick.
             if link.sent.as_ref().is_none_or(|status| !status.held.contains(&flow.address)) {
@@ -129,6 +147,9 @@ impl Forwarder {
     pub(super) fn receive(&mut self, id: u64, message: RelayMessage, now: BootTime) -> io::Result<()> {
         self.apply(id, &message.changes, now)?;
         self.prepare_addresses()?;
+        for check in message.ice_checks.into_iter().filter(|check| self.roles.is_known(check.flow.address)) {
+            self.inherited_checks.insert(check, now);
+        }
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
         link.version = message.version.or(link.version);
         for packet in &message.packets {
@@ -188,6 +209,11 @@ impl Forwarder {
         if self.prepare_addresses().is_ok() {
             self.links.values_mut().for_each(|link| link.update_status(&self.roles));
         }
+        self.inherited_checks.expire(now);
+        let held = self.inherited_checks.addresses().filter(|address| self.roles.holds(*address));
+        for address in held.collect::<Vec<_>>() {
+            self.repeat_checks(address, now);
+        }
         let mut due: BTreeMap<IpAddr, Option<Vec<_>>> = BTreeMap::new();
         self.orphans.retain(|flow, lost_at| {
             let clients =
@@ -198,6 +224,17 @@ impl Forwarder {
         for (address, clients) in due.into_iter().filter_map(|(address, clients)| Some((address, clients?))) {
             let roles = self.roles.clone();
             self.kernel.reset(address, clients, Box::new(move || roles.holds(address)));
+        }
+    }
+
+    fn repeat_checks(&mut self, address: IpAddr, now: BootTime) {
+        let checks = self.inherited_checks.take(address);
+        // The next move may come before the clients' next checks.
+        for check in &checks {
+            self.own_checks.insert(check.clone(), now);
+        }
+        if !checks.is_empty() {
+            self.kernel.repeat(checks);
         }
     }
 

@@ -125,7 +125,11 @@ impl Relay {
         self.bind::<M>(sweep, Vec::new(), &sweep.targets).await?;
         self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &sweep.targets).await?;
         ready.send_replace(Some(Ok(())));
+        self.0.forwarder.lock().own_checks.expire(M::boot_now());
+        let mut cursor = 0;
         loop {
+            let checks = self.0.forwarder.lock().own_checks.since(sweep.address, &mut cursor);
+            self.0.carrier.lock().send_ice_checks(&checks);
             M::sleep(SWEEP_INTERVAL).await;
             // The list reaches the next owner sooner than the address does.
             self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &[]).await?;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
-use twinsite_floating_ip::Flow;
+use twinsite_floating_ip::{Flow, IceCheck};
 
 /// Interval between messages on a link without traffic.
 const HEARTBEAT: Duration = Duration::from_millis(200);
@@ -25,6 +25,8 @@ pub struct RelayMessage {
     pub status: Option<ForwarderStatus>,
     /// Whole IP packets.
     pub packets: Vec<Vec<u8>>,
+    /// From an owner during a handover, oldest first.
+    pub ice_checks: Vec<IceCheck>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use twinsite_floating_ip::{ConnectionTuple, Flow};
+use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck};
 use twinsite_model::{BootTime, NodeId};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,6 +33,7 @@ struct FakeKernel {
     diverted: Mutex<BTreeSet<Flow>>,
     sent: Mutex<Vec<Flow>>,
     reset: Mutex<Vec<ConnectionTuple>>,
+    repeated: Mutex<Vec<IceCheck>>,
 }
 
 impl RelayKernel for FakeKernel {
@@ -58,6 +59,10 @@ impl RelayKernel for FakeKernel {
 
     fn reset(&self, _: IpAddr, clients: Vec<ConnectionTuple>, _: Box<dyn Fn() -> bool + Send>) {
         self.reset.lock().extend(clients);
+    }
+
+    fn repeat(&self, checks: Vec<IceCheck>) {
+        self.repeated.lock().extend(checks);
     }
 }
 
@@ -143,7 +148,7 @@ impl Fixture {
 
     fn request(&mut self, flags: u8) {
         let packet = model_packet(flow(1), false, flags);
-        self.hosts[0].forwarder.forward(&TcpHeader::parse(&packet).unwrap(), &packet);
+        self.hosts[0].forwarder.forward(&TcpHeader::parse(&packet).unwrap(), &packet, at(0));
     }
 
     fn sent(&self) -> [usize; 2] {
@@ -258,4 +263,30 @@ fn a_starting_node_confirms_only_what_it_diverts() {
     roles.set(flow(1).address, Role::Leased(Weak::new()));
     forwarder.tick(at(1));
     assert_eq!((outbox.take().status.map(|it| it.confirmed), kernel.diverted.lock().len()), (Some(1), 1));
+}
+
+/// An early check would direct the media to a host that may not send it.
+#[test]
+fn checks_are_repeated_once_and_only_when_their_address_has_arrived() {
+    let mut fixture = Fixture::new();
+    let repeated = |fixture: &Fixture| fixture.hosts.each_ref().map(|host| host.kernel.repeated.lock().len());
+    let checks = [IceCheck { flow: flow(7), request: vec![1] }];
+    fixture.hosts[0].roles.set(flow(1).address, Role::Routed { is_confirmed_here: false });
+    fixture.carrier.send_ice_checks(&checks);
+    fixture.exchange(0);
+    assert_eq!(repeated(&fixture), [0, 0]);
+    fixture.request(ACK);
+    assert_eq!(repeated(&fixture), [1, 0], "a client's packet shows the route");
+    fixture.hosts[1].holds(true);
+    fixture.exchange(1);
+    fixture.exchange(2);
+    assert_eq!(repeated(&fixture), [1, 1]);
+    assert_eq!(fixture.hosts[1].forwarder.own_checks.since(flow(1).address, &mut 0), checks);
+
+    fixture.hosts[1].holds(false);
+    fixture.carrier.send_ice_checks(&checks);
+    fixture.exchange(3);
+    fixture.hosts[1].holds(true);
+    fixture.exchange(14);
+    assert_eq!(repeated(&fixture), [1, 1], "the client may have changed its network since");
 }

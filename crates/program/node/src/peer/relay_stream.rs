@@ -6,7 +6,7 @@ use prost::Message;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use twinsite_cluster_tasks::{FlowChange, ForwarderStatus, RelayChannel, RelayMessage};
-use twinsite_floating_ip::Flow;
+use twinsite_floating_ip::{Flow, IceCheck};
 
 /// The name of the protocol in the TLS handshake. An earlier version rejects it.
 pub(crate) const RELAY_PROTOCOL: &[u8] = b"twinsite-relay/1";
@@ -50,7 +50,7 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<RelayMe
 }
 
 /// Returns the message after its length.
-fn encode(RelayMessage { changes, version, status, packets }: RelayMessage) -> Vec<u8> {
+fn encode(RelayMessage { changes, version, status, packets, ice_checks }: RelayMessage) -> Vec<u8> {
     let changes = changes.into_iter().map(|(flow, change)| pb::RelayChange {
         address: wire::address_to_pb(flow.address),
         connection: Some(wire::connection_to_pb(flow.tuple)),
@@ -62,7 +62,18 @@ fn encode(RelayMessage { changes, version, status, packets }: RelayMessage) -> V
         held: status.held.into_iter().map(wire::address_to_pb).collect(),
         retiring: status.is_retiring,
     });
-    let frame = pb::RelayFrame { changes: changes.collect(), version, status, packets };
+    let ice_checks = ice_checks.into_iter().map(|IceCheck { flow, request }| pb::RelayIceCheck {
+        address: wire::address_to_pb(flow.address),
+        connection: Some(wire::connection_to_pb(flow.tuple)),
+        request,
+    });
+    let frame = pb::RelayFrame {
+        changes: changes.collect(),
+        version,
+        status,
+        packets,
+        ice_checks: ice_checks.collect(),
+    };
     let length = frame.encoded_len();
     let mut bytes = Vec::with_capacity(4 + length);
     bytes.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
@@ -71,13 +82,10 @@ fn encode(RelayMessage { changes, version, status, packets }: RelayMessage) -> V
 }
 
 fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
-    let pb::RelayFrame { changes, version, status, packets } =
+    let pb::RelayFrame { changes, version, status, packets, ice_checks } =
         pb::RelayFrame::decode(frame).map_err(|_| MalformedMessage("not a message of the relay"))?;
     let changes = changes.into_iter().map(|m| {
-        let flow = Flow {
-            address: wire::address(&m.address)?,
-            tuple: wire::connection(m.connection.unwrap_or_default())?,
-        };
+        let flow = flow(&m.address, m.connection)?;
         let end = if m.aborted { FlowChange::Aborted } else { FlowChange::Closed };
         Ok((flow, if m.removed { end } else { FlowChange::Added }))
     });
@@ -85,12 +93,20 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
         let held = m.held.iter().map(|address| wire::address(address)).collect::<Result<_, _>>()?;
         Ok(ForwarderStatus { confirmed: m.confirmed, held, is_retiring: m.retiring })
     });
+    let ice_checks = ice_checks
+        .into_iter()
+        .map(|m| Ok(IceCheck { flow: flow(&m.address, m.connection)?, request: m.request }));
     Ok(RelayMessage {
         changes: changes.collect::<Result<_, _>>()?,
         version,
         status: status.transpose()?,
         packets,
+        ice_checks: ice_checks.collect::<Result<_, _>>()?,
     })
+}
+
+fn flow(address: &[u8], connection: Option<pb::RollConnection>) -> Result<Flow, MalformedMessage> {
+    Ok(Flow { address: wire::address(address)?, tuple: wire::connection(connection.unwrap_or_default())? })
 }
 
 #[cfg(test)]
@@ -107,6 +123,7 @@ mod tests {
             version: Some(0),
             status: Some(ForwarderStatus { confirmed: 7, held: [flow.address].into(), is_retiring: true }),
             packets: vec![vec![1, 2], vec![]],
+            ice_checks: vec![IceCheck { flow, request: vec![0, 1] }],
         }
     }
 

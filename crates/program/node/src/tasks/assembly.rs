@@ -111,6 +111,9 @@ pub(super) async fn run_until_stopped(
     tasks.spawn(
         supervisor.permanent("the task that writes the rules for media", media.clone().run(stop.clone())),
     );
+    if let Some(host) = shared.relay.clone().filter(|_| loaded.me.kind.may_own()) {
+        tasks.spawn(stop.clone().run_until_cancelled_owned(host.read_ice_checks()).map(drop).boxed());
+    }
     let network = NetworkReconciler::new(loaded.node.clone()).run(Arc::clone(&shared), stop.clone());
     tasks.spawn(supervisor.permanent("the reconciler of this host's rules and routes", network));
     let restarting = InstanceRestarter::new(
@@ -263,7 +266,10 @@ pub(super) async fn run_until_stopped(
         });
     }
     stop.cancel();
-    media.end().await;
+    // The media of a routed address keeps arriving while the successor starts.
+    if cause != ShutdownCause::Reload {
+        media.end().await;
+    }
     why
 }
 

@@ -139,7 +139,7 @@ impl Proxy {
 /// Closes the connections of some groups, and aborts those that are left after `timeout`.
 pub(super) async fn close_groups(groups: &[&Arc<Group>], closing: CloseMode, timeout: Duration) {
     let close = async |closing| {
-        for group in &groups {
+        for group in groups {
             group.set_phase(Phase::Closed(closing));
         }
         for group in groups {

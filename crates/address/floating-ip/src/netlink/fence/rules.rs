@@ -72,6 +72,9 @@ pub(crate) const IPV6_DESTINATION: PacketField = PacketField { base: NETWORK_HEA
 /// The same for UDP and TCP.
 pub(crate) const SOURCE_PORT: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 0, length: 2 };
 pub(crate) const DESTINATION_PORT: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 2, length: 2 };
+/// RFC 8489, section 5, after a UDP header.
+pub(crate) const STUN_TYPE: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 8, length: 2 };
+pub(crate) const STUN_COOKIE: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 12, length: 4 };
 /// RFC 826 over Ethernet: after the four numbers of the header and the sender's hardware address.
 const ARP_SENDER: PacketField = PacketField { base: NETWORK_HEADER, offset: 14, length: 4 };
 /// RFC 4861, sections 4.3 and 4.4.

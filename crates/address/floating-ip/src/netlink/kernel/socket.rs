@@ -78,6 +78,16 @@ impl NetlinkSocket {
         self.responses::<M>().map(drop)
     }
 
+    /// Reads one datagram that the kernel has sent without a request. Fails with `WouldBlock` if none is waiting.
+    pub(crate) fn notifications<M: NetlinkDeserializable>(&self) -> io::Result<Vec<M>> {
+        let payloads = decode(&self.socket.recv_from_full()?.0)?.into_iter();
+        let messages = payloads.filter_map(|payload| match payload {
+            NetlinkPayload::InnerMessage(message) => Some(message),
+            _ => None,
+        });
+        Ok(messages.collect())
+    }
+
     fn send<M: NetlinkSerializable>(&mut self, message: M, flags: u16) -> io::Result<()> {
         let mut bytes = Vec::new();
         encode(message, flags, &mut bytes);
@@ -97,12 +107,8 @@ impl NetlinkSocket {
         let mut failed = None;
         let mut over = false;
         while let Some(datagram) = self.receive()? {
-            let mut rest = &datagram[..];
-            while !rest.is_empty() {
-                let message = NetlinkMessage::<M>::deserialize(rest).map_err(invalid)?;
-                let length = (message.header.length as usize).next_multiple_of(ALIGNMENT);
-                rest = rest.get(length..).unwrap_or_default();
-                match message.payload {
+            for payload in decode(&datagram)? {
+                match payload {
                     NetlinkPayload::InnerMessage(inner) => found.push(inner),
                     NetlinkPayload::Done(done) if done.code < 0 => failed = failed.or(Some(done.code)),
                     NetlinkPayload::Done(_) => over = true,
@@ -131,6 +137,17 @@ impl NetlinkSocket {
             Err(error) => Err(error),
         }
     }
+}
+
+fn decode<M: NetlinkDeserializable>(mut datagram: &[u8]) -> io::Result<Vec<NetlinkPayload<M>>> {
+    let mut payloads = Vec::new();
+    while !datagram.is_empty() {
+        let message = NetlinkMessage::<M>::deserialize(datagram).map_err(invalid)?;
+        let length = (message.header.length as usize).next_multiple_of(ALIGNMENT);
+        datagram = datagram.get(length..).unwrap_or_default();
+        payloads.push(message.payload);
+    }
+    Ok(payloads)
 }
 
 struct UndecodedMessage;

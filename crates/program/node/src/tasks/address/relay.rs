@@ -19,6 +19,7 @@ use tokio::runtime::Handle;
 use tokio_rustls::server::TlsStream;
 use twinsite_cluster_tasks::{Relay, RelayKernel, can_keep};
 use twinsite_consensus::TokioRuntime;
+use twinsite_floating_ip::{IceCheckReader, boot_now};
 use twinsite_model::{ClusterSpec, State};
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::live_credentials::LiveCredentials;
@@ -26,6 +27,9 @@ use twinsite_proxy::Proxy;
 
 /// Interval at which the time limit of kept connections is checked.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which a node without media forwarding checks whether that has changed.
+const FORWARDING_POLL: Duration = Duration::from_secs(1);
+const CHECKS_POLL: Duration = Duration::from_millis(50);
 /// Time for the last packets of closed connections.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const FLUSH_POLL: Duration = Duration::from_millis(10);
@@ -117,6 +121,26 @@ impl HostRelay {
             let state = shared.raft.state();
             let is_here = |ip: &_| state.owner(ip).is_some_and(|owner| owner.node == shared.me);
             self.proxy.close_kept(|ip, age| age > self.limit && !ip.is_some_and(is_here)).await;
+        }
+    }
+
+    /// Records the connectivity checks of forwarded calls. It ends with the node, because a host has only one reader.
+    pub(in crate::tasks) async fn read_ice_checks(self) {
+        let forwards = |spec: &ClusterSpec| spec.media.forward && spec.floating_ips.iter().any(can_keep);
+        while !(self.is_enabled() && forwards(&self.spec.load())) {
+            tokio::time::sleep(FORWARDING_POLL).await;
+        }
+        let reader = match IceCheckReader::open() {
+            Ok(reader) => reader,
+            Err(error) => {
+                return tracing::warn!(%error, "planned moves will interrupt forwarded calls; load the module nfnetlink_log, and reload the node");
+            }
+        };
+        loop {
+            for check in reader.read() {
+                self.relay.record_ice_check(check, boot_now());
+            }
+            tokio::time::sleep(CHECKS_POLL).await;
         }
     }
 

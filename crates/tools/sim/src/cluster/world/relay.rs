@@ -18,7 +18,7 @@ use twinsite_cluster_tasks::{
     TcpHeader, model_packet,
 };
 use twinsite_consensus::AsyncRuntime;
-use twinsite_floating_ip::{ConnectionTuple, Flow};
+use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck};
 use twinsite_model::{FloatingIpName, NodeId, State, Token};
 
 pub(super) const ACK: u8 = 0x10;
@@ -271,6 +271,9 @@ impl RelayKernel for Host {
         let flows = clients.into_iter().map(|tuple| Flow { address, tuple });
         flows.filter(|flow| may() && !is_diverted(*flow)).for_each(|flow| self.send(flow, true));
     }
+
+    /// The model has no media.
+    fn repeat(&self, _: Vec<IceCheck>) {}
 }
 
 impl RelayDialer for Host {

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use twinsite_cluster_tasks::{ClientSockets, KeptSocket, Relay, RelayKernel};
-use twinsite_floating_ip::{ConnectionTuple, Flow, RelayDevice, boot_now, tickle_clients};
+use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck, RelayDevice, boot_now, tickle_clients};
 use twinsite_model::FloatingIpName;
 use twinsite_proxy::{ClientSocket, Proxy};
 
@@ -75,6 +75,15 @@ impl RelayKernel for HostKernel {
         self.runtime.spawn_blocking(move || {
             if let Err(error) = tickle_clients(address, move || clients.clone(), &may) {
                 tracing::warn!(ip = %address, %error, "resetting the clients of a lost carrier failed");
+            }
+        });
+    }
+
+    fn repeat(&self, checks: Vec<IceCheck>) {
+        self.runtime.spawn_blocking(move || {
+            let errors: Vec<_> = checks.iter().filter_map(|check| check.repeat().err()).collect();
+            if let Some(error) = errors.first() {
+                tracing::warn!(count = errors.len(), %error, "repeating connectivity checks failed");
             }
         });
     }

@@ -1,0 +1,112 @@
+//! Reads the connectivity checks of forwarded calls (RFC 8445), and repeats them at the next owner.
+//!
+//! After a move, forwarded media reaches its instance from the new owner's address. The instance ignores it until a check
+//! has come the same way, and a browser sends one only every few seconds. A check is signed, but its source address is not.
+
+use super::kernel::socket::NetlinkSocket;
+use crate::connection::Flow;
+use netlink_packet_netfilter::nflog::{ConfigCmd, ConfigMode, PacketNla, Timeout, ULogMessage};
+use netlink_packet_netfilter::{
+    NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
+};
+use netlink_sys::protocols::NETLINK_NETFILTER;
+use socket2::{Domain, Socket, Type};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+/// The `nflog` group to which the forwarding rules copy the checks.
+pub(super) const LOG_GROUP: u16 = 7_100;
+/// Time for which the kernel collects checks for one datagram.
+const BATCH_TIME: Duration = Duration::from_millis(100);
+/// Datagrams in one read, which bounds the cost of a flood. Each has about 16 checks.
+const DATAGRAMS_MAX: usize = 64;
+/// About twice the size of a browser's check.
+const REQUEST_BYTES_MAX: usize = 256;
+const UDP: u8 = 17;
+
+/// A STUN binding request from a client to a floating IP.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IceCheck {
+    pub flow: Flow,
+    pub request: Vec<u8>,
+}
+
+impl IceCheck {
+    /// Returns `None` for an IP header with options or extensions.
+    fn parse(packet: &[u8]) -> Option<Self> {
+        let (client, server, datagram): (IpAddr, IpAddr, _) = if *packet.first()? == 0x45 {
+            let (header, rest) = packet.split_first_chunk::<20>().filter(|(header, _)| header[9] == UDP)?;
+            ((*header[12..].first_chunk::<4>()?).into(), (*header.last_chunk::<4>()?).into(), rest)
+        } else {
+            let is_udp = |header: &[u8]| header[0] >> 4 == 6 && header[6] == UDP;
+            let (header, rest) = packet.split_first_chunk::<40>().filter(|(header, _)| is_udp(*header))?;
+            ((*header[8..].first_chunk::<16>()?).into(), (*header.last_chunk::<16>()?).into(), rest)
+        };
+        let (udp, request) = datagram.split_first_chunk::<8>()?;
+        let port = |at: usize| u16::from_be_bytes([udp[at], udp[at + 1]]);
+        let flow = Flow::new((client, port(0)).into(), (server, port(2)).into());
+        (request.len() <= REQUEST_BYTES_MAX).then(|| Self { flow, request: request.to_vec() })
+    }
+
+    /// Sends the check through this host's forwarding rules, with the client's address. The client ignores the response.
+    pub fn repeat(&self) -> io::Result<()> {
+        let Flow { address, tuple } = self.flow;
+        let client = SocketAddr::new(tuple.client, tuple.client_port);
+        let socket = Socket::new(Domain::for_address(client), Type::DGRAM, None)?;
+        if client.is_ipv4() {
+            socket.set_ip_transparent_v4(true)?;
+        } else {
+            socket.set_ip_transparent_v6(true)?;
+        }
+        socket.bind(&client.into())?;
+        socket.send_to(&self.request, &SocketAddr::new(address, tuple.port).into()).map(drop)
+    }
+}
+
+/// Receives the checks that this host forwards. A host has at most one reader.
+pub struct IceCheckReader(NetlinkSocket);
+
+impl IceCheckReader {
+    /// Needs `CAP_NET_ADMIN`, and the module `nfnetlink_log`.
+    pub fn open() -> io::Result<Self> {
+        let mut socket = NetlinkSocket::open(NETLINK_NETFILTER)?;
+        let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, LOG_GROUP);
+        let settings =
+            vec![ConfigCmd::Bind.into(), ConfigMode::PACKET_MAX.into(), Timeout::from(BATCH_TIME).into()];
+        socket.change(NetfilterMessage::new(header, ULogMessage::Config(settings)), 0)?;
+        Ok(Self(socket))
+    }
+
+    /// Returns the checks that are waiting. The kernel drops those that exceed the socket's buffer.
+    pub fn read(&self) -> Vec<IceCheck> {
+        let messages = (0..DATAGRAMS_MAX).map_while(|_| self.0.notifications().ok()).flatten();
+        let attributes = messages.flat_map(|message: NetfilterMessage| match message.inner {
+            NetfilterMessageInner::ULog(ULogMessage::Packet(attributes)) => attributes,
+            _ => Vec::new(),
+        });
+        let checks = attributes.filter_map(|attribute| match attribute {
+            PacketNla::Payload(packet) => IceCheck::parse(&packet),
+            _ => None,
+        });
+        checks.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn only_a_complete_and_small_datagram_is_a_check(is_ipv6: bool, mut packet in vec(any::<u8>(), 10..400)) {
+            drop(IceCheck::parse(&packet));
+            let (first, protocol_at, headers) = if is_ipv6 { (0x60, 6, 48) } else { (0x45, 9, 28) };
+            (packet[0], packet[protocol_at]) = (first, UDP);
+            let request = packet.get(headers..).filter(|it| it.len() <= REQUEST_BYTES_MAX).map(<[u8]>::to_vec);
+            prop_assert_eq!(IceCheck::parse(&packet).map(|check| check.request), request);
+        }
+    }
+}
