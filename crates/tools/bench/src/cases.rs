@@ -4,6 +4,7 @@ use crate::accounting::{cpu_time, memory};
 use crate::deadline::MARGIN;
 use crate::error::BenchError;
 use crate::load::{ClientProtocol, LoadResult, Requests, as_fast_as_possible, at_a_rate};
+use crate::programs::Programs;
 use crate::proxies::{ListenAddresses, OTHER_PROCESSOR, ProxyKind, ProxyProcess};
 use crate::sockets::{EchoResult, KeyExchange};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -12,7 +13,7 @@ use std::fmt;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// One benchmark case.
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +22,16 @@ pub(crate) struct Case {
     /// Description for the report.
     pub(crate) says: &'static str,
     pub(crate) what: Workload,
+}
+
+impl Case {
+    /// The floor cannot translate HTTP/2. Its memory cannot be told apart from the clients', which run the same program.
+    pub(crate) const fn has_floor(self) -> bool {
+        !matches!(
+            self.what,
+            Workload::Requests(Requests { speaks: ClientProtocol::Http2, .. }) | Workload::Idle { .. }
+        )
+    }
 }
 
 /// The workload of a case.
@@ -36,6 +47,8 @@ pub(crate) enum Workload {
         connections: usize,
         tls: bool,
     },
+    /// Opens this many WebSockets.
+    Open(usize),
     Idle {
         connections: usize,
         tls: bool,
@@ -43,7 +56,7 @@ pub(crate) enum Workload {
 }
 
 /// All cases.
-pub(crate) const CASES: [Case; 15] = [
+pub(crate) const CASES: [Case; 16] = [
     Case {
         name: "small",
         says: "small request",
@@ -104,6 +117,7 @@ pub(crate) const CASES: [Case; 15] = [
         says: "WebSocket message of 64 bytes, TLS 1.3",
         what: Workload::Messages { bytes: 64, connections: 64, tls: true },
     },
+    Case { name: "ws-open", says: "opening a WebSocket", what: Workload::Open(5_000) },
     Case {
         name: "ws-idle-5000",
         says: "memory of an idle WebSocket, of 5,000",
@@ -157,11 +171,12 @@ impl fmt::Display for ProxyMeasurement {
 pub(crate) fn measure(
     case: Case,
     peer: ProxyKind,
-    programs: &Programs<'_>,
+    programs: &Programs,
+    folder: &Path,
     places: &ListenAddresses,
     lasts: Duration,
 ) -> Result<ProxyMeasurement, BenchError> {
-    let running = ProxyProcess::start(peer, programs.twinsite, places, programs.folder)?;
+    let running = ProxyProcess::start(peer, programs, places, folder)?;
     let processes = running.processes()?;
     let before = cpu_time(&processes);
     let per = |count: u64| {
@@ -190,7 +205,7 @@ pub(crate) fn measure(
         Workload::Half(requests) => {
             let most = as_fast_as_possible(requests, places, lasts)?;
             let before = cpu_time(&processes);
-            let answered = at_a_rate(requests, places, lasts, most.per_second / 2.0, programs.folder)?;
+            let answered = at_a_rate(requests, places, lasts, most.per_second / 2.0, folder)?;
             let used = cpu_time(&processes).saturating_sub(before);
             let cpu_us = used.as_secs_f64() * 1e6 / answered.good.max(1) as f64;
             check(answered.bad, answered.good + answered.bad)?;
@@ -220,6 +235,13 @@ pub(crate) fn measure(
             let (p50_us, p99_us) = (Some(echoed.p50_us), Some(echoed.p99_us));
             Ok(ProxyMeasurement { cpu_us, per_second, p50_us, p99_us, memory: None })
         }
+        Workload::Open(connections) => {
+            let began = Instant::now();
+            let mut generator = Generator::start("idle", places, &[connections.to_string()])?;
+            let open: u64 = generator.line(lasts)?;
+            let per_second = open as f64 / began.elapsed().as_secs_f64();
+            Ok(ProxyMeasurement { cpu_us: per(open), per_second, p50_us: None, p99_us: None, memory: None })
+        }
         Workload::Idle { connections, tls } => {
             let empty = memory(&processes);
             let mut arguments = vec![connections.to_string()];
@@ -233,12 +255,6 @@ pub(crate) fn measure(
             Ok(ProxyMeasurement { cpu_us, per_second: 0.0, p50_us: None, p99_us: None, memory: Some(memory) })
         }
     }
-}
-
-/// The binary under test, and the folder for generated files.
-pub(crate) struct Programs<'a> {
-    pub(crate) twinsite: &'a Path,
-    pub(crate) folder: &'a Path,
 }
 
 /// A child process of this program that acts as load generator or upstream, on the other processor.

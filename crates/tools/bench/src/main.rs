@@ -4,13 +4,16 @@ mod accounting;
 mod cases;
 mod deadline;
 mod error;
+mod floor;
 mod load;
 mod plot;
+mod programs;
 mod proxies;
 mod redis;
 mod report;
 mod results;
 mod rig;
+mod rush;
 mod scale;
 mod soak;
 mod sockets;
@@ -18,12 +21,15 @@ mod upstream;
 mod usage;
 mod year;
 
-use cases::{CASES, Case, Generator, Programs, measure};
+use cases::{CASES, Case, Generator, measure};
 use clap::{Parser, Subcommand};
 use error::BenchError;
-use proxies::{ListenAddresses, ProxyKind};
+use programs::{Programs, version};
+use proxies::{ListenAddresses, ProxyKind, ProxyProcess};
 use report::Report;
 use results::ResultFolder;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -45,12 +51,17 @@ enum Command {
     Proxy(Comparison),
     /// Compare Redis access paths: direct, through HAProxy, and through the endpoint
     Redis(redis::Comparison),
+    /// Compare how soon thousands of WebSockets return after a crash, beside HAProxy with keepalived; needs root
+    Rush(rush::RushOptions),
     /// Measure clusters of growing size
     Scale(scale::ScaleOptions),
     /// Run a cluster in the lab with a fault each minute, and measure its resources; needs root
     Soak(soak::SoakOptions),
     /// Simulate a year's events in one day, and measure the resources
     Year(year::YearOptions),
+    /// Run the floor of the comparison of proxies
+    #[command(hide = true)]
+    Floor(floor::FloorOptions),
     /// Run the upstreams
     #[command(hide = true)]
     Upstream { addresses: Vec<SocketAddr> },
@@ -84,14 +95,13 @@ enum Command {
 
 #[derive(clap::Args)]
 struct Comparison {
-    /// The twinsite binary to measure
-    #[arg(long, default_value = "target/release/twinsite")]
-    twinsite: PathBuf,
+    #[command(flatten)]
+    programs: Programs,
     /// Number of runs of each case with each proxy
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Duration of each measurement, in seconds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
     /// Only this proxy; may be given several times
     #[arg(long, value_enum)]
@@ -117,24 +127,32 @@ impl Command {
             Self::Proxy(comparison) => {
                 // Starting and stopping a proxy adds a second.
                 let each = Duration::from_secs(comparison.seconds + 1);
-                Some(each * comparison.rounds * comparison.selection().count() as u32)
+                Some(each * comparison.rounds * comparison.selection(0).count() as u32)
             }
             Self::Redis(comparison) => Some(comparison.expected_duration()),
+            Self::Rush(options) => Some(options.expected_duration()),
             Self::Scale(options) => Some(options.expected_duration()),
             Self::Soak(options) => Some(options.expected_duration()),
             Self::Year(_) => Some(year::EXPECTED_DURATION),
-            Self::Upstream { .. } | Self::Echo { .. } | Self::Handshakes { .. } | Self::Idle { .. } => None,
+            Self::Floor(_)
+            | Self::Upstream { .. }
+            | Self::Echo { .. }
+            | Self::Handshakes { .. }
+            | Self::Idle { .. } => None,
         }
     }
 }
 
 impl Comparison {
-    /// Returns the measurements of one round.
-    fn selection(&self) -> impl Iterator<Item = (Case, ProxyKind)> {
-        let cases = CASES.into_iter();
-        cases
+    /// Returns the measurements of one round. Each round begins with another proxy.
+    fn selection(&self, round: u32) -> impl Iterator<Item = (Case, ProxyKind)> {
+        let mut proxies = ProxyKind::ALL;
+        proxies.rotate_left(round as usize % ProxyKind::ALL.len());
+        CASES
+            .into_iter()
             .filter(|case| self.case.is_empty() || self.case.iter().any(|name| name == case.name))
-            .flat_map(|case| ProxyKind::ALL.map(|peer| (case, peer)))
+            .flat_map(move |case| proxies.map(|peer| (case, peer)))
+            .filter(|(case, peer)| *peer != ProxyKind::Floor || case.has_floor())
             .filter(|(_, peer)| self.proxy.is_empty() || self.proxy.contains(peer))
     }
 
@@ -161,9 +179,14 @@ fn main() -> ExitCode {
         }
         anstream::eprintln!("expected duration: about {} min", expected.as_secs().div_ceil(60));
     }
+    // The children inherit this limit.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
     let ended = match command {
         Command::Proxy(comparison) => compare(&comparison),
         Command::Redis(comparison) => redis::compare(&comparison),
+        Command::Rush(options) => rush::compare(&options),
+        Command::Floor(options) => floor::serve(&options).map_err(BenchError::io("floor")),
         Command::Scale(options) => scale::run(&options),
         Command::Soak(options) => soak::run(&options),
         Command::Year(options) => year::run(&options),
@@ -194,13 +217,22 @@ fn main() -> ExitCode {
 fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     let folder = tempfile::tempdir().map_err(BenchError::io("a folder for the configurations"))?;
     let places = free_addresses()?;
-    let programs = Programs { twinsite: &comparison.twinsite, folder: folder.path() };
+    let (programs, folder) = (&comparison.programs, folder.path());
+    version("taskset", "taskset", "--version")?;
+    let generator = version("h2load", "h2load", "--version")?;
     let _upstreams = Generator::start("upstream", &places, &[])?;
     let (mut report, mut failed) = (Report::default(), 0);
+    // A proxy that cannot run stops the benchmark before its first measurement.
+    for proxy in comparison.selection(0).map(|(_, proxy)| proxy).collect::<BTreeSet<_>>() {
+        report.versions.extend(programs.version(proxy).transpose()?);
+        ProxyProcess::start(proxy, programs, &places, folder)?;
+    }
+    report.versions.push(generator);
+    anstream::eprintln!("{}", report.versions.join(", "));
     for round in 1..=comparison.rounds {
-        for (case, peer) in comparison.selection() {
+        for (case, peer) in comparison.selection(round) {
             anstream::eprint!("round {round}/{}: {} {peer}: ", comparison.rounds, case.name);
-            match measure(case, peer, &programs, &places, Duration::from_secs(comparison.seconds)) {
+            match measure(case, peer, programs, folder, &places, Duration::from_secs(comparison.seconds)) {
                 Ok(measured) => {
                     anstream::eprintln!("{measured}");
                     report.note(case.name, peer, measured);
@@ -222,12 +254,16 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     if failed > 0 { Err(BenchError::NotAll(failed)) } else { Ok(()) }
 }
 
-/// Finds free ports: three consecutive ones for the proxy, because twinsite has further listeners, and one for TLS.
+/// Finds free ports: two for the proxy, three for the upstreams, and three for twinsite's other listeners.
 fn free_addresses() -> Result<ListenAddresses, BenchError> {
-    let free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    let public = Ipv4Addr::new(127, 0, 0, 10);
+    let free = |port| [Ipv4Addr::LOCALHOST, public].iter().all(|ip| TcpListener::bind((*ip, port)).is_ok());
     let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut blocks = (0..100).map(|block| 21_000 + 10 * block).filter(|first| (*first..*first + 7).all(free));
+    let mut blocks = (0..100).map(|block| 21_000 + 10 * block).filter(|first| (*first..*first + 8).all(free));
     let first: u16 =
         blocks.next().ok_or_else(|| BenchError::io("ports")(std::io::ErrorKind::AddrInUse.into()))?;
-    Ok(ListenAddresses { proxy: at(first), upstreams: [at(first + 3), at(first + 4), at(first + 5)] })
+    Ok(ListenAddresses {
+        proxy: (public, first).into(),
+        upstreams: [at(first + 3), at(first + 4), at(first + 5)],
+    })
 }

@@ -2,6 +2,7 @@
 
 use crate::accounting;
 use crate::error::BenchError;
+use crate::programs::Programs;
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,17 +31,21 @@ pub(crate) enum ProxyKind {
     Nginx,
     Haproxy,
     Caddy,
+    /// The simplest program that copies the same bytes
+    Floor,
 }
 
 impl ProxyKind {
-    pub(crate) const ALL: [Self; 4] = [Self::Twinsite, Self::Nginx, Self::Haproxy, Self::Caddy];
+    pub(crate) const ALL: [Self; 5] = [Self::Twinsite, Self::Nginx, Self::Haproxy, Self::Caddy, Self::Floor];
+    pub(crate) const PEERS: [Self; 3] = [Self::Nginx, Self::Haproxy, Self::Caddy];
 
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Twinsite => "twinsite",
             Self::Nginx => "nginx",
-            Self::Haproxy => "haproxy",
-            Self::Caddy => "caddy",
+            Self::Haproxy => "HAProxy",
+            Self::Caddy => "Caddy",
+            Self::Floor => "floor",
         }
     }
 }
@@ -81,7 +86,7 @@ impl ProxyProcess {
     /// Starts the proxy and waits until it responds.
     pub(crate) fn start(
         peer: ProxyKind,
-        twinsite: &Path,
+        programs: &Programs,
         places: &ListenAddresses,
         folder: &Path,
     ) -> Result<Self, BenchError> {
@@ -89,11 +94,12 @@ impl ProxyProcess {
         // Remove the files of an earlier run, or the proxy would read them.
         fs::remove_dir_all(&home).ok();
         fs::create_dir_all(&home).map_err(BenchError::io(home.display().to_string()))?;
-        let (program, arguments) = configured(peer, twinsite, places, &home)?;
+        let (program, arguments) = configured(peer, programs, places, &home)?;
         let log = home.join("log");
         let out = File::create(&log).map_err(BenchError::io(log.display().to_string()))?;
         let error_out = out.try_clone().map_err(BenchError::io(log.display().to_string()))?;
-        let guardian = (peer == ProxyKind::Twinsite).then(|| guardian(twinsite, &home)).transpose()?;
+        let guardian =
+            (peer == ProxyKind::Twinsite).then(|| guardian(&programs.twinsite, &home)).transpose()?;
         let mut command = Command::new("taskset");
         command.args(["--cpu-list", PROXY_PROCESSOR]).arg(&program).args(arguments);
         command.env("GOMAXPROCS", "1").env("XDG_DATA_HOME", &home).env("XDG_CONFIG_HOME", &home);
@@ -133,6 +139,10 @@ impl ProxyProcess {
 
 impl Drop for ProxyProcess {
     fn drop(&mut self) {
+        // A node would wait seconds for a successor. Only an instrumented one needs its graceful end.
+        if self.guardian.is_some() && std::env::var_os("LLVM_PROFILE_FILE").is_none() {
+            self.child.kill().ok();
+        }
         end(&mut self.child);
         if let Some(guardian) = &mut self.guardian {
             guardian.kill().ok();
@@ -189,7 +199,7 @@ fn answers(at: SocketAddr) -> bool {
 /// Writes the configuration, and returns the program with its arguments.
 fn configured(
     peer: ProxyKind,
-    twinsite: &Path,
+    programs: &Programs,
     places: &ListenAddresses,
     home: &Path,
 ) -> Result<(PathBuf, Vec<String>), BenchError> {
@@ -209,16 +219,24 @@ fn configured(
     Ok(match peer {
         ProxyKind::Nginx => {
             write("nginx.conf", &nginx(places, home))?;
-            ("nginx".into(), vec!["-p".into(), home.display().to_string(), "-c".into(), word("nginx.conf")])
+            (
+                programs.nginx.clone(),
+                ["-e", "stderr", "-p", &word(""), "-c", &word("nginx.conf")].map(str::to_owned).into(),
+            )
         }
         ProxyKind::Haproxy => {
             write("haproxy.cfg", &haproxy(places, home))?;
-            ("haproxy".into(), vec!["-db".into(), "-f".into(), word("haproxy.cfg")])
+            (programs.haproxy.clone(), vec!["-db".into(), "-f".into(), word("haproxy.cfg")])
         }
         ProxyKind::Caddy => {
             write("Caddyfile", &caddy(places, home))?;
             let arguments = ["run", "--adapter", "caddyfile", "--config"].map(str::to_owned);
-            ("caddy".into(), arguments.into_iter().chain([word("Caddyfile")]).collect())
+            (programs.caddy.clone(), arguments.into_iter().chain([word("Caddyfile")]).collect())
+        }
+        ProxyKind::Floor => {
+            let addresses = [places.proxy, places.tls(), places.upstreams[0]].map(|it| it.to_string());
+            let arguments = [&["floor".to_owned()], &addresses[..], &[word("both.pem")]].concat();
+            (std::env::current_exe().map_err(BenchError::io("this program"))?, arguments)
         }
         ProxyKind::Twinsite => {
             write("cluster.toml", &cluster(places, home))?;
@@ -230,7 +248,7 @@ fn configured(
             write("ca.pem", authority.pem())?;
             write("node.pem", &identity.certificate)?;
             write("node.key", &identity.key)?;
-            (twinsite.to_owned(), vec!["node".into(), "--config".into(), word("node.toml")])
+            (programs.twinsite.clone(), vec!["node".into(), "--config".into(), word("node.toml")])
         }
     })
 }
@@ -244,10 +262,12 @@ fn nginx(places: &ListenAddresses, home: &Path) -> String {
     }
     format!(
         r"daemon off;
+# Only root can change the user. The default user may not exist, and cannot write here.
+user root;
 worker_processes 1;
 worker_rlimit_nofile 20000;
 pid {home}/nginx.pid;
-error_log {home}/error.log crit;
+error_log stderr crit;
 events {{
   worker_connections 19900;
 }}
@@ -378,16 +398,16 @@ cert = "node.pem"
 key = "node.key"
 "#;
 
+/// The clients use a floating IP, as real ones do. So each read and write checks the lease.
 fn cluster(places: &ListenAddresses, home: &Path) -> String {
     let numbered = places.upstreams.iter().enumerate();
     let upstreams = numbered.map(|(number, one)| {
         format!("[[upstream]]\nname = \"meet-{number}\"\nsite = \"gra\"\naddress = \"{one}\"\n\n")
     });
-    let (ip, port) = (places.proxy.ip(), places.proxy.port());
+    let (ip, port) = (Ipv4Addr::LOCALHOST, places.proxy.port());
     format!(
         r#"version = 1
 cluster = "bench"
-profile = "lan"
 
 [[site]]
 name = "gra"
@@ -402,8 +422,15 @@ name = "gra-1"
 site = "gra"
 peer = "{ip}:{}"
 api = "{ip}:{}"
-http = ["{ip}:{port}"]
-https = ["{}"]
+http = ["{ip}:{}"]
+
+[[floating_ip]]
+name = "public"
+provider = "loopback"
+address = "{floating}"
+ports = [{port}, {tls}]
+tls_ports = [{tls}]
+sites = ["gra"]
 
 [[certificate]]
 name = "bench"
@@ -416,8 +443,10 @@ balance = "ip_hash"
 "#,
         port + 1,
         port + 2,
-        places.tls(),
+        port + 7,
         upstreams.collect::<String>(),
+        floating = places.proxy.ip(),
+        tls = places.tls().port(),
         home = home.display()
     )
 }

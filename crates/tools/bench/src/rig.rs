@@ -2,13 +2,12 @@
 
 use crate::accounting;
 use crate::error::BenchError;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 use twinsite_api::{Client, ClientOptions, ClientTls, v1};
@@ -30,6 +29,7 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A running cluster with the timings `wan` and its own Redis.
 pub(crate) struct Rig {
     pub(crate) cluster: Cluster,
+    pub(crate) lab: Option<Arc<LabNetwork>>,
     pub(crate) api: Client,
     /// The last specification that was applied.
     pub(crate) spec: ClusterSpec,
@@ -44,8 +44,6 @@ pub(crate) fn with_rig<T: Send>(
     shape: &ClusterShape,
     work: impl AsyncFnOnce(&mut Rig) -> Result<T, BenchError> + Send,
 ) -> Result<T, BenchError> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
     let run = || {
         let layout = Layout::on(network, 0, Profile::Wan, shape, StoreChoice::OwnRedis);
         let lab = (network == NetworkMode::Lab).then(|| LabNetwork::up(&layout)).transpose()?;
@@ -84,14 +82,24 @@ pub(crate) async fn wait_until(
 /// Opens a WebSocket in a room. It reads only the start of the response, so that a client needs no buffer.
 pub(crate) async fn join_room(from: IpAddr, at: SocketAddr, room: &str, peer: usize) -> Option<TcpStream> {
     let mut stream = http_client::connect(from, at, REQUEST_TIMEOUT).await.ok()?;
+    tokio::time::timeout(REQUEST_TIMEOUT, upgrade(&mut stream, at, room, peer)).await.ok()?.map(|()| stream)
+}
+
+/// Turns a connection into a WebSocket in a room.
+pub(crate) async fn upgrade(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    at: SocketAddr,
+    room: &str,
+    peer: usize,
+) -> Option<()> {
     let request = format!(
         "GET /socket.io/?EIO=4&transport=websocket&roomId={room}&peerId=p{peer} HTTP/1.1\r\nhost: {at}\r\n\
          connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await.ok()?;
     let mut status = [0; 12];
-    tokio::time::timeout(REQUEST_TIMEOUT, stream.read_exact(&mut status)).await.ok()?.ok()?;
-    (status == *b"HTTP/1.1 101").then_some(stream)
+    stream.read_exact(&mut status).await.ok()?;
+    (status == *b"HTTP/1.1 101").then_some(())
 }
 
 impl Rig {
@@ -107,7 +115,7 @@ impl Rig {
             profile: Profile::Wan,
             shape: shape.clone(),
             store: StoreChoice::OwnRedis,
-            lab,
+            lab: lab.clone(),
         };
         let cluster = Cluster::start(options, &mut |_| ()).await?;
         let read = |name: &str| std::fs::read(cluster.directory().join(name)).map_err(BenchError::io(name));
@@ -116,7 +124,7 @@ impl Rig {
         let endpoints =
             layout.nodes.iter().filter(|node| node.kind.votes()).map(|node| layout.api(node)).collect();
         let api = Client::new(ClientOptions::new(endpoints, tls, server_name(&layout.cluster)))?;
-        Ok(Self { spec: layout.spec(), cluster, api, ended: 0 })
+        Ok(Self { spec: layout.spec(), cluster, lab, api, ended: 0 })
     }
 
     /// Copies the logs to a folder that outlives the cluster.
@@ -217,4 +225,21 @@ impl Rig {
         wait_until("the cluster to settle", Duration::from_millis(100), is_settled).await?;
         Ok(last)
     }
+}
+
+/// Moves the leadership to the other site, where the controller would also place it.
+pub(crate) async fn wait_for_leader_elsewhere(rig: &Rig, owner: &NodeName) -> Result<(), BenchError> {
+    let layout = rig.cluster.layout();
+    let site = layout.node(owner).map(|node| &node.site);
+    let elsewhere: Vec<_> = rig.voters().into_iter().filter(|node| Some(&node.site) != site).collect();
+    let leads_elsewhere = async || {
+        let leader = rig.api.state().await.ok().and_then(|state| state.health?.leader);
+        elsewhere.iter().any(|node| Some(node.id.0) == leader) || {
+            rig.api.transfer_leadership(elsewhere[0].id).await.ok();
+            // A new leader waits a lease before it trusts a release of its own.
+            sleep(rig.spec.timing().wait()).await;
+            false
+        }
+    };
+    wait_until("a leader at the other site", Duration::from_millis(100), leads_elsewhere).await.map(drop)
 }

@@ -25,7 +25,7 @@ pub(crate) struct ScaleOptions {
     /// The twinsite binary to measure
     #[arg(long, default_value = "target/release/twinsite")]
     twinsite: PathBuf,
-    /// Only this series; may be given several times. `interface-ips` needs root
+    /// Only this series; may be given several times. `interface-ips` and `interface-connections` need root
     #[arg(long, value_enum)]
     series: Vec<Series>,
     /// This size instead of the usual ones; may be given several times

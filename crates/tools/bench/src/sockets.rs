@@ -153,6 +153,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> ByteStream for T {}
 type Socket = WebSocketStream<Box<dyn ByteStream>>;
 
 fn connector(key_exchange: KeyExchange) -> io::Result<TlsConnector> {
+    Ok(Arc::new(client_config(key_exchange)?).into())
+}
+
+/// Returns the settings of a client that resumes no session.
+pub(crate) fn client_config(key_exchange: KeyExchange) -> io::Result<ClientConfig> {
     let mut provider = twinsite_connector::crypto_provider();
     // Use the order of browsers. With the order of rustls, servers without post-quantum keys would choose the slow P-384.
     provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
@@ -168,7 +173,7 @@ fn connector(key_exchange: KeyExchange) -> io::Result<TlsConnector> {
         .with_custom_certificate_verifier(accept_any_certificate(provider))
         .with_no_client_auth();
     config.resumption = Resumption::disabled();
-    Ok(TlsConnector::from(Arc::new(config)))
+    Ok(config)
 }
 
 async fn shake_hands(at: SocketAddr, connector: &TlsConnector) -> io::Result<TlsStream<TcpStream>> {

@@ -76,6 +76,12 @@ enum Benchmark {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         options: Vec<String>,
     },
+    /// Compare how soon 9,000 WebSockets return after a crash, beside HAProxy with keepalived. Needs root
+    Rush {
+        /// Options for `twinsite-bench rush`; see its --help
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        options: Vec<String>,
+    },
     /// Compare the Redis endpoint with a direct connection and HAProxy
     Redis {
         /// Options for `twinsite-bench redis`; see its --help
@@ -162,6 +168,7 @@ pub fn measure(arguments: &BenchArguments) -> Result<(), TaskError> {
     match &arguments.benchmark {
         Benchmark::Failover(arguments) => failover(profile, arguments),
         Benchmark::Proxy { options } => proxy(profile, options),
+        Benchmark::Rush { options } => rush(profile, options),
         Benchmark::Redis { options } => redis(profile, options),
         Benchmark::Scale { options } => clusters(profile, "scale", "Clusters of growing size", options),
         Benchmark::Soak { options } => {
@@ -185,9 +192,7 @@ fn run_benchmark(command: &mut Command) -> Result<(), TaskError> {
 
 /// Runs a benchmark that starts real clusters. Only a run without options goes into the manual.
 fn clusters(profile: BuildProfile, name: &str, title: &str, options: &[String]) -> Result<(), TaskError> {
-    if !ensure("redis-server", "redis-server") {
-        return Err(TaskError::Failed(format!("bench {name} needs redis-server, which is missing")));
-    }
+    require(name, &[("redis-server", "redis-server")], options)?;
     if options.is_empty() {
         lab().map_err(|why| TaskError::Failed(format!("bench {name}: {why}")))?;
     }
@@ -203,11 +208,7 @@ fn proxy(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
         ("caddy", "caddy"),
         ("taskset", "util-linux"),
     ];
-    for (program, package) in packages {
-        if !ensure(program, package) {
-            return Err(TaskError::Failed(format!("bench proxy needs {program}, which is missing")));
-        }
-    }
+    require("proxy", &packages, options)?;
     let mut command = profile.command("proxy", options)?;
     // A partial run is only printed, not saved.
     if options.iter().any(|option| ["--case", "--proxy"].iter().any(|part| option.starts_with(part))) {
@@ -217,14 +218,37 @@ fn proxy(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
     profile.publish(|| publish_table("proxy", "The proxy beside nginx, HAProxy and Caddy"))
 }
 
-fn redis(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
-    for (program, package) in
-        [("redis-server", "redis-server"), ("redis-benchmark", "redis-tools"), ("haproxy", "haproxy")]
-    {
-        if !ensure(program, package) {
-            return Err(TaskError::Failed(format!("bench redis needs {program}, which is missing")));
+fn rush(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
+    lab().map_err(|why| TaskError::Failed(format!("bench rush: {why}")))?;
+    let same = |name| (name, name);
+    require(
+        "rush",
+        &[same("haproxy"), same("keepalived"), same("redis-server"), ("nft", "nftables")],
+        options,
+    )?;
+    run_benchmark(
+        profile.command("rush", options)?.arg("--keep").arg(reports()).args(["--machine", &machine()]),
+    )?;
+    profile.publish(|| publish_table("rush", "The rush after a failover"))
+}
+
+/// Fetches the Debian package of each program, unless an option names another build.
+fn require(benchmark: &str, packages: &[(&str, &str)], options: &[String]) -> Result<(), TaskError> {
+    let is_given = |program| options.iter().any(|option| option.starts_with(&format!("--{program}")));
+    match packages.iter().find(|(program, package)| !is_given(program) && !ensure(program, package)) {
+        Some((program, _)) => {
+            Err(TaskError::Failed(format!("bench {benchmark} needs {program}, which is missing")))
         }
+        None => Ok(()),
     }
+}
+
+fn redis(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
+    require(
+        "redis",
+        &[("redis-server", "redis-server"), ("redis-benchmark", "redis-tools"), ("haproxy", "haproxy")],
+        options,
+    )?;
     let mut command = profile.command("redis", options)?;
     command.arg("--keep").arg(reports()).args(["--machine", &machine()]);
     run_benchmark(&mut command)?;
@@ -233,11 +257,7 @@ fn redis(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
 
 fn failover(profile: BuildProfile, arguments: &Failover) -> Result<(), TaskError> {
     lab().map_err(|why| TaskError::Failed(format!("bench failover: {why}")))?;
-    for (program, package) in [("keepalived", "keepalived"), ("nft", "nftables")] {
-        if !ensure(program, package) {
-            return Err(TaskError::Failed(format!("bench failover needs {program}, which is missing")));
-        }
-    }
+    require("failover", &[("keepalived", "keepalived"), ("nft", "nftables")], &[])?;
     // There are four systems and four causes.
     let count = |names: &[String]| if names.is_empty() { 4 } else { names.len() as u32 };
     let expected = TRIAL_TIME * arguments.runs * count(&arguments.system) * count(&arguments.cause);

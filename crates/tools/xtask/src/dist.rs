@@ -15,7 +15,7 @@ use std::process::Command;
 const COUNTS_VARIABLE: &str = "TWINSITE_PROFDATA";
 /// Cases of `twinsite-bench proxy` for the training.
 const CASES: &str =
-    "small small-half 64k 10m small-tls 64k-tls small-h2 handshakes-browser ws-64 ws-16k ws-64-tls";
+    "small small-half 64k 10m small-tls 64k-tls small-h2 handshakes-browser ws-64 ws-16k ws-64-tls ws-open";
 
 /// A cargo command in the profile `dist`. Its output contains no path of this machine.
 fn cargo_dist(arguments: &[&str], pgo_flag: String) -> Command {

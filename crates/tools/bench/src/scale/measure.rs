@@ -4,14 +4,14 @@ use super::series::Series;
 use super::takeover::{self, OwnerFault, Takeover};
 use crate::accounting;
 use crate::error::BenchError;
-use crate::rig::{Rig, join_room, wait_until};
+use crate::rig::{Rig, join_room, wait_for_leader_elsewhere, wait_until};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 use twinsite_drill::process_name::ProcessName;
-use twinsite_model::{NodeName, RoomKey};
+use twinsite_model::RoomKey;
 
 /// Time over which the idle cluster is measured.
 pub(super) const IDLE: Duration = Duration::from_secs(8);
@@ -61,7 +61,7 @@ pub(super) async fn measure(rig: &mut Rig, series: Series, size: usize) -> Resul
     let mut owner = takeover::gather(rig).await?;
     // The traffic between the sites depends on the leader's place.
     wait_for_leader_elsewhere(rig, &owner).await?;
-    let sockets = if series == Series::Connections { size } else { 0 };
+    let sockets = if matches!(series, Series::Connections | Series::InterfaceConnections) { size } else { 0 };
     let mut open = open_sockets(rig, sockets).await?;
     sleep(IDLE / 4).await;
     let (began, cpu, bytes) = (Instant::now(), rig.cpu_times(), rig.cluster.bytes_between_sites());
@@ -122,23 +122,6 @@ pub(super) fn millis(time: Duration) -> f64 {
 fn median(mut times: Vec<Duration>) -> f64 {
     times.sort_unstable();
     millis(times[times.len() / 2])
-}
-
-/// Moves the leadership to the other site, where the controller would also place it.
-async fn wait_for_leader_elsewhere(rig: &Rig, owner: &NodeName) -> Result<(), BenchError> {
-    let layout = rig.cluster.layout();
-    let site = layout.node(owner).map(|node| &node.site);
-    let elsewhere: Vec<_> = rig.voters().into_iter().filter(|node| Some(&node.site) != site).collect();
-    let leads_elsewhere = async || {
-        let leader = rig.api.state().await.ok().and_then(|state| state.health?.leader);
-        elsewhere.iter().any(|node| Some(node.id.0) == leader) || {
-            rig.api.transfer_leadership(elsewhere[0].id).await.ok();
-            // A new leader waits a lease before it trusts a release of its own.
-            sleep(rig.spec.timing().wait()).await;
-            false
-        }
-    };
-    wait_until("a leader at the other site", Duration::from_millis(100), leads_elsewhere).await.map(drop)
 }
 
 async fn open_sockets(rig: &Rig, count: usize) -> Result<Vec<TcpStream>, BenchError> {

@@ -21,6 +21,7 @@ pub(super) enum Series {
     SimulatedEdges,
     Rooms,
     Connections,
+    InterfaceConnections,
 }
 
 impl Series {
@@ -34,6 +35,7 @@ impl Series {
             Self::SimulatedEdges => "simulated edge nodes",
             Self::Rooms => "rooms in Redis",
             Self::Connections => "WebSockets at the owner",
+            Self::InterfaceConnections => "WebSockets at an address on an interface",
         }
     }
 
@@ -45,12 +47,16 @@ impl Series {
             Self::EdgeNodes => &[4, 8, 16],
             Self::SimulatedEdges => &[25, 50, 100],
             Self::Rooms => &[100_000, 500_000, 1_000_000],
-            Self::Connections => &[100, 4_500, 9_000],
+            Self::Connections | Self::InterfaceConnections => &[100, 4_500, 9_000],
         }
     }
 
     pub(super) fn network(self) -> NetworkMode {
-        if self == Self::InterfaceIps { NetworkMode::Lab } else { NetworkMode::Loopback }
+        if matches!(self, Self::InterfaceIps | Self::InterfaceConnections) {
+            NetworkMode::Lab
+        } else {
+            NetworkMode::Loopback
+        }
     }
 
     pub(super) fn shape(self, size: usize) -> ClusterShape {
@@ -81,7 +87,11 @@ impl Series {
                 };
                 spec.floating_ips.extend((1..size).filter_map(ip));
             }
-            Self::EdgeNodes | Self::SimulatedEdges | Self::Rooms | Self::Connections => {}
+            Self::EdgeNodes
+            | Self::SimulatedEdges
+            | Self::Rooms
+            | Self::Connections
+            | Self::InterfaceConnections => {}
         }
     }
 }
