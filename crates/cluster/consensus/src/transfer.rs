@@ -21,6 +21,16 @@ const ROUND_TRIPS: u32 = 3;
 impl<RT: AsyncRuntime> Consensus<RT> {
     /// Transfers the leadership to a voter that has caught up and currently responds quickly.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError> {
+        self.transfer(to, self.shared.options.timing.election_min / ROUND_TRIPS).await
+    }
+
+    /// Transfers the leadership also to a distant voter. That may end in an election, so it is only for a leader that leaves.
+    pub async fn transfer_leadership_to_distant(&self, to: NodeId) -> Result<(), TransferError> {
+        self.transfer(to, self.shared.options.timing.election_min).await
+    }
+
+    /// `timeout` is the longest round trip to the target.
+    async fn transfer(&self, to: NodeId, timeout: Duration) -> Result<(), TransferError> {
         let timing = self.shared.options.timing;
         let term = self.check_transfer(to)?;
         if to == self.node() {
@@ -36,7 +46,6 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if !self.wait_for_metrics(timing.election_min, answers).await {
             return Err(TransferError::Unreachable(to));
         }
-        let timeout = timing.election_min / ROUND_TRIPS;
         if RT::Instant::now() - asked_at > timeout {
             return Err(TransferError::TooSlow { node: to, timeout });
         }

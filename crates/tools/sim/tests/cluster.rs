@@ -20,6 +20,12 @@ fn some_seeds_break_no_rule() {
     }
 }
 
+/// In this seed a round trip takes 220 ms. An election would outlast the owner's lease.
+#[test]
+fn the_reload_of_a_distant_leader_closes_no_connection() {
+    assert_eq!(Run::of(67_100_355).execute().violation, None);
+}
+
 #[test]
 #[ignore = "takes 30 s"]
 fn a_failing_run_is_shrunk() {

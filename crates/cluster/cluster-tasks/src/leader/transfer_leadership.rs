@@ -47,10 +47,19 @@ pub async fn transfer_leadership<M: NodeRuntime>(
         let is_near_owner = site(node).is_some_and(|site| owner_sites.contains(&site));
         (faulty.contains(node), std::cmp::Reverse(lag), is_near_owner, *node)
     });
-    for heir in successors {
-        if raft.transfer_leadership(heir).await.is_ok() {
-            return;
+    let mut distant = None;
+    for successor in successors {
+        match raft.transfer_leadership(successor).await {
+            Ok(()) => return,
+            Err(TransferError::TooSlow { .. }) => distant = distant.or(Some(successor)),
+            Err(_) => {}
         }
+    }
+    // Over such distances, an election can take longer than the owner's lease.
+    if let Some(successor) = distant
+        && let Err(error) = raft.transfer_leadership_to_distant(successor).await
+    {
+        tracing::warn!(%error, "transfer of the leadership failed");
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) struct SentPacket {
     pub(super) had_lease: bool,
 }
 
-/// What all relay processes of a run share.
+/// The state that all relay processes of a run share.
 pub(super) struct RelayWorld {
     pub(super) net: Net,
     pub(super) names: BTreeMap<IpAddr, FloatingIpName>,
