@@ -7,5 +7,6 @@ mod lifecycle;
 mod monitoring;
 mod notifications;
 mod package;
+mod participant;
 mod playbooks;
 mod rendered;

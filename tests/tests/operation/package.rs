@@ -1,16 +1,15 @@
 //! The Debian package: built, checked by lintian, and installed in a small Debian container with systemd. It
 //! is then run as an operator would, upgraded, and purged without a trace.
 
+use super::participant::Participant;
 use std::collections::HashSet;
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use twinsite_model::{ClusterName, NodeId};
 use twinsite_pki::CertificateAuthority;
-use twinsite_tests::{DebianContainer, in_namespace, program, run_command, run_command_within, skip};
+use twinsite_tests::{DebianContainer, program, run_command, run_command_within, skip};
 
 /// A cluster of one node, with the names of the example's `node.toml`.
 const CLUSTER: &str = r#"
@@ -298,25 +297,13 @@ fn keeps_a_connection_through_a_reload(machine: &DebianContainer) {
          ip -n {clients} address add 192.0.2.9 dev eth0; ip -n {clients} link set eth0 up; ip -n {clients} route add default dev eth0"
     );
     machine.network(&["sh", "-ec", &link]);
-    let mut client = in_namespace(&clients, || TcpStream::connect("10.1.0.200:80").unwrap());
-    let websocket = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==";
-    write!(client, "GET /ws?roomId=r&peerId=p HTTP/1.1\r\nHost: meet\r\n{websocket}\r\n\r\n").unwrap();
-    client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    let mut is_answered = |ping: u8| {
-        let pong = [0x8a, 1, ping];
-        let (mut received, mut byte) = (Vec::new(), [0]);
-        client.write_all(&[0x89, 0x81, 0, 0, 0, 0, ping]).unwrap();
-        while !received.ends_with(&pong) && client.read_exact(&mut byte).is_ok() {
-            received.extend(byte);
-        }
-        received.ends_with(&pong)
-    };
-    assert!(is_answered(1));
+    let participant = Participant::join(&clients, "10.1.0.200");
     machine.must("systemctl restart twinsite-guardian && systemctl reload twinsite-node");
     let successor = process(machine, "twinsite-node");
-    assert!(successor != node && is_answered(2));
+    assert_ne!(successor, node);
     std::thread::sleep(Duration::from_secs(25)); // longer than the watchdog's timeout
-    assert!(process(machine, "twinsite-node") == successor && is_answered(3));
+    assert_eq!(process(machine, "twinsite-node"), successor);
+    participant.assert_connected();
     // systemd notices the end of a main process that it did not start.
     machine.must(&format!("kill -KILL {successor}"));
     machine.wait(&format!("test ! -e /proc/{node} && systemctl is-active twinsite-node"));

@@ -1,6 +1,7 @@
 //! The playbooks with the example inventory and cluster: five bare machines become a cluster, which is
 //! upgraded node by node under load.
 
+use super::participant::Participant;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -205,18 +206,9 @@ fn five_bare_machines_become_a_cluster_and_are_upgraded_while_it_serves() {
     });
     let processes = || HOSTS.map(|(name, _)| network.machine(name).must("pidof twinsite"));
     let before = processes();
-    let mut participant = in_namespace(&network.switch, || TcpStream::connect((FLOATING, 80)).unwrap());
-    let websocket = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==";
-    write!(participant, "GET /socket.io/?roomId=r&peerId=p HTTP/1.1\r\nHost: meet\r\n{websocket}\r\n\r\n")
-        .unwrap();
+    let participant = Participant::join(&network.switch, FLOATING);
     play("upgrade.yml", shared.path());
-    // The pong comes after the upgrade's response and the room's messages.
-    participant.write_all(&[0x89, 0x81, 0, 0, 0, 0, 7]).unwrap();
-    participant.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-    let mut received = Vec::new();
-    let is_open =
-        participant.read_to_end(&mut received).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
-    assert!(is_open && received.ends_with(&[0x8a, 1, 7]), "{}", String::from_utf8_lossy(&received));
+    participant.assert_connected();
     done.store(true, Ordering::Relaxed);
     let answers = client.join().unwrap();
     assert!(before.iter().zip(processes()).all(|(before, after)| *before != after), "{before:?}");

@@ -37,7 +37,7 @@ pub(super) enum Kind {
     Upload,
 }
 
-/// What the receiver of one client's data has seen.
+/// The observations at the receiver of one client's data.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Record {
     pub(super) heard_at: Option<Instant>,

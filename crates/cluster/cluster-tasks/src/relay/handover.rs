@@ -1,6 +1,6 @@
 //! Hands the connections of an address to the relay, before a planned move.
 //!
-//! 1. The next owner confirms that it diverts the connections. Without that, nothing has changed yet.
+//! 1. The next owner confirms that it diverts the connections. Until then, the sockets are unchanged.
 //! 2. Their sockets are bound. The owner now relays for itself, and repeats this for each new connection.
 //! 3. When the address leaves, the data plane detaches the connections from the lease. It does so only if all are bound.
 

@@ -1,4 +1,4 @@
-//! The newest connectivity check of each forwarded call. The next owner repeats them, so that the calls continue at once.
+//! The newest connectivity check of each forwarded call. The next owner repeats them, so that the calls continue immediately.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -46,7 +46,7 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
     }
 }
 
-/// What a reboot of a host would interrupt.
+/// The work that a reboot of a host would interrupt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum HostLoad {
     Owns(String),

@@ -1,4 +1,4 @@
-//! What remains of a node after a reload: the proxy and the relay, until their last connection has ended.
+//! The remainder of a node after a reload: the proxy and the relay, until their last connection has ended.
 
 use super::protocol::{ControlStream, Request, Response};
 use super::server::ReloadOrder;

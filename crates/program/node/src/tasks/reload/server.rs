@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::net::UnixListener;
 use tokio::sync::{Mutex, mpsc};
 use twinsite_cluster_tasks::{HandoverError, can_keep, timing};
@@ -20,6 +20,9 @@ use twinsite_proxy::{AdoptedTunnel, TunnelPlace};
 
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Time for which a reload waits for the end of a move.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
+const MOVE_POLL: Duration = Duration::from_millis(50);
 const USE_RESTART: &str = "nothing has changed; a restart works, but closes the connections";
 
 /// A reload that the node has admitted. Its connections are bound to the relay.
@@ -120,6 +123,11 @@ fn adopt(
 
 /// Checks that a reload harms no client, and hands the connections to the relay.
 async fn admit(shared: &NodeShared) -> Result<Arc<State>, String> {
+    let is_moving = || shared.raft.state().floating_ips.values().any(|entry| entry.operation.is_some());
+    let began = Instant::now();
+    while is_moving() && began.elapsed() < MOVE_TIMEOUT {
+        tokio::time::sleep(MOVE_POLL).await;
+    }
     let state = shared.raft.state();
     if std::process::id() == 1 {
         return Err(

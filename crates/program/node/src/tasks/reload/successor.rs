@@ -12,7 +12,7 @@ use tokio::process::Command;
 /// The node reads its whole database at the start.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const READY_POLL: Duration = Duration::from_millis(20);
-/// Starts a program and prints its PID. The shell exits at once, so that the service manager becomes the parent and
+/// Starts a program and prints its PID. The shell exits immediately, so that the service manager becomes the parent and
 /// notices the program's exit. A background job would otherwise lose the standard input.
 const DETACH: &str = r#"exec 3<&0; "$@" <&3 3<&- >&2 & echo $!"#;
 
