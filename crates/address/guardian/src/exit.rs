@@ -3,7 +3,9 @@
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UnixStream;
@@ -11,6 +13,13 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval between attempts to kill a process.
 const KILL_AGAIN: Duration = Duration::from_millis(5);
+
+/// Fields of `proc_pid_stat(5)`.
+const FLAGS: usize = 9;
+const THREADS: usize = 20;
+const START_TIME: usize = 22;
+/// The flag of a thread that has left its last system call, and never returns to its program (`include/linux/sched.h`).
+const PF_EXITING: u64 = 4;
 
 /// A process, identified by a pidfd, which is immune to PID reuse.
 pub(super) struct Process {
@@ -68,6 +77,11 @@ impl Process {
         self.exited.cancelled().await;
     }
 
+    /// Whether no thread of the process will ever run its program again. The kernel may still be closing its sockets.
+    pub(super) fn is_exiting(&self) -> bool {
+        is_exiting(Path::new(&format!("/proc/{}", self.pid)))
+    }
+
     /// Kills the process, retrying as needed. Completes when it has exited.
     pub(super) async fn kill(&self) {
         let mut failed = false;
@@ -99,11 +113,28 @@ fn is_no_process(error: &io::Error) -> bool {
     error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error())
 }
 
-/// Returns the start time of a process: field 22 of `/proc/PID/stat`. The name before it may contain parentheses.
+fn is_exiting(process: &Path) -> bool {
+    let has_flag = |thread: &Path| stat_field(thread, FLAGS).is_ok_and(|flags| flags & PF_EXITING != 0);
+    if !has_flag(process) {
+        return false;
+    }
+    let threads = std::fs::read_dir(process.join("task")).into_iter().flatten().flatten();
+    let exiting: BTreeSet<_> =
+        threads.map(|thread| thread.path()).filter(|thread| has_flag(thread)).collect();
+    // A list can miss threads while others end. These threads exist before and after the count, so it has no other.
+    stat_field(process, THREADS).is_ok_and(|count| count == exiting.len() as u64)
+        && exiting.iter().all(|thread| has_flag(thread))
+}
+
 fn start_time(pid: Pid) -> io::Result<u64> {
-    let stat = std::fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero()))?;
+    stat_field(Path::new(&format!("/proc/{}", pid.as_raw_nonzero())), START_TIME)
+}
+
+/// Reads a number from `stat` in a folder of `/proc`. The name in field 2 may contain parentheses.
+fn stat_field(folder: &Path, number: usize) -> io::Result<u64> {
+    let stat = std::fs::read(folder.join("stat"))?;
     let stat = String::from_utf8_lossy(&stat);
-    let field = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(19));
+    let field = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(number - 3));
     field.and_then(|field| field.parse().ok()).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
@@ -121,9 +152,31 @@ mod tests {
         assert!(Process::recorded(number, started + 1).unwrap().is_none(), "a later process of that number");
         let process = Process::recorded(number, started).unwrap().unwrap();
         assert_eq!((process.pid, process.started), (number, started));
+        assert!(!process.is_exiting());
+        pidfd_send_signal(&process.pidfd, Signal::STOP).unwrap();
+        assert!(!process.is_exiting(), "a frozen process may continue");
         process.kill().await;
+        assert!(process.is_exiting());
         child.wait().unwrap();
         assert!(Process::recorded(number, started).unwrap().is_none());
+    }
+
+    #[test]
+    fn a_running_or_unlisted_thread_disproves_the_exit() {
+        let with_threads = |count: u32, listed: &[u64]| {
+            let process = tempfile::tempdir().unwrap();
+            let stat = |flags| format!("7 (a) b) Z 1 7 7 0 -1 {flags} 0 0 0 0 0 0 0 0 20 0 {count} 0 99");
+            std::fs::write(process.path().join("stat"), stat(listed[0])).unwrap();
+            for (number, flags) in listed.iter().enumerate() {
+                let thread = process.path().join(format!("task/{number}"));
+                std::fs::create_dir_all(&thread).unwrap();
+                std::fs::write(thread.join("stat"), stat(*flags)).unwrap();
+            }
+            is_exiting(process.path())
+        };
+        assert!(with_threads(2, &[PF_EXITING; 2]));
+        assert!(!with_threads(2, &[PF_EXITING, 0x40]));
+        assert!(!with_threads(3, &[PF_EXITING; 2]));
     }
 
     #[tokio::test]

@@ -21,8 +21,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use twinsite_floating_ip::address_is_free;
-use twinsite_floating_ip::boot_now;
+use twinsite_floating_ip::{UNBLOCK_WINDOW_MAX, abort_listeners, address_is_free, boot_now};
 use twinsite_model::{FloatingIpName, Incarnation, InterfaceName};
 
 /// Interval between checks that the addresses of an exited process are free.
@@ -44,6 +43,8 @@ const HEARD_TIMEOUT: Duration = Duration::from_secs(1);
 const RECORD_PAUSE_PER_ADDRESS: Duration = Duration::from_millis(1);
 /// Timeout for a write of the record, where the guardian waits for one.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Silence after which the guardian checks whether a holder is exiting. It is longer than the pause between heartbeats.
+const EXIT_CHECK: Duration = Duration::from_millis(25);
 /// Timeout for the `Hello` frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -281,7 +282,7 @@ impl Watch {
     async fn run(mut self) {
         let incarnation = self.incarnation;
         loop {
-            let quiet = self.watched.next_check_in(boot_now());
+            let quiet = self.watched.next_check_in(boot_now()).map(|quiet| quiet.min(EXIT_CHECK));
             tokio::select! {
                 biased;
                 Ok(successor) = &mut self.registration.successor => {
@@ -295,7 +296,14 @@ impl Watch {
                     // The process closed the connection. It may be exiting, and is watched until it has.
                     Ok(None) | Err(_) => self.line = None,
                 },
-                () = sleep(quiet.unwrap_or_default()), if quiet.is_some() => {}
+                () = sleep(quiet.unwrap_or_default()), if quiet.is_some() => {
+                    if self.watched.is_silent_for(EXIT_CHECK, boot_now()) && self.process.is_exiting() {
+                        self.read_all();
+                        if self.watched.can_be_blocked() {
+                            break self.wait_for_last_packets().await;
+                        }
+                    }
+                }
             }
             // Read pending frames before deciding, because the guardian itself may have been slow.
             self.read_all();
@@ -310,6 +318,18 @@ impl Watch {
         let held = self.watched.into_held();
         tracing::info!(%incarnation, held = held.len(), "the node's process has ended");
         release(held, incarnation, &self.context).await;
+    }
+
+    /// An exit closes every socket, which takes long for thousands. Clients notice that only until the kernel blocks the
+    /// address, so the wait ends then. An earlier block would leave the newest clients waiting, because no node knows them.
+    async fn wait_for_last_packets(&self) {
+        // The listeners close last. Until then they would accept clients that never get a response or a reset.
+        let listeners: Vec<_> =
+            self.watched.held().into_iter().flat_map(|(held, ..)| held.addresses).collect();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || abort_listeners(&listeners)).await {
+            tracing::debug!(%error, "closing the listeners of an exiting node failed");
+        }
+        let _blocked = timeout(UNBLOCK_WINDOW_MAX.saturating_sub(EXIT_CHECK), self.process.exited()).await;
     }
 
     fn read_all(&mut self) {

@@ -61,6 +61,15 @@ impl WatchedProcess {
         self.alive_at = now;
     }
 
+    pub(super) fn is_silent_for(&self, time: Duration, now: BootTime) -> bool {
+        now.since(self.alive_at) >= time
+    }
+
+    /// Whether the kernel can block all held addresses. Any other is free only when its sockets are closed.
+    pub(super) fn can_be_blocked(&self) -> bool {
+        self.held.values().all(|held| held.holding.interface.is_some())
+    }
+
     /// Whether the process is known to hold exactly this address.
     pub(super) fn has(&self, holding: &HeldAddress) -> bool {
         self.held.get(&holding.ip).is_some_and(|held| held.holding == *holding)

@@ -66,6 +66,19 @@ fn list(addresses: &BTreeSet<IpAddr>, states: StateFlags) -> io::Result<Vec<Open
 
 /// Aborts the connections from some hosts to local servers, and returns their number. It needs `CAP_NET_ADMIN`.
 pub fn abort_connections(servers: &[SocketAddr], hosts: &[IpAddr]) -> io::Result<usize> {
+    abort(servers, &StateFlags::ESTABLISHED, |peer| hosts.contains(&peer))
+}
+
+/// Closes the listeners of another process, and resets the connections in their queues. It needs `CAP_NET_ADMIN`.
+pub fn abort_listeners(servers: &[SocketAddr]) -> io::Result<usize> {
+    abort(servers, &StateFlags::LISTEN, |_| true)
+}
+
+fn abort(
+    servers: &[SocketAddr],
+    states: &StateFlags,
+    has_peer: impl Fn(IpAddr) -> bool,
+) -> io::Result<usize> {
     let (mut socket, mut count) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, 0);
     for (family, anything) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
         let about = |socket_id| {
@@ -73,7 +86,7 @@ pub fn abort_connections(servers: &[SocketAddr], hosts: &[IpAddr]) -> io::Result
                 family,
                 protocol: IPPROTO_TCP,
                 extensions: ExtensionFlags::empty(),
-                states: StateFlags::ESTABLISHED,
+                states: states.clone(),
                 socket_id,
             })
         };
@@ -81,7 +94,7 @@ pub fn abort_connections(servers: &[SocketAddr], hosts: &[IpAddr]) -> io::Result
             let SockDiagMessage::InetResponse(response) = response else { continue };
             let ends = response.header.socket_id;
             let server = SocketAddr::new(ends.source_address.to_canonical(), ends.source_port);
-            if servers.contains(&server) && hosts.contains(&ends.destination_address.to_canonical()) {
+            if servers.contains(&server) && has_peer(ends.destination_address.to_canonical()) {
                 match socket.change(SockDiagDestroy::new(about(ends)), 0) {
                     Err(error) if !is_errno(&error, Errno::NOENT) => return Err(error),
                     _ => count += 1,
