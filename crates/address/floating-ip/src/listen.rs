@@ -5,6 +5,7 @@ use socket2::{SockFilter, SockRef};
 use std::io;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
@@ -13,8 +14,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Length of the accept queue.
-const BACKLOG: u32 = 1_024;
+/// Length of the accept queue, which `net.core.somaxconn` limits. After a failover all clients come together.
+const BACKLOG: u32 = 16_384;
+/// Connections that are accepted before other tasks get their turn.
+const BATCH: u32 = 32;
 /// An interface index that is never in use, because the kernel counts up from one.
 const NO_INTERFACE: Option<NonZeroU32> = NonZeroU32::new(i32::MAX.unsigned_abs());
 /// Time allowed for handshakes in progress to finish. On loopback they take microseconds.
@@ -56,7 +59,7 @@ impl ActiveListener {
         runtime: &Handle,
     ) -> Result<Self, AddressProviderError> {
         let _entered = runtime.enter();
-        let listener = bind(address)
+        let listener = bind(address, &*acceptor)
             .map_err(|error| AddressProviderError::Refused { address, why: error.to_string() })?;
         let stop = CancellationToken::new();
         let listener = Arc::new(listener);
@@ -101,13 +104,7 @@ impl ActiveListener {
         tokio::time::sleep(HANDSHAKES_END).await;
         drop(self.stop);
         drop(self.task.await); // the task never panics and is never aborted
-        for _ in 0..BACKLOG {
-            match SockRef::from(&*self.listener).accept() {
-                Ok((stream, _)) => self.acceptor.accept(stream.into()),
-                Err(error) if is_client_error(&error) => {}
-                Err(_) => break,
-            }
-        }
+        accept_queued(&self.listener, &*self.acceptor, BACKLOG);
         self.listener
     }
 }
@@ -117,10 +114,11 @@ pub(crate) struct InactiveListener(
     #[expect(dead_code, reason = "only keeps the socket open")] Arc<TcpListener>,
 );
 
-fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+fn bind(address: SocketAddr, acceptor: &dyn ConnectionAcceptor) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     // An earlier holder's connections in TIME_WAIT must not prevent the bind.
     socket.set_reuseaddr(true)?;
+    acceptor.configure(socket.as_fd())?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
@@ -134,7 +132,12 @@ async fn accept(listener: Arc<TcpListener>, acceptor: Arc<dyn ConnectionAcceptor
             accepted = listener.accept() => accepted,
         };
         match accepted.and_then(|(stream, _)| stream.into_std()) {
-            Ok(stream) => acceptor.accept(stream),
+            Ok(stream) => {
+                acceptor.accept(stream);
+                if accept_queued(&listener, &*acceptor, BATCH) {
+                    tokio::task::yield_now().await;
+                }
+            }
             // A client that left the queue is harmless. Running out of descriptors must not make this loop spin.
             Err(error) if is_client_error(&error) => {}
             Err(error) => {
@@ -150,6 +153,18 @@ async fn accept(listener: Arc<TcpListener>, acceptor: Arc<dyn ConnectionAcceptor
             }
         }
     }
+}
+
+/// Accepts without the runtime, which would register each socket only to remove it again. Returns whether more may wait.
+fn accept_queued(listener: &TcpListener, acceptor: &dyn ConnectionAcceptor, limit: u32) -> bool {
+    for _ in 0..limit {
+        match SockRef::from(listener).accept() {
+            Ok((stream, _)) => acceptor.accept(stream.into()),
+            Err(error) if is_client_error(&error) => {}
+            Err(_) => return false,
+        }
+    }
+    true
 }
 
 fn is_client_error(error: &io::Error) -> bool {
@@ -202,6 +217,21 @@ mod tests {
         let (_next, mut served) = start(address);
         late.await.unwrap().unwrap();
         assert!(served.recv().await.is_some());
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn aborting_a_listener_resets_its_queue_and_spares_other_ports() {
+        if !rustix::process::geteuid().is_root() {
+            return twinsite_test_support::skip("only root can destroy sockets");
+        }
+        let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.44.6.3:0").unwrap());
+        let [dead, other] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        let queued = TcpStream::connect(dead).unwrap();
+        queued.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        assert_eq!(crate::abort_listeners(&[dead]).unwrap(), 1);
+        assert_eq!(queued.peek(&mut [0]).unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+        assert_eq!([dead, other].map(|address| TcpStream::connect(address).is_ok()), [false, true]);
     }
 
     #[tokio::test]

@@ -10,7 +10,9 @@
 //! | routed (OVH, Hetzner, a program) | none: every possible owner always has the address; provider calls are journaled | the provider routes to one server only | none: the next provider call detaches |
 
 use std::future::Future;
+use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use twinsite_model::{BootTime, HardwareAddress, Token};
 
@@ -78,6 +80,11 @@ impl AddressProviderError {
 pub trait ConnectionAcceptor: Send + Sync + 'static {
     /// Takes a client connection. The stream may be blocking or not; the handler sets the mode that it needs.
     fn accept(&self, stream: TcpStream);
+
+    /// Sets socket options on a new listener. Its connections inherit them.
+    fn configure(&self, _listener: BorrowedFd<'_>) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A boxed future.

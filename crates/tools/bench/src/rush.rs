@@ -1,4 +1,4 @@
-//! `twinsite-bench rush`: the owner's proxy is killed, and all its TLS WebSockets return at once.
+//! `twinsite-bench rush`: the owner's proxy is killed, and all its TLS WebSockets return together.
 
 mod clients;
 mod haproxy;
@@ -26,7 +26,7 @@ const METHOD: &str = "\
 - Each run has a new lab with one proxy and three sample instances at each site. All processes share the machine with the clients.
 - The owner's proxy gets SIGKILL. twinsite has the timings `wan` and keeps its rooms in Redis.
 - HAProxy hashes the room's name, and both hosts share their ticket keys. keepalived advertises every 100 ms, and resigns as soon as HAProxy has exited.
-- Each client has its own address, and resumes its TLS session if it can. It reconnects at once, and 100 ms after each failure. An attempt may take 20 s.
+- Each client has its own address, and resumes its TLS session if it can. It reconnects immediately, and 100 ms after each failure. An attempt may take 20 s.
 ";
 
 #[derive(clap::Args)]

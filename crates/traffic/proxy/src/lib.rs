@@ -17,6 +17,7 @@ pub use accept::connection_tracker::{ConnectionChanges, ConnectionEndpoints};
 pub use accept::group::{CloseMode, ConnectionCounts};
 pub use accept::last_clients::{ClientAges, OwnNetworks};
 pub use accept::lease_check::LeaseCheck;
+pub use accept::listeners::configure_listener;
 pub use accept::tls::{CertificateFinding, CertificateState, CertificatesState, check_certificates};
 pub use balance::live_rooms::RoomTunnels;
 pub use balance::loss::Reachability;

@@ -67,6 +67,7 @@ fn raise_descriptor_limit(loaded: &HostConfig) {
     if !loaded.me.kind.serves() {
         return;
     }
+    descriptors.grow_table();
     let allowed = loaded.spec.proxy.connections_max;
     if let Some(shortage) = descriptors.shortage(allowed) {
         tracing::warn!("{shortage}");

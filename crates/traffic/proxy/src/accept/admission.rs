@@ -5,9 +5,9 @@ use super::fair_share::{Applicant, ClientKey, FairShare, SharePermit};
 use crate::observe::overload::{Limit, OverloadRecord};
 use crate::runtime::descriptors::Descriptors;
 use crate::runtime::memory::MemoryLedger;
-use socket2::SockRef;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::net::IpAddr;
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
@@ -77,7 +77,8 @@ impl Admission {
     pub(crate) fn acquire(
         self: &Arc<Self>,
         core: &Arc<AtomicU32>,
-        stream: &(impl AsRawFd + AsFd),
+        stream: &impl AsRawFd,
+        peer: IpAddr,
         limits: &ProxySpec,
         allows_overload_response: bool,
     ) -> Option<ConnectionPermit> {
@@ -85,11 +86,10 @@ impl Admission {
         self.max.store(allowed.min(self.descriptors.connections_max()), Ordering::Relaxed);
         let max = allowed.min(self.descriptors.connections_beside(self.streams.open()));
         let enough = self.descriptors.leaves_reserve(stream);
-        let peer = || Some(SockRef::from(stream).peer_addr().ok()?.as_socket()?.ip().to_canonical());
+        let peer = peer.to_canonical();
         let by_specification = enough && max == allowed;
-        let free = enough.then(|| self.connections.take(max, || peer().map(ClientKey::of))).flatten();
+        let free = enough.then(|| self.connections.take(max, || Some(ClientKey::of(peer)))).flatten();
         let taken = free.or_else(|| {
-            let peer = peer()?;
             let is_proxy =
                 limits.trusted_proxies.iter().chain(&limits.proxy_protocol_from).any(|it| it.contains(peer));
             self.take_over(

@@ -9,6 +9,7 @@ use super::group::{CloseMode, Group, LAST_BYTES, Phase, cut_off, is_closed};
 use super::handshake::{NegotiatedConnection, handshake};
 use super::http1_client_io::Http1ClientIo;
 use super::http2::Http2Server;
+use super::listeners::Endpoints;
 use super::rejections;
 use crate::exchange::headers;
 use crate::respond::overload_response::send_overload_response;
@@ -20,7 +21,6 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use socket2::SockRef;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -33,14 +33,12 @@ use twinsite_model::spec::Scheme;
 
 /// Idle timeout while the node is nearly full.
 const IDLE_WHEN_CROWDED: Duration = Duration::from_secs(1);
-/// Unsent bytes that the kernel keeps for a client. By default it keeps 4 MiB, and a few hundred clients that stop
-/// reading would use up the TCP memory of the host. All its connections would then lose packets.
-const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// Serves a connection until it ends or becomes a tunnel.
 pub(crate) async fn serve(
     core: Rc<Core>,
     stream: TcpStream,
+    ends: Endpoints,
     scheme: Scheme,
     group: Arc<Group>,
     place: ConnectionGuard,
@@ -51,21 +49,18 @@ pub(crate) async fn serve(
     }
     let place = Rc::new(place);
     // The socket is closed when this returns, so that an open socket never counts as closed.
-    serve_http(core, stream, scheme, group, &place).await;
+    serve_http(core, stream, ends, scheme, group, &place).await;
     drop(place);
 }
 
 async fn serve_http(
     core: Rc<Core>,
     stream: TcpStream,
+    Endpoints { client: peer, server: local }: Endpoints,
     scheme: Scheme,
     group: Arc<Group>,
     place: &Rc<ConnectionGuard>,
 ) {
-    let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
-    drop(stream.set_nodelay(true)); // affects only latency
-    drop(SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)); // fails only if the socket is broken
-    crate::exchange::streams::watch_client(&stream);
     let table = core.table();
     let (limits, stall_min) = (table.limits.clone(), table.silence_min);
     drop(table); // a connection must not keep an old table alive

@@ -7,7 +7,7 @@
 use super::group::{Group, Phase};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use twinsite_model::{FloatingIpName, Token};
 
@@ -40,16 +40,10 @@ impl ConnectionTracker {
     /// Starts tracking a connection. Returns `None` if the group does not belong to a floating IP.
     pub(crate) fn track(
         self: &Arc<Self>,
-        stream: &TcpStream,
+        ends: ConnectionEndpoints,
         group: &Arc<Group>,
     ) -> Option<TrackedConnection> {
-        // A connection that has already closed is not tracked.
-        let (client, local) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
-        let noted = TrackedConnection {
-            all: Arc::clone(self),
-            group: Arc::clone(group),
-            ends: (client, local.port()),
-        };
+        let noted = TrackedConnection { all: Arc::clone(self), group: Arc::clone(group), ends };
         noted.record(true).then_some(noted)
     }
 
@@ -104,7 +98,7 @@ mod tests {
     use super::*;
     use crate::accept::group::CloseMode;
     use crate::accept::lease_check::LeaseCheck;
-    use std::net::TcpListener;
+    use std::cell::Cell;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     struct FakeLease(FloatingIpName, AtomicBool);
@@ -122,7 +116,7 @@ mod tests {
     }
 
     struct Fixture {
-        listener: TcpListener,
+        last_port: Cell<u16>,
         all: Arc<ConnectionTracker>,
         authority: Arc<FakeLease>,
         group: Arc<Group>,
@@ -133,17 +127,14 @@ mod tests {
             let ip = FloatingIpName::new("public").unwrap();
             let authority = Arc::new(FakeLease(ip, true.into()));
             let group = Group::new(Some(Arc::clone(&authority) as Arc<dyn LeaseCheck>));
-            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-            Self { listener, all: Arc::default(), authority, group }
+            Self { last_port: Cell::new(0), all: Arc::default(), authority, group }
         }
 
         /// Accepts a connection and returns its guard and endpoints.
         fn accept(&self) -> (TrackedConnection, ConnectionEndpoints) {
-            let client = TcpStream::connect(self.listener.local_addr().unwrap()).unwrap();
-            let (stream, from) = self.listener.accept().unwrap();
-            assert_eq!(client.local_addr().unwrap(), from);
-            let noted = self.all.track(&stream, &self.group).unwrap();
-            (noted, (from, self.listener.local_addr().unwrap().port()))
+            self.last_port.update(|port| port + 1);
+            let ends = (([198, 51, 100, 9], self.last_port.get()).into(), 443);
+            (self.all.track(ends, &self.group).unwrap(), ends)
         }
 
         fn changed(&self) -> BTreeMap<ConnectionEndpoints, bool> {
@@ -186,9 +177,7 @@ mod tests {
     #[test]
     fn connections_to_own_addresses_are_not_tracked() {
         let fixture = Fixture { group: Group::new(None), ..Fixture::new() };
-        let _client = TcpStream::connect(fixture.listener.local_addr().unwrap()).unwrap();
-        let (stream, _) = fixture.listener.accept().unwrap();
-        assert!(fixture.all.track(&stream, &fixture.group).is_none());
+        assert!(fixture.all.track((([198, 51, 100, 9], 1).into(), 443), &fixture.group).is_none());
         assert_eq!(fixture.changed(), BTreeMap::new());
     }
 }

@@ -15,6 +15,8 @@ const LARGE: u64 = 8 * 1024;
 
 thread_local! {
     static READ_INTO: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
+    /// For reads of unknown size. One that fills most of it takes it, instead of a copy.
+    static SPARE: RefCell<BytesMut> = RefCell::default();
 }
 
 /// Reads once and passes the bytes to `then`. The slice is empty at end of stream.
@@ -46,9 +48,18 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
         *read = if 2 * count < own.capacity() { Bytes::copy_from_slice(&own) } else { own.freeze() };
         return Poll::Ready(Ok(count));
     }
-    read_and(cx, reader, |_, came| {
-        *read = if read.is_empty() { Bytes::copy_from_slice(came) } else { [read, came].concat().into() };
-        Poll::Ready(Ok(came.len()))
+    SPARE.with_borrow_mut(|spare| {
+        spare.clear();
+        spare.reserve(READ_BYTES);
+        let count = ready!(poll_read_buf(Pin::new(reader), cx, spare))?;
+        *read = if !read.is_empty() {
+            [read, &spare[..]].concat().into()
+        } else if 4 * count < 3 * READ_BYTES {
+            Bytes::copy_from_slice(spare)
+        } else {
+            std::mem::take(spare).freeze()
+        };
+        Poll::Ready(Ok(count))
     })
 }
 

@@ -3,7 +3,6 @@
 use http::{HeaderMap, header};
 use socket2::{SockRef, TcpKeepalive};
 use std::time::Duration;
-use tokio::net::TcpStream;
 use twinsite_connector::{HttpVersion, Socket, Stream};
 
 /// The default of `response_timeout` and `body_idle_timeout`. Only another value applies to a quiet stream.
@@ -23,12 +22,6 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 /// Whether the body of a response with these headers may be quiet.
 pub(crate) fn may_be_quiet(headers: &HeaderMap) -> bool {
     is_grpc(headers) || has_type(headers, b"text/event-stream")
-}
-
-/// Makes the kernel end the connection of a client that has vanished.
-pub(crate) fn watch_client(stream: &TcpStream) {
-    // This fails only if the socket is already broken.
-    drop(SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(5 * DEFAULT_TIMEOUT)));
 }
 
 /// Makes the kernel end a connection to a host that has vanished. gRPC servers would close it after a few pings.

@@ -3,6 +3,7 @@
 use super::Proxy;
 use crate::accept::group::{CloseMode, ConnectionCounts, CountGuard, CounterKind, Group, Phase};
 use crate::accept::lease_check::LeaseCheck;
+use crate::accept::listeners::Endpoints;
 use crate::runtime::cores::AcceptedConnection;
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -35,24 +36,23 @@ impl AddressGroups {
 }
 
 impl Proxy {
-    /// Serves a connection to a floating IP for as long as the lease is held.
+    /// Serves a connection to a floating IP for as long as the lease is held. Its listener needs [`crate::configure_listener`].
     pub fn accept_floating(&self, stream: TcpStream, authority: Arc<dyn LeaseCheck>) {
         let table = self.inner.table.load();
         let Some(core) = self.inner.cores.least_busy() else { return };
-        let (server, client) = (stream.local_addr().ok(), stream.peer_addr().ok());
-        let port = server.map(|at| at.port());
-        let scheme = port.map_or(Scheme::Http, |port| table.scheme_at(authority.ip(), port));
-        if let (Some(port), Some(client)) = (port, client) {
-            self.inner.clients.note(authority.ip(), port, client.ip());
-        }
+        let Some(ends @ Endpoints { client, server }) = Endpoints::of(&stream) else { return };
+        let scheme = table.scheme_at(authority.ip(), server.port());
+        self.inner.clients.note(authority.ip(), server.port(), client.ip());
         let is_clear = scheme == Scheme::Http;
-        let Some(permit) = self.inner.admission.acquire(&core.taken, &stream, &table.limits, is_clear) else {
+        let Some(permit) =
+            self.inner.admission.acquire(&core.taken, &stream, client.ip(), &table.limits, is_clear)
+        else {
             return;
         };
-        let is_remote = server.zip(client).is_some_and(|(server, client)| server.ip() != client.ip());
+        let is_remote = server.ip() != client.ip();
         let (group, counted) = self.join_group(&authority, is_remote && !permit.is_for_rejection());
-        let open = self.inner.connections.track(&stream, &group);
-        core.give(AcceptedConnection { stream, scheme, group, counted, permit, open });
+        let open = self.inner.connections.track((client, server.port()), &group);
+        core.give(AcceptedConnection { stream, ends, scheme, group, counted, permit, open });
     }
 
     /// Counts the connection under the lock, so that it cannot join a group that is being detached.

@@ -3,6 +3,7 @@
 use crate::accept::admission::ConnectionPermit;
 use crate::accept::connection_tracker::TrackedConnection;
 use crate::accept::group::{CountGuard, Group};
+use crate::accept::listeners::Endpoints;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -67,6 +68,7 @@ impl Cores {
 /// An accepted connection that is passed to a core.
 pub(crate) struct AcceptedConnection {
     pub(crate) stream: TcpStream,
+    pub(crate) ends: Endpoints,
     pub(crate) scheme: Scheme,
     pub(crate) group: Arc<Group>,
     pub(crate) counted: CountGuard,

@@ -11,6 +11,8 @@ const RESERVED_MAX: u32 = 1_024;
 /// Descriptors per active connection or tunnel: its own, and one to an upstream. Pooled idle connections are
 /// ignored, because they are few and admission also checks for a free descriptor.
 const OF_CONNECTION: u32 = 2;
+/// A table of this size takes half a megabyte.
+const TABLE_MAX: u32 = 65_536;
 
 /// The descriptor limit of this process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +27,14 @@ impl Descriptors {
         // This needs no privilege. If it fails anyway, the old limit stays.
         setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).ok();
         Self::now()
+    }
+
+    /// Grows the kernel's table of descriptors to this limit. Call it before the first thread starts.
+    ///
+    /// Later, each doubling waits for an RCU grace period. That blocks every thread that opens a socket.
+    pub fn grow_table(self) {
+        let last = self.max.min(TABLE_MAX).saturating_sub(1);
+        drop(rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), last.cast_signed())); // affects only latency
     }
 
     /// Reads the current limit.

@@ -216,6 +216,7 @@ impl TestProxy {
         }
         proxy.publish(&state);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        twinsite_proxy::configure_listener(&listener).unwrap();
         let floating = listener.local_addr().unwrap();
         let authority = Arc::new(FakeLease { ip: public(), holds: AtomicBool::new(true) });
         let (acceptor, held) = (proxy.clone(), Arc::clone(&authority));

@@ -20,9 +20,11 @@
 //! neighbours, and the rules drop them while the address is blocked.
 
 use crate::connection::ConnectionTuple;
+use crate::netlink::inspect::open_connections::open_connections;
 use crate::netlink::kernel::socket::is_errno;
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -35,6 +37,10 @@ pub(crate) type StaleConnections = Arc<dyn Fn() -> Vec<ConnectionTuple> + Send +
 /// may be lost. They are over half a second apart, because a kernel responds only that often per connection
 /// (`tcp_invalid_ratelimit` in Linux).
 const ROUNDS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(700), Duration::from_millis(2_500)];
+/// From this number of connections on, repetitions take processor time that the returning clients need.
+const RUSH: usize = 1_000;
+/// Start time of the round for the connections whose repetition has been deferred.
+const LATE_ROUND: Duration = Duration::from_secs(15);
 /// Connections per batch. With the pauses between batches, that is about five thousand a second.
 const TURN_MAX: usize = 128;
 /// Sequence and acknowledgement numbers of the segments for one connection.
@@ -62,25 +68,24 @@ pub(crate) struct TickleSender {
     begun: usize,
     /// Connections remaining in the current round.
     left: Vec<ConnectionTuple>,
+    deferred: BTreeSet<ConnectionTuple>,
     socket: Option<Socket>,
 }
 
 impl TickleSender {
     pub(crate) fn new(address: IpAddr, orphans: StaleConnections) -> Self {
-        Self { address, orphans, begun: 0, left: Vec::new(), socket: None }
+        Self { address, orphans, begun: 0, left: Vec::new(), deferred: BTreeSet::new(), socket: None }
     }
 
     /// Sends the next batch if one is due. `since` is the time since unblocking. `may` is checked immediately
     /// before each segment.
     pub(crate) fn send_due(&mut self, since: Duration, may: &dyn Fn() -> bool) -> io::Result<()> {
         if self.left.is_empty() {
-            if ROUNDS.get(self.begun).is_none_or(|at| since < *at) {
+            if self.next_round().is_none_or(|at| since < at) {
                 return Ok(());
             }
-            self.begun += 1;
-            // Fetch the list for each round, because updates from other nodes may arrive late.
-            self.left = (self.orphans)();
-            self.left.retain(|connection| connection.client.is_ipv4() == self.address.is_ipv4());
+            let own = BTreeSet::from([self.address]);
+            self.begin_round(|| open_connections(&own).iter().flatten().map(|open| open.peer.ip()).collect());
             if self.left.is_empty() {
                 return Ok(());
             }
@@ -96,6 +101,27 @@ impl TickleSender {
         Ok(())
     }
 
+    /// Chooses the connections of the next round. `present` returns the client address of each open connection.
+    fn begin_round(&mut self, present: impl FnOnce() -> Vec<IpAddr>) {
+        self.begun += 1;
+        if self.begun > ROUNDS.len() {
+            return self.left.extend(std::mem::take(&mut self.deferred));
+        }
+        // Fetch the list for each round, because updates from other nodes may arrive late.
+        self.left = (self.orphans)();
+        self.left.retain(|connection| connection.client.is_ipv4() == self.address.is_ipv4());
+        if self.begun == 1 || self.left.len() < RUSH {
+            return;
+        }
+        // An address with as many connections as before is probably back. Behind NAT, the new ones may be other people's.
+        let mut missing = BTreeMap::<IpAddr, i32>::new();
+        let former = self.left.iter().map(|connection| (connection.client, 1));
+        for (client, change) in former.chain(present().into_iter().map(|client| (client, -1))) {
+            *missing.entry(client).or_default() += change;
+        }
+        self.deferred.extend(self.left.extract_if(.., |connection| missing[&connection.client] <= 0));
+    }
+
     /// Whether the current round has connections left.
     pub(crate) fn is_sending(&self) -> bool {
         !self.left.is_empty()
@@ -103,7 +129,7 @@ impl TickleSender {
 
     /// Returns the start of the next round, counted from the unblocking.
     pub(crate) fn next_round(&self) -> Option<Duration> {
-        ROUNDS.get(self.begun).copied()
+        ROUNDS.get(self.begun).copied().or_else(|| self.deferred.first().map(|_| LATE_ROUND))
     }
 
     fn send(&mut self, socket: &Socket, may: &dyn Fn() -> bool) {
@@ -216,6 +242,24 @@ fn checksum(pseudo: &[u8], segment: &[u8]) -> u16 {
 mod tests {
     use super::*;
     use std::cell::Cell;
+
+    #[test]
+    fn a_rush_defers_only_the_repetitions_for_addresses_that_are_back() {
+        let (school, home) = (IpAddr::from([198, 51, 100, 1]), IpAddr::from([198, 51, 100, 2]));
+        let rounds = |pupils: u16| {
+            let clients = (0..pupils).map(|port| (school, port)).chain([(home, 1), (home, 2)]);
+            let former: Vec<_> = clients.map(|client| ConnectionTuple::new(client.into(), 443)).collect();
+            let mut sender = TickleSender::new([192, 0, 2, 1].into(), Arc::new(move || former.clone()));
+            let next = || {
+                sender.next_round()?;
+                sender.begin_round(|| [vec![school; pupils.into()], vec![home]].concat());
+                Some(std::mem::take(&mut sender.left).len())
+            };
+            std::iter::from_fn(next).collect::<Vec<_>>()
+        };
+        assert_eq!(rounds(100), [102; 3]);
+        assert_eq!(rounds(1_000), [1_002, 2, 2, 1_000], "a pupil may still wait");
+    }
 
     fn connection(client: &str, port: u16) -> ConnectionTuple {
         ConnectionTuple::new(client.parse().unwrap(), port)

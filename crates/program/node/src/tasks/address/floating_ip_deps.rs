@@ -6,6 +6,7 @@ use super::host_network::read_record;
 use super::relay::HostRelay;
 use crate::tasks::shared::NodeShared;
 use std::net::TcpStream;
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use twinsite_cluster_tasks::{DataPlane, FloatingIpDeps, GuardianApi};
@@ -180,6 +181,10 @@ struct ProxyAcceptor {
 impl ConnectionAcceptor for ProxyAcceptor {
     fn accept(&self, stream: TcpStream) {
         self.proxy.accept_floating(stream, Arc::clone(&self.authority));
+    }
+
+    fn configure(&self, listener: BorrowedFd<'_>) -> std::io::Result<()> {
+        twinsite_proxy::configure_listener(listener)
     }
 }
 
