@@ -143,11 +143,11 @@ fn a_participant_is_notified_of_a_planned_move() {
     let config = running.lab.directory().join(to).join("node.toml");
     fs::write(&config, format!("keep_connections = \"0s\"\n{}", fs::read_to_string(&config).unwrap()))
         .unwrap();
+    let is_ready = || running.lab.ask(&["switchover", "--to", to, "--plan"]).code == 0;
     running.lab.done("kill", &[to]);
+    wait_until("the node's last report has expired", SOON, || !is_ready());
     running.lab.done("start", &[to]);
-    wait_until("the node is ready", SOON, || {
-        running.lab.ask(&["switchover", "--to", to, "--plan"]).code == 0
-    });
+    wait_until("the node is ready", SOON, is_ready);
     let participant = running.participant();
     let listening = thread::spawn(move || listen(participant, SOON));
     running.lab.ask(&["switchover", "--to", to]).assert_success();

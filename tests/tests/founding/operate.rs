@@ -130,14 +130,12 @@ impl Operator {
     }
 
     fn restart_a_host(&mut self) {
-        self.types("twinsite switchover --to sbg  ", &[]);
         assert!(self.types("twinsite members wait", &[]).contains("carries no connection"));
         for upgrade in ["systemctl restart", "systemctl reload"] {
             let line = self.line(upgrade);
             self.hosts.run(HOSTS[0], line);
         }
         self.wait_for_vote(1);
-        self.return_to_gra();
     }
 
     /// Types a line that invites a host, runs the printed command there, and starts the host.
