@@ -128,6 +128,8 @@ fn every_event(mode: AnnounceMode, forward: bool) {
     };
     let switchover = switch(&mut call, "sbg", away);
     switch(&mut call, "gra", &[AT_GRA, AT_FLOATING]);
+    // Connections that `sbg` still carries would outlast the owner.
+    call.hears("close", &[AT_GRA, AT_FLOATING]);
     let node = call.survives(kill_the_node, away);
     call.outlasts_the_return_of_the_node(away);
     switch(&mut call, "gra", &[AT_GRA, AT_FLOATING]);

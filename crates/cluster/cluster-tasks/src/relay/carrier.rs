@@ -273,8 +273,17 @@ impl Carrier {
             quiet if quiet < LINGER => false,
             quiet => kept.has_ended() || quiet > UNSENT_LINGER && !kept.socket.is_open(),
         };
-        let over = self.flows.iter().filter(|(_, kept)| is_over(kept));
-        self.unlist(&over.map(|(flow, _)| (*flow, FlowChange::Closed)).collect::<Vec<_>>());
+        // TCP does not repeat a reset, so the owner does.
+        let end = |kept: &KeptFlow| {
+            if kept.is_reset {
+                Some(FlowChange::Aborted)
+            } else {
+                is_over(kept).then_some(FlowChange::Closed)
+            }
+        };
+        self.unlist(
+            &self.flows.iter().filter_map(|(flow, kept)| Some((*flow, end(kept)?))).collect::<Vec<_>>(),
+        );
         let flows = &self.flows;
         self.paths.retain(|address, path| {
             now.since(path.listed_at) < timeout || flows.keys().any(|flow| flow.address == *address)
@@ -283,21 +292,21 @@ impl Carrier {
 
     /// Gives up the connections of each address that no forwarder has served in time.
     fn abort_unserved(&mut self, now: BootTime, timeout: Duration) {
-        let mut changes = Vec::new();
+        let (mut changes, mut count) = (Vec::new(), 0);
         for (address, path) in self.paths.iter_mut().filter(|(_, path)| path.is_lost(now, timeout)) {
             (path.link, path.alive_at, path.waiting) = (None, now, PacketQueue::default());
             for (flow, kept) in
                 self.flows.iter().filter(|(flow, kept)| flow.address == *address && kept.is_bound)
             {
-                changes
-                    .push((*flow, if kept.has_ended() { FlowChange::Closed } else { FlowChange::Aborted }));
+                // The close of an ended connection may not have reached its client either.
+                changes.push((*flow, FlowChange::Aborted));
+                count += u64::from(!kept.has_ended());
                 kept.socket.abort();
             }
         }
-        let count = changes.iter().filter(|(_, change)| *change == FlowChange::Aborted).count();
         if count > 0 {
             tracing::warn!(count, "kept connections aborted, because no owner relays them");
-            metrics::counter!("twinsite_relay_aborted_connections_total").increment(count as u64);
+            metrics::counter!("twinsite_relay_aborted_connections_total").increment(count);
         }
         self.unlist(&changes);
     }

@@ -18,6 +18,7 @@ use twinsite_model::{BootTime, NodeId};
 const TIMEOUT: Duration = Duration::from_secs(3);
 const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
+const RST: u8 = 0x04;
 const ACK: u8 = 0x10;
 
 fn flow(port: u16) -> Flow {
@@ -289,4 +290,19 @@ fn checks_are_repeated_once_and_only_when_their_address_has_arrived() {
     fixture.hosts[1].holds(true);
     fixture.exchange(14);
     assert_eq!(repeated(&fixture), [1, 1], "the client may have changed its network since");
+}
+
+/// A lost site takes owner and upstream together, so the proxy closes tunnels while no owner relays.
+#[test]
+fn a_client_whose_close_was_lost_is_reset_by_the_next_owner() {
+    for (flags, gap) in [(FIN | ACK, 4), (RST, 4), (RST, 1)] {
+        let mut fixture = Fixture::new();
+        fixture.socket.abort();
+        fixture.reply(flags, 0);
+        fixture.hosts[0].holds(false);
+        fixture.hosts[1].holds(true);
+        (gap..gap + 2).for_each(|now| assert_eq!(fixture.exchange(now), 0));
+        assert_eq!(fixture.sent(), [0, 0]);
+        assert_eq!(*fixture.hosts[1].kernel.reset.lock(), [flow(1).tuple], "flags {flags}, gap {gap}");
+    }
 }
