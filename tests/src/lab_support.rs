@@ -53,11 +53,6 @@ pub fn in_namespace<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Se
     there.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Number of other nodes' connections that a node tracks, from its metrics.
-pub fn tracked_connections(metrics: SocketAddr) -> Option<f64> {
-    metric(metrics, "twinsite_connections_noted{of=\"other_nodes\"}")
-}
-
 /// Returns the value of a node's metric. `name` includes the labels.
 pub fn metric(metrics: SocketAddr, name: &str) -> Option<f64> {
     let text = http_get(metrics, "/metrics")?;

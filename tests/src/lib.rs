@@ -15,7 +15,7 @@ mod scripts;
 mod socketio;
 
 pub use drill::{assert_drill_holds, run_drill};
-pub use lab_support::{in_namespace, lab_is_possible, lab_namespaces, metric, tracked_connections};
+pub use lab_support::{in_namespace, lab_is_possible, lab_namespaces, metric};
 pub use lone::LoneNode;
 pub use machine::DebianContainer;
 pub use managed_redis::{REDIS_COMMAND_TIMEOUT, RedisClient, admitted};

@@ -1,10 +1,12 @@
 //! A cluster in network namespaces, started by `twinsite lab up`.
 
-use crate::{CommandOutput, owner, program, retry, run, run_command};
+use crate::{CommandOutput, in_namespace, metric, owner, program, retry, run, run_command, wait_until};
 use serde_json::Value;
+use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
+use twinsite_lab::layout::{Layout, METRICS_PORT};
 
 /// A lab that is shut down on drop.
 pub struct PersistentLab {
@@ -82,6 +84,31 @@ impl PersistentLab {
     #[track_caller]
     pub fn wait(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         retry(what, Duration::from_mins(1), || self.ask(&["status", "--json"]).json_if(&wanted))
+    }
+
+    /// Waits until each possible successor of the owner knows the connections that are open now.
+    ///
+    /// A count alone would not show that, because the nodes' probes are connections too. But the replication keeps
+    /// the order, so this waits for many later connections.
+    ///
+    /// # Panics
+    /// If the floating IP refuses them.
+    pub fn wait_for_replicated_connections(&self, layout: &Layout, owner: &str) {
+        /// More than all other connections of a test.
+        const LATER: u32 = 128;
+        let others = layout.nodes.iter().filter(|node| node.kind.may_own() && node.name.as_str() != owner);
+        let others: Vec<_> = others.map(|node| SocketAddr::new(node.ip, METRICS_PORT)).collect();
+        let floating = layout.floating;
+        in_namespace(&self.namespace("clients"), move || {
+            let connect =
+                |_| TcpStream::connect(floating).unwrap_or_else(|error| panic!("{floating}: {error}"));
+            let _later: Vec<_> = (0..LATER).map(connect).collect();
+            for node in others {
+                wait_until("the successors know the connections", Duration::from_mins(1), || {
+                    metric(node, "twinsite_connections_noted{of=\"other_nodes\"}") >= Some(LATER.into())
+                });
+            }
+        });
     }
 
     /// Waits until the floating IP has an owner, and returns its name.

@@ -2,15 +2,13 @@
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
-use twinsite_lab::layout::{Layout, METRICS_PORT};
+use twinsite_lab::layout::Layout;
 use twinsite_model::Profile;
-use twinsite_tests::{
-    PersistentLab, in_namespace, lab_is_possible, owner, time_limit, tracked_connections, wait_until,
-};
+use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, owner, time_limit, wait_until};
 
 const SOON: Duration = Duration::from_secs(60);
 /// Time from the loss of a host until its clients are reset.
@@ -65,18 +63,6 @@ impl LabFixture {
             stream
         })
     }
-
-    /// Waits until every other possible owner tracks a connection of this one.
-    fn wait_until_known(&self, owner: &str) {
-        let others =
-            self.layout.nodes.iter().filter(|node| node.kind.may_own() && node.name.as_str() != owner);
-        for node in others {
-            let metrics = SocketAddr::new(node.ip, METRICS_PORT);
-            wait_until("the others know the connection", SOON, || {
-                self.as_client(move || tracked_connections(metrics)).is_some_and(|noted| noted > 0.0)
-            });
-        }
-    }
 }
 
 /// Returns all data that a participant receives, and how its connection ends; `None` if it stays open for `timeout`.
@@ -116,7 +102,7 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
         let running = LabFixture::start(&[("TWINSITE_TICKLE_ACKS", setting)]);
         let lost = running.lab.owner();
         let participant = running.participant();
-        running.wait_until_known(&lost);
+        running.lab.wait_for_replicated_connections(&running.layout, &lost);
         running.lab.done("cut", &[&lost]);
         let cut = Instant::now();
         let listening = thread::spawn(move || {

@@ -11,18 +11,14 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
-use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
-use twinsite_lab::layout::{Layout, METRICS_PORT};
+use twinsite_lab::layout::Layout;
 use twinsite_model::Profile;
-use twinsite_tests::{
-    PersistentLab, SocketIo, in_namespace, lab_is_possible, retry, time_limit, tracked_connections,
-    wait_until,
-};
+use twinsite_tests::{PersistentLab, SocketIo, lab_is_possible, retry, time_limit};
 
 const SOON: Duration = Duration::from_secs(60);
 const ROOMS: usize = 6;
@@ -74,11 +70,6 @@ impl Service {
         let lab = PersistentLab::up("socketio", &options, &[("TWINSITE_TICKLE_ACKS", tickle_acks)]);
         let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 2, ..ClusterShape::default() };
         Self { lab, layout: Layout::on(NetworkMode::Lab, 0, Profile::Wan, &shape, StoreChoice::Embedded) }
-    }
-
-    /// Number of other nodes' connections that a node tracks.
-    fn noted_at(&self, metrics: SocketAddr) -> f64 {
-        in_namespace(&self.lab.namespace("clients"), move || tracked_connections(metrics)).unwrap_or_default()
     }
 
     fn participants(&self, programs: &SocketIo) -> Participants {
@@ -204,13 +195,7 @@ fn lost_host(programs: &SocketIo, tickle_acks: &str) -> Vec<u64> {
     let mut participants = service.participants(programs);
     participants.wait("all are in their rooms", SOON, |events| returns(events, 0).len() == PARTICIPANTS);
     participants.sync_message();
-    let others = service.layout.nodes.iter().filter(|node| node.kind.may_own() && node.name.as_str() != lost);
-    for node in others {
-        let metrics = SocketAddr::new(node.ip, METRICS_PORT);
-        wait_until("the standby knows all connections", SOON, || {
-            service.noted_at(metrics) >= PARTICIPANTS as f64
-        });
-    }
+    service.lab.wait_for_replicated_connections(&service.layout, &lost);
 
     let cut = now_ms();
     service.lab.done("cut", &[&lost]);
