@@ -21,6 +21,8 @@ const IDLE_BEAT: Duration = Duration::from_millis(100);
 const BEAT_MIN: Duration = Duration::from_millis(2);
 /// Heartbeats per slack. The guardian treats half a slack of silence as a hang.
 const BEATS_IN_SLACK: u32 = 5;
+/// Lowest descriptor of the connection. It is above the node's devices, and below the usual limit on open files.
+const HIGH_DESCRIPTOR: i32 = 1_000;
 
 /// A held address, its lease deadline, and the lease's slack.
 pub type LeasedAddress = (HeldAddress, BootTime, Duration);
@@ -75,7 +77,7 @@ impl GuardianClient {
     /// Connects to the guardian of this data directory, sends the incarnation, and waits for the acknowledgement.
     pub async fn dial(data: &Path, incarnation: Incarnation) -> Result<GuardianConnection, GuardianError> {
         let path = socket_path(data);
-        let stream = UnixStream::connect(&path).await;
+        let stream = UnixStream::connect(&path).await.and_then(with_high_descriptor);
         let mut stream = stream.map_err(|source| GuardianError::Absent { path, source })?;
         let introduced = async {
             stream.write_all(&encode(&Frame::Hello { incarnation })).await?;
@@ -128,6 +130,14 @@ impl ClientState {
                 Err(GuardianError::Lost)
             }
         }
+    }
+}
+
+/// An exit closes the highest descriptors first. So the guardian notices a crash before the slow close of a device.
+fn with_high_descriptor(stream: UnixStream) -> io::Result<UnixStream> {
+    match rustix::io::fcntl_dupfd_cloexec(&stream, HIGH_DESCRIPTOR) {
+        Ok(high) => UnixStream::from_std(high.into()),
+        Err(_) => Ok(stream),
     }
 }
 

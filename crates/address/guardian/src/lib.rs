@@ -3,6 +3,7 @@
 mod client;
 mod error;
 mod exit;
+mod last_packets;
 mod process;
 mod protocol;
 mod record;

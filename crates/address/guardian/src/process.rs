@@ -1,6 +1,7 @@
 //! The guardian's side: watches the node process, kills it in time if it hangs, and reports the tokens that ended with it.
 
 use super::exit::Process;
+use super::last_packets::{connections_closed, refuse_clients};
 use super::protocol::{FRAME_BYTES_MAX, Frame, WATCHED, decode};
 use super::record::{ProcessRecord, Record};
 use super::watched_process::WatchedProcess;
@@ -21,7 +22,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use twinsite_floating_ip::{UNBLOCK_WINDOW_MAX, abort_listeners, address_is_free, boot_now};
+use twinsite_floating_ip::{UNBLOCK_WINDOW_MAX, address_is_free, boot_now};
 use twinsite_model::{FloatingIpName, Incarnation, InterfaceName};
 
 /// Interval between checks that the addresses of an exited process are free.
@@ -294,14 +295,16 @@ impl Watch {
                 frame = next(&mut self.line) => match frame {
                     Ok(Some(frame)) => self.take(frame),
                     // The process closed the connection. It may be exiting, and is watched until it has.
-                    Ok(None) | Err(_) => self.line = None,
-                },
-                () = sleep(quiet.unwrap_or_default()), if quiet.is_some() => {
-                    if self.watched.is_silent_for(EXIT_CHECK, boot_now()) && self.process.is_exiting() {
-                        self.read_all();
-                        if self.watched.can_be_blocked() {
+                    Ok(None) | Err(_) => {
+                        self.line = None;
+                        if self.has_crashed() {
                             break self.wait_for_last_packets().await;
                         }
+                    }
+                },
+                () = sleep(quiet.unwrap_or_default()), if quiet.is_some() => {
+                    if self.watched.is_silent_for(EXIT_CHECK, boot_now()) && self.has_crashed() {
+                        break self.wait_for_last_packets().await;
                     }
                 }
             }
@@ -320,16 +323,26 @@ impl Watch {
         release(held, incarnation, &self.context).await;
     }
 
-    /// An exit closes every socket, which takes long for thousands. Clients notice that only until the kernel blocks the
-    /// address, so the wait ends then. An earlier block would leave the newest clients waiting, because no node knows them.
-    async fn wait_for_last_packets(&self) {
-        // The listeners close last. Until then they would accept clients that never get a response or a reset.
-        let listeners: Vec<_> =
-            self.watched.held().into_iter().flat_map(|(held, ..)| held.addresses).collect();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || abort_listeners(&listeners)).await {
-            tracing::debug!(%error, "closing the listeners of an exiting node failed");
+    /// Whether the process is exiting, and its addresses can be released before it has exited.
+    fn has_crashed(&mut self) -> bool {
+        if !self.process.is_exiting() {
+            return false;
         }
-        let _blocked = timeout(UNBLOCK_WINDOW_MAX.saturating_sub(EXIT_CHECK), self.process.exited()).await;
+        self.read_all();
+        self.watched.can_be_blocked()
+    }
+
+    /// Waits until the exit has closed the clients' connections, or the kernel has blocked the addresses.
+    /// An earlier block would leave the newest clients waiting, because no node knows them.
+    async fn wait_for_last_packets(&self) {
+        let listeners: Arc<[_]> =
+            self.watched.held().into_iter().flat_map(|(held, ..)| held.addresses).collect();
+        refuse_clients(Arc::clone(&listeners)).await;
+        tokio::select! {
+            () = self.process.exited() => {}
+            Ok(()) = connections_closed(listeners) => {}
+            () = sleep(UNBLOCK_WINDOW_MAX.saturating_sub(EXIT_CHECK)) => {}
+        }
     }
 
     fn read_all(&mut self) {

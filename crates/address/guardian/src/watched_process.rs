@@ -65,9 +65,9 @@ impl WatchedProcess {
         now.since(self.alive_at) >= time
     }
 
-    /// Whether the kernel can block all held addresses. Any other is free only when its sockets are closed.
+    /// Whether there are addresses, and the kernel can block them all. Any other is free only when its sockets are closed.
     pub(super) fn can_be_blocked(&self) -> bool {
-        self.held.values().all(|held| held.holding.interface.is_some())
+        !self.held.is_empty() && self.held.values().all(|held| held.holding.interface.is_some())
     }
 
     /// Whether the process is known to hold exactly this address.
