@@ -338,7 +338,10 @@ pub fn take_over(
         AddressHandle::open(ip, &place.interface)?.interface()?;
         fence::firewall_refresher::clear(&place)
     };
-    prepare().map_err(|error| refused(&place, &error))
+    prepare().map_err(|error| refused(&place, &error))?;
+    // A crash can leave thousands, which would delay the next hold. That hold repeats this, and reports a failure.
+    drop(fence::stale_sockets::destroy_connections(ip));
+    Ok(())
 }
 
 /// Installs the blocking rules ahead of the first hold, which then takes less time. Skips a name under which this

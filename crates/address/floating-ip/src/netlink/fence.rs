@@ -9,4 +9,4 @@ mod refresh_group;
 pub(crate) mod rule_label;
 pub(crate) mod rule_set;
 pub(crate) mod rules;
-mod stale_sockets;
+pub(crate) mod stale_sockets;

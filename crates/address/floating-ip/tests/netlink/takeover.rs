@@ -4,11 +4,11 @@ use crate::holder::{self, HolderProcess};
 use crate::hosts::{Hosts, hosts_or_return};
 use crate::layers::run_concurrently;
 use crate::outside::{FrameKind, Watch};
-use crate::{SOON, UNBLOCK_WINDOW_MAX, V4, V6, eth0};
+use crate::{SOON, UNBLOCK_WINDOW_MAX, V4, V6, eth0, name};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpStream};
 use std::time::{Duration, Instant};
-use twinsite_floating_ip::{HostFinding, preflight_check};
+use twinsite_floating_ip::{HostFinding, preflight_check, take_over};
 use twinsite_test_support::{skip, time_limit};
 
 /// Time within which a client notices. The second tickle round comes 0.7 s after the first.
@@ -142,6 +142,25 @@ fn data_of_an_earlier_incarnation_is_never_sent() {
         assert_eq!(ends(&mut client, ALL_SAID), None, "{address}");
         assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
         again.release();
+    });
+}
+
+/// Thousands of them would delay the next hold.
+#[test]
+fn a_start_destroys_stale_connections() {
+    if holder::run_if_child() {
+        return;
+    }
+    run_concurrently("a_start_destroys_stale_connections", &[V4, V6], |hosts, address| {
+        let mut a = HolderProcess::start(hosts, "a", address);
+        a.hold(1);
+        let _client = hosts.connect_silently(address);
+        hosts.set_cut("a", true);
+        a.kill();
+        let unacknowledged = || hosts.at("a", "ss --tcp --no-header state fin-wait-1").lines().count();
+        assert_eq!(unacknowledged(), 1, "{address}");
+        hosts.inside("a", move || take_over(&name(), address, &eth0()).unwrap());
+        assert_eq!(unacknowledged(), 0, "{address}");
     });
 }
 

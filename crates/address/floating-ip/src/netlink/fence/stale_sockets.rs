@@ -54,7 +54,7 @@ pub(super) fn discard_lists() {
 }
 
 /// Destroys every TCP connection with this local address, and returns their number.
-pub(super) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
+pub(crate) fn destroy_connections(address: IpAddr) -> io::Result<usize> {
     let (family, anything) = match address {
         IpAddr::V4(_) => (AF_INET, SocketId::new_v4()),
         IpAddr::V6(_) => (AF_INET6, SocketId::new_v6()),
