@@ -80,7 +80,7 @@ pub struct NodeConfig {
     /// Number of proxy threads. Default: one per core.
     #[serde(default)]
     pub cores: Option<usize>,
-    /// Time for which this host keeps its connections after a planned move or a reload. `"0s"` closes them at once.
+    /// Time for which this host keeps its connections after a planned move or a reload. `"0s"` closes them immediately.
     #[serde(default = "four_hours")]
     pub keep_connections: HumanDuration,
     /// Settings for temporary clusters that a program starts: the demo, drills and tests.

@@ -1,6 +1,6 @@
 //! The floor of the comparison: one `epoll` loop that copies bytes between each client and one upstream.
 //!
-//! It ends TLS with rustls, and does nothing else. It parses no HTTP, has no timers, and its writes block.
+//! It ends TLS with rustls. It parses no HTTP, has no timers, and its writes block.
 
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, EventData, EventFlags};

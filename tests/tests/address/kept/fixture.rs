@@ -1,4 +1,4 @@
-//! A lab with 10 ms between its sites, a router that filters source addresses, and a record of who sends from the address.
+//! A lab with 10 ms between its sites, a router that filters source addresses, and a record of the hosts that send from the address.
 
 use super::traffic::{Clients, Kind, Record, Records, start_upstream};
 use crate::address::exec_provider::ExecProvider;

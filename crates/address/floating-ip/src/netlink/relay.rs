@@ -133,7 +133,7 @@ impl RelayDevice {
     }
 }
 
-/// Returns why this host cannot relay, with the remedy. It changes nothing.
+/// Returns why this host cannot relay, with the remedy. Read-only.
 pub fn relay_obstacle() -> Option<String> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     if kernel_version(&release).is_some_and(|version| version < KERNEL_MIN) {

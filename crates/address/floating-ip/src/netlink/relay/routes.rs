@@ -26,7 +26,7 @@ const FIRST_TABLE: u32 = 0x3f00_0000;
 const REPLY_MTU: u32 = 1_280;
 /// A diverted packet may have any size.
 const DEVICE_MTU: u32 = 65_535;
-/// Packets that wait for the process. Thousands of sockets may send at once.
+/// Packets that wait for the process. Thousands of sockets may send together.
 const QUEUE_PACKETS: u32 = 16_384;
 /// The dummy address of RFC 7600. Loose reverse path filtering passes only packets on a device with an address.
 const DEVICE_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
