@@ -3,7 +3,7 @@
 use super::client_socket::ClientSocket;
 use super::group::{CloseMode, Group, Phase};
 use super::outbox::Outbox;
-use super::read_ahead::{READ_BYTES, read_some};
+use super::read_ahead::{DOWNLOAD_READ_BYTES, READ_BYTES, read_some};
 use crate::runtime::memory::{Charge, MemoryAccount};
 use bytes::Bytes;
 use std::future::poll_fn;
@@ -45,8 +45,8 @@ pub(crate) struct ClientTimeouts {
 
 /// Vectored writes up to this size are coalesced, because one buffer is cheaper for the kernel than several.
 const SMALL: usize = 1024;
-/// Output that waits above a socket whose writes block: up to two reads from an upstream, and the buffer of TLS.
-const STALLED_BYTES: usize = 3 * READ_BYTES;
+/// Output that waits above a socket whose writes block: the buffers of hyper and of TLS, and one more read.
+const STALLED_BYTES: usize = 2 * READ_BYTES + DOWNLOAD_READ_BYTES;
 
 const KIND_HEAD: u64 = 0;
 const KIND_IDLE: u64 = 1;

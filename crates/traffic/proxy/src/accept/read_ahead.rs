@@ -8,8 +8,13 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio_util::io::poll_read_buf;
 
-/// Maximum number of bytes per read.
+/// Maximum number of bytes per read, except in a download.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
+/// Maximum number of bytes per read of a download. The kernel sends them as two offloaded segments, which hold
+/// slightly less than 64 KiB each.
+pub(crate) const DOWNLOAD_READ_BYTES: usize = 124 * 1024;
+/// Remaining length from which a body is a download. The many smaller files of a page keep smaller buffers.
+const DOWNLOAD: u64 = 1 << 20;
 /// From this expected size on, bytes are read directly into their final buffer to avoid a copy.
 const LARGE: u64 = 8 * 1024;
 
@@ -40,12 +45,12 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
     read: &mut Bytes,
     expected: Option<u64>,
 ) -> Poll<io::Result<usize>> {
-    if read.is_empty() && expected.is_some_and(|expected| expected >= LARGE) {
-        let capacity = expected.and_then(|expected| usize::try_from(expected).ok()).unwrap_or(READ_BYTES);
-        let mut own = BytesMut::with_capacity(capacity.min(READ_BYTES));
+    if let Some(expected) = expected.filter(|expected| read.is_empty() && *expected >= LARGE) {
+        let capacity =
+            if expected >= DOWNLOAD { DOWNLOAD_READ_BYTES } else { READ_BYTES.min(expected as usize) };
+        let mut own = BytesMut::with_capacity(capacity);
         let count = ready!(poll_read_buf(Pin::new(reader), cx, &mut own))?;
-        // A short read must not keep the whole buffer while it waits for a slow client.
-        *read = if 2 * count < own.capacity() { Bytes::copy_from_slice(&own) } else { own.freeze() };
+        *read = if is_short(count, capacity) { Bytes::copy_from_slice(&own) } else { own.freeze() };
         return Poll::Ready(Ok(count));
     }
     SPARE.with_borrow_mut(|spare| {
@@ -54,7 +59,7 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
         let count = ready!(poll_read_buf(Pin::new(reader), cx, spare))?;
         *read = if !read.is_empty() {
             [read, &spare[..]].concat().into()
-        } else if 4 * count < 3 * READ_BYTES {
+        } else if is_short(count, READ_BYTES) {
             Bytes::copy_from_slice(spare)
         } else {
             std::mem::take(spare).freeze()
@@ -63,10 +68,28 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
     })
 }
 
+/// Whether a read must be copied, so that it does not keep its whole buffer while it waits for a slow client.
+const fn is_short(count: usize, capacity: usize) -> bool {
+    4 * count < 3 * capacity
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::future::poll_fn;
+
+    #[tokio::test]
+    async fn only_a_full_read_of_a_download_keeps_a_large_buffer() {
+        for (expected, arrived, kept) in [
+            (DOWNLOAD, 3 * READ_BYTES, DOWNLOAD_READ_BYTES),
+            (DOWNLOAD, READ_BYTES, READ_BYTES),
+            (DOWNLOAD - 1, 3 * READ_BYTES, READ_BYTES),
+        ] {
+            let (sent, mut read) = (vec![7; arrived], Bytes::new());
+            let count = poll_fn(|cx| read_some(cx, &mut &sent[..], &mut read, Some(expected))).await.unwrap();
+            assert_eq!((count, BytesMut::from(read).capacity()), (kept, kept));
+        }
+    }
 
     #[tokio::test]
     async fn reads_append_to_the_buffer() {
