@@ -16,7 +16,7 @@ pub(super) const COUNTED: [&str; 125] = [
     "faults while a successor starts",
     "handovers without a fault",
     "replies that an owner relayed",
-    "hosts that strangers did not reach",
+    "hosts that clients did not reach",
     "service ports that a firewall dropped",
     "certificates that ended",
     "service ports in use by others",

@@ -4,7 +4,7 @@ use crate::runtime::timers::coarse_now;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Time without any sign of life after which an upstream counts as hung. Socket.IO 4 clients give up after 45 s.
+/// Time without any activity after which an upstream counts as hung. Socket.IO 4 clients give up after 45 s.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// Resolution of the last-byte time, in milliseconds. It keeps the cores from writing a shared cache line for
 /// every message.
@@ -19,7 +19,7 @@ pub struct Reachability {
     pub silence: Duration,
 }
 
-/// Signs of life of one upstream.
+/// Activity of one upstream.
 #[derive(Debug, Default)]
 pub(crate) struct LossDetector {
     /// Time of the last byte from it on any tunnel, in milliseconds of [`coarse_now`].

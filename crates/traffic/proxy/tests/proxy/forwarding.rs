@@ -1,4 +1,4 @@
-//! Forwarding and rejection of requests, and the life cycle of tunnels.
+//! Forwarding and rejection of requests, and the lifecycle of tunnels.
 
 use crate::fixture::{
     FakeRoomStore, SOON, TestProxy, ask, get, name, options, public, read_until, reserved_address, scripted,

@@ -56,7 +56,7 @@ pub(crate) enum Distance {
 impl Obstacle {
     pub(crate) const fn name(self) -> &'static str {
         match self {
-            Self::Unreached => "hosts that strangers did not reach",
+            Self::Unreached => "hosts that clients did not reach",
             Self::PortDropped => "service ports that a firewall dropped",
             Self::CertificateEnded => "certificates that ended",
             Self::PortInUse => "service ports in use by others",
