@@ -22,8 +22,15 @@ const LIVENESS: Duration = Duration::from_millis(13_900);
 
 /// Starts a lab in which `gra-1` serves these WebSockets, an event stream, a download and an upload.
 fn start(is_ipv6: bool, is_routed: bool, sockets: usize) -> Option<Fixture> {
+    start_with_firewalls(is_ipv6, is_routed, sockets, &[])
+}
+
+fn start_with_firewalls(is_ipv6: bool, is_routed: bool, sockets: usize, hosts: &[&str]) -> Option<Fixture> {
     require("nft").filter(|_| lab_is_possible())?;
     let fixture = Fixture::start(is_ipv6, is_routed);
+    for host in hosts {
+        fixture.add_firewall(host);
+    }
     fixture.switch_to("gra-1");
     fixture.clients.add(Kind::Talking, sockets, SECOND * (1 + sockets as u32 / 300));
     for kind in [Kind::Listening, Kind::Events, Kind::Download, Kind::Upload] {
@@ -54,7 +61,9 @@ fn assert_undisturbed(fixture: &Fixture) {
 /// Moves the address there and back, and then through three hosts. Each owner accepts connections of its own.
 fn connections_outlast_moves(is_ipv6: bool, is_routed: bool) {
     let (sockets, round_trips) = if is_strict() { (1_000, 3) } else { (50, 1) };
-    let Some(fixture) = start(is_ipv6, is_routed, sockets) else { return };
+    let Some(fixture) = start_with_firewalls(is_ipv6, is_routed, sockets, &["gra-1", "sbg-1"]) else {
+        return;
+    };
     let plan = fixture.lab.ask(&["switchover", "--to", "sbg-1", "--plan"]).out;
     assert!(plan.contains("would stay open; gra-1 carries them"), "{plan}");
     let owners = [["sbg-1", "gra-1"].repeat(round_trips), vec!["sbg-1", "gra-2"]].concat();
@@ -84,7 +93,9 @@ fn connections_outlast_moves(is_ipv6: bool, is_routed: bool) {
             + &lab.run_on("gra-1", "ip rule")
             + &lab.run_on("gra-1", "ip -6 rule")
     };
-    wait_until("the relay's rules are gone", SOON, || !rules().contains("twrelay"));
+    wait_until("the relay's rules are gone", SOON, || {
+        !["twrelay", "fwmark"].iter().any(|word| rules().contains(word))
+    });
 }
 
 #[test]
@@ -157,10 +168,8 @@ fn rare_a_failure_of_the_relay_costs_one_reconnect() {
     let epoch = |status: &Value| {
         status["floating_ips"][0]["owner"]["token"].as_str().unwrap()[2..].parse::<usize>().unwrap()
     };
-    let flush = |host| {
-        ["nft flush ruleset", "ip -6 rule delete priority 10", "ip -6 rule delete priority 10"]
-            .map(|line| lab.run_on(host, line))
-    };
+    let flush =
+        |host| ["nft flush ruleset", "ip -6 rule flush priority 10"].map(|line| lab.run_on(host, line));
     let faults = [
         ("kill", "gra-1"),
         ("freeze", "gra-1"),

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
-use twinsite_lab::layout::HTTPS_PORT;
+use twinsite_lab::layout::{HTTP_PORT, HTTPS_PORT};
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{AnnounceMode, ProviderKind, ServerName, from_toml};
 use twinsite_tests::{CommandOutput, PersistentLab, in_namespace, owner, retry, run, run_command};
@@ -96,6 +96,33 @@ impl Fixture {
                 && ip["failover"]["possible"] == true
                 && status["nodes"].as_array().unwrap().iter().all(is_up)
         })
+    }
+
+    /// Adds a usual stateful firewall with a strict reverse path filter. It has no rule for the relay.
+    pub(super) fn add_firewall(&self, host: &str) {
+        let rules = format!(
+            "table inet host {{
+              chain sources {{
+                type filter hook prerouting priority 10
+                tcp dport {HTTPS_PORT} fib saddr . mark . iif oif missing drop
+              }}
+              chain input {{
+                type filter hook input priority 10; policy drop
+                iifname {{ lo, eth1 }} accept
+                meta l4proto {{ icmp, icmpv6 }} accept
+                ct state established, related accept
+                ct state invalid drop
+                tcp dport {{ {HTTP_PORT}, {HTTPS_PORT} }} tcp flags & (syn | ack) == syn accept
+                reject
+              }}
+              chain forward {{
+                type filter hook forward priority 10; policy drop
+              }}
+            }}\n"
+        );
+        let file = self.lab.directory().join("firewall.nft");
+        std::fs::write(&file, rules).unwrap();
+        self.lab.run_on(host, &format!("nft -f {}", file.display()));
     }
 
     pub(super) fn switch_to(&self, node: &str) {

@@ -38,6 +38,7 @@ pub(crate) const FRA_SRC: u16 = 2;
 pub(crate) const FRA_IIFNAME: u16 = 3;
 const FRA_GOTO: u16 = 4;
 pub(crate) const FRA_PRIORITY: u16 = 6;
+pub(crate) const FRA_FWMARK: u16 = 10;
 const FRA_FLOW: u16 = 11;
 const FRA_SUPPRESS_IFGROUP: u16 = 13;
 const FRA_SUPPRESS_PREFIXLEN: u16 = 14;

@@ -2,7 +2,7 @@
 //!
 //! The table belongs to this process. `nft flush ruleset` spares it, and the kernel removes it when the process ends.
 
-use super::routes::gateway;
+use super::routes::{gateway, mark};
 use crate::connection::Flow;
 use crate::netlink::fence::rule_set::RuleSet;
 use crate::netlink::fence::rules::{
@@ -15,7 +15,7 @@ use netlink_packet_core::{DefaultNla, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, DataAttribute, Expressions, Hook, Immediate, InetHookNumber, ListAttribute,
-    Lookup, MetaKey, NfTablesMessage, Register, RuleAttribute, RuleMessage, SetAttribute,
+    Lookup, Meta, MetaKey, NfTablesMessage, Register, RuleAttribute, RuleMessage, SetAttribute,
     SetElementAttribute, SetElementList, SetElementMessage, SetMessage, TableAttribute, TableFlags, Verdict,
 };
 use parking_lot::Mutex;
@@ -57,6 +57,7 @@ impl Diversion {
             (family, NfTablesMessage::NewTable(table), NLM_F_CREATE | NLM_F_EXCL),
             this.new_set(is_ipv6),
             this.new_chain(),
+            this.new_rule(set_mark(index, mark(device))),
             this.new_rule(accept_on_relay(MetaKey::Iifname)),
             this.new_rule(divert(index, is_ipv6)),
         ];
@@ -148,6 +149,23 @@ fn key(Flow { address, tuple }: &Flow) -> Vec<u8> {
     [octets(tuple.client), port(tuple.client_port), octets(*address), port(tuple.port)].concat()
 }
 
+fn constant(register: Register, value: Vec<u8>) -> Expressions {
+    Expressions::Immediate(vec![
+        Immediate::DestinationRegister(register),
+        Immediate::Data(DataAttribute::Value(value)),
+    ])
+}
+
+/// Marks the packets that arrive on the device.
+fn set_mark(index: u32, mark: u32) -> Vec<Expressions> {
+    vec![
+        meta(MetaKey::Iif),
+        equals(&index.to_ne_bytes()),
+        constant(Register::Reg1, mark.to_ne_bytes().to_vec()),
+        Expressions::Meta(vec![Meta::Key(MetaKey::Mark), Meta::SourceRegister(Register::Reg1)]),
+    ]
+}
+
 /// Copies a TCP packet of a connection in the set to the device, and drops the original.
 fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
     use Register::{Reg1, Reg2, Reg32_01, Reg32_02, Reg32_03, Reg32_04, Reg32_05, Reg32_09};
@@ -165,12 +183,6 @@ fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
             (Reg32_02, IPV4_DESTINATION),
             (Reg32_03, DESTINATION_PORT),
         ]
-    };
-    let constant = |register, value| {
-        Expressions::Immediate(vec![
-            Immediate::DestinationRegister(register),
-            Immediate::Data(DataAttribute::Value(value)),
-        ])
     };
     let source = |kind, register: Register| DefaultNla::new(kind, u32::from(register).to_be_bytes().to_vec());
     let mut expressions = vec![meta(MetaKey::L4Proto), equals(&[IPPROTO_TCP])];

@@ -1,10 +1,10 @@
-//! The routes of a relay's device. Rules select them by that device, so no other traffic of the host is affected.
+//! The routes of a relay's device. Rules select them by that device or its mark, so no other traffic of the host is affected.
 
 use crate::netlink::fence::rules::RELAY_PREFIX;
 use crate::netlink::kernel::route_message::RouteMessage;
 use crate::netlink::kernel::routing_message::{
-    FRA_IIFNAME, FRA_OIFNAME, FRA_PRIORITY, FRA_TABLE, RTA_METRICS, RTA_OIF, RTM_DELRULE, RTM_NEWROUTE,
-    RTM_NEWRULE, RawMessage, Selector, family, host_prefix,
+    FRA_FWMARK, FRA_IIFNAME, FRA_OIFNAME, FRA_PRIORITY, FRA_TABLE, RTA_METRICS, RTA_OIF, RTM_DELRULE,
+    RTM_NEWROUTE, RTM_NEWRULE, RawMessage, Selector, family, host_prefix,
 };
 use crate::netlink::kernel::socket::{NetlinkSocket, is_errno};
 use crate::netlink::reply_routes::route;
@@ -90,16 +90,27 @@ fn tables(name: &str) -> [u32; 2] {
     [0, 1].map(|table| FIRST_TABLE + 2 * number + table)
 }
 
-fn rules(kind: u16, name: &str, is_ipv6: bool) -> [RawMessage; 2] {
+/// Returns the mark of the packets that arrive on a device. With it, a firewall's reverse path lookup finds that device.
+pub(super) fn mark(name: &str) -> u32 {
+    tables(name)[0]
+}
+
+fn rules(kind: u16, name: &str, is_ipv6: bool) -> [RawMessage; 3] {
     let header =
         RuleHeader { family: family(gateway(is_ipv6)), action: RuleAction::ToTable, ..RuleHeader::default() };
     let [outgoing, incoming] = tables(name);
-    [(FRA_OIFNAME, outgoing), (FRA_IIFNAME, incoming)].map(|(selector, table)| {
+    let rule = |selector, device, table| {
         RawMessage::new(kind, &header)
-            .with_bytes(selector, format!("{name}\0").into_bytes())
+            .with_bytes(selector, format!("{device}\0").into_bytes())
             .with_number(FRA_PRIORITY, RULE_PRIORITY)
             .with_number(FRA_TABLE, table)
-    })
+    };
+    [
+        rule(FRA_OIFNAME, name, outgoing),
+        rule(FRA_IIFNAME, name, incoming),
+        // A reverse path lookup counts as a packet of this host.
+        rule(FRA_IIFNAME, "lo", outgoing).with_number(FRA_FWMARK, mark(name)),
+    ]
 }
 
 fn link_settings(index: u32) -> RawMessage {
