@@ -16,6 +16,9 @@ use std::time::{Duration, Instant};
 use twinsite_model::{ClusterName, NodeId};
 use twinsite_pki::CertificateAuthority;
 
+/// Time for a graceful end. An owner first waits for a successor, and an instrumented node writes its counts only at its exit.
+const END_TIMEOUT: Duration = Duration::from_mins(1);
+
 /// The processor of the measured proxy. All other processes use the other one.
 pub(crate) const PROXY_PROCESSOR: &str = "0";
 /// The processor of upstreams and generators.
@@ -159,13 +162,17 @@ pub(crate) fn end(child: &mut Child) {
     {
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).ok();
     }
-    let deadline = Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + END_TIMEOUT;
     while Instant::now() < deadline {
         if !matches!(child.try_wait(), Ok(None)) {
             return;
         }
         sleep(Duration::from_millis(20));
     }
+    anstream::eprintln!(
+        "process {} did not end in time, and is killed; a training run lacks its counts",
+        child.id()
+    );
     child.kill().ok();
     child.wait().ok();
 }
