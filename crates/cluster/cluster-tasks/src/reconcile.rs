@@ -13,7 +13,9 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{StateChange, SubscriptionEnd};
 use twinsite_controller::election_order;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{ClusterSpec, Event, FloatingIpName, Incarnation, NodeId, Revision, State, Step, Token};
+use twinsite_model::{
+    ClusterSpec, Event, FloatingIpName, Incarnation, NodeId, OperationId, Revision, State, Step, Token,
+};
 
 /// Maximum number of waiting changes that are applied together.
 const BATCH_MAX: usize = 256;
@@ -53,7 +55,7 @@ pub struct StateReconciler<M: NodeRuntime, P: PeerRpc, S: NodeHooks> {
     /// Revision of the specification that was last applied.
     configured: Option<Revision>,
     /// Running drains.
-    draining: BTreeMap<FloatingIpName, (Token, CancellationToken)>,
+    draining: BTreeMap<FloatingIpName, ((OperationId, Token), CancellationToken)>,
 }
 
 impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
@@ -146,22 +148,23 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     fn reconcile_drains(&mut self, state: &State) {
         let me = (self.node_context.me, self.node_context.incarnation);
         let ip_driver = &self.node_context.ip_driver;
-        self.draining.retain(|ip, (token, stop)| {
-            let goes_on = token_to_drain(state, ip, me) == Some(*token);
+        self.draining.retain(|ip, (running, stop)| {
+            let goes_on = due_drain(state, ip, me) == Some(*running);
             if !goes_on {
                 stop.cancel();
                 self.hooks.undrain(ip);
                 if let Some(ip_driver) = ip_driver.of(ip) {
                     ip_driver.set_drained(None);
+                    self.node_context.report_soon.notify_one();
                 }
             }
             goes_on
         });
         for ip in state.floating_ips.keys() {
-            let token = token_to_drain(state, ip, me).filter(|_| !self.draining.contains_key(ip));
-            let (Some(token), Some(ip_driver)) = (token, ip_driver.of(ip)) else { continue };
+            let due = due_drain(state, ip, me).filter(|_| !self.draining.contains_key(ip));
+            let (Some((operation, token)), Some(ip_driver)) = (due, ip_driver.of(ip)) else { continue };
             let stop = CancellationToken::new();
-            self.draining.insert(ip.clone(), (token, stop.clone()));
+            self.draining.insert(ip.clone(), ((operation, token), stop.clone()));
             let empty = self.hooks.drain(ip);
             let report_soon = Arc::clone(&self.node_context.report_soon);
             let drain = drain(ip.clone(), token, ip_driver, empty, report_soon, stop);
@@ -170,14 +173,15 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     }
 }
 
-/// Returns the token of an address that this incarnation owns and must drain. Draining lasts from the drain
+/// Returns the move and the token for which this incarnation must drain an address. Draining lasts from the drain
 /// step until the owner changes or the move is aborted.
-fn token_to_drain(state: &State, ip: &FloatingIpName, me: (NodeId, Incarnation)) -> Option<Token> {
+fn due_drain(state: &State, ip: &FloatingIpName, me: (NodeId, Incarnation)) -> Option<(OperationId, Token)> {
     let entry = state.floating_ips.get(ip)?;
     let owner = entry.owner.as_ref().filter(|owner| (owner.node, owner.incarnation) == me)?;
-    let operation = entry.operation.as_ref()?;
+    // The new owner must not report a drain. The next move would take that report for its own.
+    let operation = entry.operation.as_ref().filter(|operation| operation.token.is_none())?;
     let began = operation.steps.iter().any(|record| record.step == Step::Drain);
-    (operation.kind.drains() && began).then_some(owner.token)
+    (operation.kind.drains() && began).then_some((operation.id, owner.token))
 }
 
 /// Waits until the address is drained, then triggers a report.
@@ -210,7 +214,7 @@ mod tests {
     use std::time::Duration;
     use twinsite_model::Owner;
     use twinsite_model::state::FloatingIpState;
-    use twinsite_model::{Epoch, Operation, OperationId, OperationKind, Reason, StepRecord, WallTime};
+    use twinsite_model::{Epoch, Operation, OperationKind, Reason, StepRecord, WallTime};
 
     fn moving(kind: OperationKind, steps: &[Step]) -> Operation {
         let record = |step: &Step| StepRecord {
@@ -253,7 +257,7 @@ mod tests {
             };
             let state =
                 State { floating_ips: [(ip.clone(), entry)].into_iter().collect(), ..State::default() };
-            token_to_drain(&state, &ip, me)
+            due_drain(&state, &ip, me).map(|(_, token)| token)
         };
         let planned = |steps: &[Step]| Some(moving(OperationKind::Switchover, steps));
         assert_eq!(of(me, planned(&[Step::Decide])), None, "not yet");
@@ -264,5 +268,7 @@ mod tests {
         let drains = || planned(&[Step::Decide, Step::Drain]);
         assert_eq!(of((NodeId(2), Incarnation(7)), drains()), None, "somebody else's");
         assert_eq!(of((NodeId(1), Incarnation(6)), drains()), None, "an earlier incarnation's");
+        let assigned = drains().map(|operation| Operation { token: Some(token), ..operation });
+        assert_eq!(of(me, assigned), None, "the new owner");
     }
 }
