@@ -3,6 +3,7 @@
 //! 1. The next owner confirms that it diverts the connections. Until then, the sockets are unchanged.
 //! 2. Their sockets are bound. The owner now relays for itself, and repeats this for each new connection.
 //! 3. When the address leaves, the data plane detaches the connections from the lease. It does so only if all are bound.
+//! 4. The address stays until the next owner has confirmed the last connections too. Its kernel would reset them.
 
 use super::Relay;
 use super::carrier::{KeptSocket, Peer};
@@ -37,6 +38,8 @@ pub enum HandoverError {
     Refused(NodeId),
     #[error("this host's relay failed: {0}")]
     Local(String),
+    #[error("the handover did not end in time")]
+    TimedOut,
 }
 
 /// The result of the first two steps; `None` while they run.
@@ -110,7 +113,7 @@ impl Relay {
         let (relay, own) = (self.clone(), sweep.clone());
         drop(M::spawn(stop.clone().run_until_cancelled_owned(async move {
             let Err(error) = relay.keep_binding::<M>(&own, &ready).await;
-            tracing::warn!(ip = %own.ip, %error, "connections cannot be kept; their clients will reconnect");
+            warn_not_kept(&own.ip, &error);
             ready.send_replace(Some(Err(error)));
         })));
         Handover { operation, sweep, readiness, _stop: stop.drop_guard() }
@@ -131,21 +134,28 @@ impl Relay {
             let checks = self.0.forwarder.lock().own_checks.since(sweep.address, &mut cursor);
             self.0.carrier.lock().send_ice_checks(&checks);
             M::sleep(SWEEP_INTERVAL).await;
-            // The list reaches the next owner sooner than the address does.
             self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &[]).await?;
         }
     }
 
     /// Binds sockets once this host and `targets` divert them. A packet that missed its bound socket would cause a reset.
+    /// Returns the version of the list.
     async fn bind<M: NodeRuntime>(
         &self,
         sweep: &Sweep,
         sockets: Vec<Arc<dyn KeptSocket>>,
         targets: &[NodeId],
-    ) -> Result<(), HandoverError> {
-        let mut changes = self.0.links_changed.subscribe();
+    ) -> Result<u64, HandoverError> {
         let version = self.0.carrier.lock().list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
         self.0.busy.notify_one();
+        self.confirmed::<M>(version, targets).await?;
+        let bound = sockets.iter().try_for_each(|socket| self.0.carrier.lock().bind(socket.flow()));
+        bound.map(|()| version).map_err(|error| HandoverError::Local(error.to_string()))
+    }
+
+    /// Waits until this host and `targets` divert the connections of this version.
+    async fn confirmed<M: NodeRuntime>(&self, version: u64, targets: &[NodeId]) -> Result<(), HandoverError> {
+        let mut changes = self.0.links_changed.subscribe();
         let deadline = M::boot_now() + self.timeout();
         for peer in std::iter::once(Peer::Local).chain(targets.iter().copied().map(Peer::Node)) {
             while !self.0.carrier.lock().is_confirmed(peer, version) {
@@ -158,8 +168,7 @@ impl Relay {
                 }
             }
         }
-        let bound = sockets.iter().try_for_each(|socket| self.0.carrier.lock().bind(socket.flow()));
-        bound.map_err(|error| HandoverError::Local(error.to_string()))
+        Ok(())
     }
 
     /// Waits until the connections of an address are bound. Returns `None` if it has no handover.
@@ -176,20 +185,48 @@ impl Relay {
     ) -> impl Future<Output = bool> + Send + use<M> {
         let handover = self.0.handovers.lock().remove(ip).filter(|it| *it.readiness.borrow() == Some(Ok(())));
         let (relay, sweep) = (self.clone(), handover.map(|handover| handover.sweep));
-        let finish = async move {
-            let sweep = sweep?;
-            // Without the next owner, a close frame serves the clients better.
-            let is_linked = |node: &NodeId| relay.0.carrier.lock().is_confirmed(Peer::Node(*node), 0);
-            sweep.targets.iter().all(is_linked).then_some(())?;
-            loop {
-                relay.bind::<M>(&sweep, relay.0.sockets.unbound(&sweep.ip), &[]).await.ok()?;
-                if relay.0.sockets.detach(&sweep.ip) {
-                    tracing::info!(ip = %sweep.ip, connections = relay.carried(), "connections are kept");
-                    return Some(());
+        async move {
+            let Some(sweep) = sweep else { return false };
+            let mut is_kept = false;
+            let finish = async {
+                let version = relay.detach::<M>(&sweep).await?;
+                is_kept = true;
+                relay.confirmed::<M>(version, &sweep.targets).await
+            };
+            let ended = M::timeout(timeout, finish).await.unwrap_or(Err(HandoverError::TimedOut));
+            match ended {
+                Ok(()) => {
+                    tracing::info!(ip = %sweep.ip, connections = relay.carried(), "connections are kept")
                 }
-                M::sleep(DETACH_RETRY).await;
+                Err(error) if is_kept => {
+                    tracing::warn!(ip = %sweep.ip, %error, "connections are kept, but the newest may be reset");
+                }
+                Err(error) => warn_not_kept(&sweep.ip, &error),
             }
-        };
-        async move { matches!(M::timeout(timeout, finish).await, Ok(Some(()))) }
+            is_kept
+        }
+    }
+
+    /// Binds the last sockets, and detaches all connections from the lease. Returns the version of the list.
+    async fn detach<M: NodeRuntime>(&self, sweep: &Sweep) -> Result<u64, HandoverError> {
+        // Without the next owner, a close frame serves the clients better.
+        let is_linked = |node| self.0.carrier.lock().is_confirmed(Peer::Node(node), 0);
+        if let Some(node) = sweep.targets.iter().find(|node| !is_linked(**node)) {
+            return Err(HandoverError::Refused(*node));
+        }
+        loop {
+            let version = self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &[]).await?;
+            if self.0.sockets.detach(&sweep.ip) {
+                return Ok(version);
+            }
+            M::sleep(DETACH_RETRY).await;
+        }
     }
 }
+
+fn warn_not_kept(ip: &FloatingIpName, error: &HandoverError) {
+    tracing::warn!(%ip, %error, "connections cannot be kept; their clients will reconnect");
+}
+
+#[cfg(test)]
+mod tests;

@@ -21,7 +21,7 @@ const SYN: u8 = 0x02;
 const RST: u8 = 0x04;
 const ACK: u8 = 0x10;
 
-fn flow(port: u16) -> Flow {
+pub(super) fn flow(port: u16) -> Flow {
     Flow::new(([198, 51, 100, 9], port).into(), ([192, 0, 2, 1], 443).into())
 }
 
@@ -30,7 +30,7 @@ fn at(seconds: u64) -> BootTime {
 }
 
 #[derive(Default)]
-struct FakeKernel {
+pub(super) struct FakeKernel {
     diverted: Mutex<BTreeSet<Flow>>,
     sent: Mutex<Vec<Flow>>,
     reset: Mutex<Vec<ConnectionTuple>>,
@@ -67,7 +67,7 @@ impl RelayKernel for FakeKernel {
     }
 }
 
-struct FakeSocket(AtomicBool);
+pub(super) struct FakeSocket(pub(super) AtomicBool);
 
 impl KeptSocket for FakeSocket {
     fn flow(&self) -> Flow {

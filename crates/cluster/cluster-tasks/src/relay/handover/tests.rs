@@ -1,0 +1,82 @@
+//! The end of a handover, with a next owner that lags.
+
+use super::*;
+use crate::relay::addresses::Role;
+use crate::relay::tests::{FakeKernel, FakeSocket, flow};
+use crate::relay::{RelayChannel, RelayDialer};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use std::sync::Weak;
+use tokio::time::{Instant, sleep};
+use twinsite_consensus::TokioRuntime;
+
+const LAG: Duration = Duration::from_millis(80);
+
+#[derive(Default)]
+struct NewSockets(Mutex<Vec<Arc<dyn KeptSocket>>>);
+
+impl ClientSockets for NewSockets {
+    fn unbound(&self, _: &FloatingIpName) -> Vec<Arc<dyn KeptSocket>> {
+        std::mem::take(&mut *self.0.lock())
+    }
+
+    fn detach(&self, _: &FloatingIpName) -> bool {
+        self.0.lock().is_empty()
+    }
+}
+
+struct LaggingOwner(Relay);
+
+impl RelayDialer for LaggingOwner {
+    fn connect(&self, node: NodeId) -> BoxFuture<'static, Option<RelayChannel>> {
+        if node != self.0.0.me {
+            return std::future::pending().boxed();
+        }
+        let (own, mut far) = RelayChannel::pair();
+        let (delayed, receiver) = tokio::sync::mpsc::channel(1);
+        tokio::spawn(self.0.clone().serve::<TokioRuntime>(RelayChannel { sender: far.sender, receiver }));
+        tokio::spawn(async move {
+            while let Some(message) = far.receiver.recv().await {
+                sleep(LAG).await;
+                delayed.send(message).await.unwrap();
+            }
+        });
+        std::future::ready(Some(own)).boxed()
+    }
+}
+
+/// Ends a handover that keeps its connections. Returns the time taken, and whether the next owner diverts the late client.
+async fn finish(has_late_client: bool, timeout: Duration) -> (Duration, bool) {
+    let spec = include_str!("../../../../../../deploy/example/cluster.toml");
+    let mut spec = twinsite_model::spec::from_toml(spec).unwrap();
+    spec.floating_ips[0].address = flow(1).address;
+    let (ip, sockets) = (&spec.floating_ips[0], Arc::new(NewSockets::default()));
+    let [owner, next] = [1, 2].map(|id| {
+        let relay = Relay::new(NodeId(id), Arc::new(FakeKernel::default()), Arc::clone(&sockets) as _);
+        relay.0.roles.set(ip.address, Role::Leased(Weak::new()));
+        relay.0.roles.set_candidates(&spec);
+        *relay.0.timeout.lock() = Duration::from_hours(1);
+        relay
+    });
+    tokio::spawn(owner.clone().run::<TokioRuntime>(Arc::new(LaggingOwner(next.clone()))));
+    owner.begin_handover::<TokioRuntime>(ip, vec![NodeId(2)]);
+    assert_eq!(owner.prepared(&ip.name).await, Some(Ok(())));
+    if has_late_client {
+        sockets.0.lock().push(Arc::new(FakeSocket(true.into())));
+    }
+    let began = Instant::now();
+    assert!(owner.finish_handover::<TokioRuntime>(&ip.name, timeout).await);
+    (began.elapsed(), next.diverts(flow(1)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_address_stays_until_the_next_owner_diverts_the_last_connection() {
+    assert_eq!(finish(true, 10 * LAG).await, (LAG, true));
+    assert_eq!(finish(false, 10 * LAG).await, (Duration::ZERO, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_confirmation_does_not_close_the_other_connections() {
+    assert_eq!(finish(true, LAG / 2).await, (LAG / 2, false));
+}
