@@ -86,6 +86,11 @@ impl HostListener {
         self.inode
     }
 
+    /// Whether the socket has closed since it was listed.
+    pub fn has_closed(&self) -> bool {
+        HostListeners::read().is_ok_and(|listeners| !listeners.0.contains(self))
+    }
+
     /// Returns the program that listens; `None` if this process may not inspect it.
     pub fn program(&self) -> Option<Program> {
         // Try this process first, because it may always inspect itself.

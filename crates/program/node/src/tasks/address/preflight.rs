@@ -121,6 +121,9 @@ pub fn taken_ports(
                 return None; // the address's current owner, another node on this machine
             }
             let program = program_of(listener);
+            if program.is_none() && listener.has_closed() {
+                return None; // such as this node's own listener, at a release
+            }
             let is_node = program.as_ref().is_some_and(is_node);
             (!(is_exact && is_node)).then(|| taken_port(listener.address, program.as_ref()))
         })
@@ -203,6 +206,8 @@ mod tests {
         assert!(hidden[0].contains("`ss -ltnp"), "{hidden:?}");
         // A child process of another test may briefly share the socket, so a drop would not end it.
         rustix::net::shutdown(&other, rustix::net::Shutdown::Read).unwrap();
+        let closed = taken_ports(&address(ProviderKind::Netlink, at), &listeners, |_| None);
+        assert!(closed.is_empty(), "it has closed since the list was read: {closed:?}");
         assert!(
             taken_ports(&address(ProviderKind::Netlink, at), &HostListeners::read().unwrap(), nginx)
                 .is_empty()
