@@ -3,6 +3,7 @@
 
 mod fixture;
 mod traffic;
+mod visitors;
 
 use fixture::{Fixture, SOON};
 use rustix::process::{Resource, getrlimit};
@@ -12,8 +13,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 use traffic::{Kind, Record};
-use twinsite_lab::layout::PEER_PORT;
+use twinsite_lab::layout::{HTTP_PORT, PEER_PORT};
 use twinsite_tests::{in_namespace, is_strict, lab_is_possible, owner, require, time_limit, wait_until};
+use visitors::{Delay, visit_during};
 
 const SECOND: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -116,6 +118,18 @@ fn rare_connections_outlast_moves_of_an_ipv6_address() {
 #[test]
 fn rare_connections_outlast_moves_of_a_routed_ipv4_address() {
     connections_outlast_moves(false, true);
+}
+
+#[test]
+fn rare_requests_that_begin_during_a_move_are_answered() {
+    let Some(fixture) = start(false, false, 1) else { return };
+    let server = SocketAddr::new(fixture.clients.server.ip(), HTTP_PORT);
+    let moves = || ["sbg-1", "gra-1"].repeat(5).into_iter().for_each(|node| fixture.switch_to(node));
+    let outcomes = [Delay::Handshake, Delay::Response]
+        .map(|delay| (delay, visit_during(&fixture.lab.namespace("clients"), server, delay, moves)));
+    println!("{outcomes:?}");
+    assert!(outcomes.iter().all(|(_, counts)| counts.keys().eq([&Ok(())])));
+    assert_undisturbed(&fixture);
 }
 
 /// Reloads owners, carriers and standbys, and once with a program that fails.

@@ -91,12 +91,16 @@ impl ActiveListener {
         drop(self.drain_queue().await);
     }
 
-    /// Stops accepting and returns the inactive listener. It drops new SYNs instead of refusing them, like a
-    /// blocked host. The client's kernel retries a second later, and reaches the new owner.
-    pub(crate) async fn deactivate(self) -> InactiveListener {
+    /// Drops new SYNs instead of refusing them, like a blocked host. The client's kernel retries a second later, and
+    /// reaches the new owner.
+    pub(crate) fn ignore_new_clients(&self) {
         if let Err(error) = SockRef::from(&*self.listener).attach_filter(&NO_NEW_CONNECTIONS) {
             tracing::debug!(%error, "listener cannot drop new connections");
         }
+    }
+
+    /// Stops accepting. Call [`Self::ignore_new_clients`] first.
+    pub(crate) async fn deactivate(self) -> InactiveListener {
         InactiveListener(self.drain_queue().await)
     }
 
@@ -207,6 +211,7 @@ mod tests {
         let (first, mut served) = start("127.44.6.1:0".parse().unwrap());
         let address = first.listener.local_addr().unwrap();
         tokio::net::TcpStream::connect(address).await.unwrap();
+        first.ignore_new_clients();
         let deaf = first.deactivate().await;
         assert!(served.recv().await.is_some(), "earlier clients are served");
 

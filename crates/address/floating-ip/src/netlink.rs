@@ -20,6 +20,7 @@ mod address;
 mod fence;
 mod forwarding;
 mod forwarding_rules;
+mod handshakes;
 mod ice_checks;
 pub(crate) mod inspect;
 mod interface_address;
@@ -45,9 +46,9 @@ pub use neighbours::tickle::tickle_clients;
 pub use relay::{RelayDevice, relay_obstacle};
 pub use reply_routes::{ReplyRoute, route_replies};
 
-use crate::clock::Lease;
+use crate::clock::{Lease, boot_now};
 use crate::connection::ConnectionTuple;
-use crate::listen::InactiveListener;
+use crate::listen::{ActiveListener, InactiveListener};
 use crate::ports::{self, PortListeners};
 use crate::provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
@@ -64,6 +65,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
+
+/// Handshakes get this fraction of the remaining lease. The handover of all connections needs the rest.
+const HANDSHAKE_LEASE_DIVISOR: u32 = 8;
 
 /// One floating IP on an interface, with its ports.
 pub struct Netlink {
@@ -220,6 +224,12 @@ impl Netlink {
 
     async fn stop_listening(&self) {
         let listening = self.state().listening.take_all();
+        listening.iter().for_each(ActiveListener::ignore_new_clients);
+        let until = self.state().lease.as_ref().filter(|lease| lease.holds()).map(Lease::until);
+        if let Some(until) = until.filter(|_| !listening.is_empty()) {
+            let limit = until.since(boot_now()) / HANDSHAKE_LEASE_DIVISOR;
+            handshakes::finish_handshakes(self.place.address, limit, &self.runtime).await;
+        }
         for listening in listening {
             let deaf = listening.deactivate().await;
             self.state().deaf.push(deaf);

@@ -25,6 +25,8 @@ const ENDLESS: &str = "Content-Length: 1000000000000\r\n";
 const BLOCK_INTERVAL: Duration = Duration::from_millis(20);
 /// Numbered frames in a block of a download or upload, which makes half a megabyte a second.
 const BULK_FRAMES: u64 = 1_000;
+/// More than the smallest receive window, and less than the proxy's kernel takes in one write.
+pub(super) const PAGE_BYTES: usize = 8_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -66,7 +68,7 @@ impl Records {
 }
 
 /// Returns a runtime whose sockets are in this namespace.
-fn runtime(namespace: &str) -> Runtime {
+pub(super) fn runtime(namespace: &str) -> Runtime {
     in_namespace(namespace, || Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap())
 }
 
@@ -93,6 +95,7 @@ async fn serve(mut stream: BufReader<TcpStream>, records: Records) -> io::Result
             "Events" => &format!("200 OK\r\nContent-Type: text/event-stream\r\n{ENDLESS}"),
             "Download" => &format!("200 OK\r\n{ENDLESS}"),
             "Upload" => return receive_frames(&mut stream, BULK_FRAMES, client.unwrap(), &records).await,
+            "page" => &format!("200 OK\r\nContent-Length: {PAGE_BYTES}\r\n"),
             "health" => "200 OK\r\nContent-Length: 0\r\n",
             _ => "404 Not Found\r\nContent-Length: 0\r\n",
         };
@@ -105,6 +108,7 @@ async fn serve(mut stream: BufReader<TcpStream>, records: Records) -> io::Result
             },
             "Listening" | "Events" => return send_frames(&mut stream, 1).await,
             "Download" => return send_frames(&mut stream, BULK_FRAMES).await,
+            "page" => stream.write_all(&vec![b'.'; PAGE_BYTES]).await?,
             _ => {}
         }
     }
@@ -113,7 +117,7 @@ async fn serve(mut stream: BufReader<TcpStream>, records: Records) -> io::Result
 /// Clients that reconnect after each close, until this is dropped.
 pub(super) struct Clients {
     runtime: Runtime,
-    server: SocketAddr,
+    pub(super) server: SocketAddr,
     tls: TlsConnector,
     pub(super) records: Records,
 }

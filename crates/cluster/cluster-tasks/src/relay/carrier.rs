@@ -24,7 +24,7 @@ pub trait KeptSocket: Send + Sync {
     fn flow(&self) -> Flow;
     /// Whether the data plane still has the socket.
     fn is_open(&self) -> bool;
-    /// Binds the socket to the relay for good. Returns false if it has closed.
+    /// Binds the socket to the relay for good. Returns false if it has closed, or was reset.
     fn bind(&self) -> io::Result<bool>;
     /// Makes every further read and write fail.
     fn abort(&self);

@@ -15,7 +15,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep};
+
+/// Interval at which a closing connection checks whether a handover has bound its socket.
+const BIND_POLL: Duration = Duration::from_millis(5);
 
 /// The timeout state of a connection, shared between its reader and its watchdog.
 #[derive(Debug)]
@@ -173,6 +176,7 @@ pub(crate) struct ClientIo {
     group: Arc<Group>,
     pub(crate) waiting: Arc<ClientTimeouts>,
     output: Charge,
+    bind_poll: Option<Pin<Box<Sleep>>>,
 }
 
 impl ClientIo {
@@ -186,7 +190,14 @@ impl ClientIo {
     ) -> Self {
         let waiting = Arc::new(ClientTimeouts::new(head, idle, stall_min));
         let socket = ClientSocket::new(stream, Arc::clone(&group));
-        Self { socket, unread: Bytes::new(), group, output: waiting.memory.charge(0), waiting }
+        Self {
+            socket,
+            unread: Bytes::new(),
+            group,
+            output: waiting.memory.charge(0),
+            waiting,
+            bind_poll: None,
+        }
     }
 
     /// Whether the input begins with these bytes. It consumes none.
@@ -256,7 +267,14 @@ impl AsyncWrite for ClientIo {
         Poll::Ready(Ok(())) // TCP has no buffer in this process
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // A handover cannot bind a closed socket, so a slow client would lose the data that the kernel still has.
+        while self.group.is_in_handover() && self.socket.is_unbound() {
+            std::task::ready!(
+                self.bind_poll.get_or_insert_with(|| Box::pin(sleep(BIND_POLL))).as_mut().poll(cx)
+            );
+            self.bind_poll = None;
+        }
         self.check()?;
         self.socket.poll(|stream| stream.poll_shutdown(cx))
     }
@@ -290,6 +308,48 @@ impl AsyncWrite for ClientIo {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    /// Returns both ends of a connection.
+    fn connect(group: &Arc<Group>) -> (ClientIo, std::net::TcpStream) {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (accepted, limit) = (listener.accept().unwrap().0, Duration::from_mins(1));
+        accepted.set_nonblocking(true).unwrap();
+        (
+            ClientIo::new(TcpStream::from_std(accepted).unwrap(), Arc::clone(group), limit, limit, limit),
+            client,
+        )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_close_waits_for_a_handover_only_while_that_can_bind_the_socket() {
+        let delay_ms = async |has_handover, after_18_ms: fn(&ClientSocket, &Group)| {
+            let (group, began) = (Group::new(None), Instant::now());
+            let (mut io, _client) = connect(&group);
+            if has_handover {
+                group.unbound_sockets();
+            }
+            let socket = io.socket.clone();
+            let closing = tokio::spawn(async move { io.shutdown().await.map(|()| began.elapsed()) });
+            sleep(Duration::from_millis(18)).await;
+            after_18_ms(&socket, &group);
+            closing.await.unwrap().unwrap().as_millis()
+        };
+        assert_eq!(delay_ms(false, |_, _| {}).await, 0);
+        assert_eq!(delay_ms(true, |socket, _| assert!(socket.bind(|_| Ok(())).unwrap())).await, 20);
+        assert_eq!(delay_ms(true, |_, group| group.set_phase(Phase::Closed(CloseMode::Planned))).await, 20);
+        assert_eq!(delay_ms(true, |_, _| {}).await, 1_000);
+    }
+
+    #[tokio::test]
+    async fn a_reset_connection_is_not_kept_and_does_not_delay_a_handover() {
+        let (mut io, client) = connect(&Group::new(None));
+        socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(client);
+        io.read_u8().await.unwrap_err();
+        assert!(!io.socket.bind(|_| Ok(())).unwrap() && !io.socket.is_unbound());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_head_and_an_idle_connection_have_limits_of_their_own() {

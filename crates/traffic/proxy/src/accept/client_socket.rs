@@ -52,12 +52,12 @@ impl ClientSocket {
         self.0.lock().as_ref().is_some_and(|open| open.bound.is_none())
     }
 
-    /// Calls `bind` with the socket, which then counts as bound. Returns false if the socket has closed.
+    /// Calls `bind` with the socket, which then counts as bound. Returns false if it has closed, or was reset.
     pub fn bind(&self, bind: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>) -> io::Result<bool> {
         let Some(open) = &mut *self.0.lock() else { return Ok(false) };
         bind(open.stream.as_fd())?;
         open.bound.get_or_insert_with(|| open.group.count(CounterKind::BoundSocket));
-        Ok(true)
+        Ok(open.stream.peer_addr().is_ok())
     }
 
     /// Resets the connection, so that its next read or write fails.

@@ -7,7 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
+
+/// A handover that has not asked for sockets for this long has failed, or was cancelled.
+const HANDOVER_SILENCE: Duration = Duration::from_secs(1);
 
 /// How connections are closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +69,8 @@ pub(crate) struct Group {
     is_detached: AtomicBool,
     /// The sockets of a floating IP. Closed ones are removed when the list has to grow.
     sockets: Mutex<Vec<FloatingSocket>>,
+    /// Time at which a handover last asked for the sockets.
+    listed_at: Mutex<Option<Instant>>,
     bound_sockets: AtomicU32,
     connections: AtomicU32,
     requests: AtomicU32,
@@ -83,6 +88,7 @@ impl Group {
             leaving: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),
             sockets: Mutex::default(),
+            listed_at: Mutex::default(),
             bound_sockets: AtomicU32::new(0),
             connections: AtomicU32::new(0),
             requests: AtomicU32::new(0),
@@ -110,9 +116,16 @@ impl Group {
 
     /// Returns the open sockets that are not bound to the relay.
     pub(crate) fn unbound_sockets(&self) -> Vec<FloatingSocket> {
+        *self.listed_at.lock() = Some(Instant::now());
         let mut sockets = self.sockets.lock();
         sockets.retain(|it| it.socket.is_unbound());
         sockets.clone()
+    }
+
+    /// Whether a handover will soon bind every open socket.
+    pub(crate) fn is_in_handover(&self) -> bool {
+        self.listed_at.lock().is_some_and(|at| at.elapsed() < HANDOVER_SILENCE)
+            && !matches!(self.phase(), Phase::Closed(_))
     }
 
     /// Ends the lease check, if every connection's socket is bound. No connection may join the group meanwhile.

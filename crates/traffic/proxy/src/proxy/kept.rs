@@ -37,7 +37,8 @@ impl AdoptedTunnel {
 }
 
 impl Proxy {
-    /// Returns the sockets that a handover of this floating IP still has to bind.
+    /// Returns the sockets that a handover of this floating IP still has to bind. While the calls repeat, no connection
+    /// closes before its socket is bound.
     pub fn unbound_sockets(&self, ip: &FloatingIpName) -> Vec<FloatingSocket> {
         self.groups(ip).map(|groups| groups.keepable.unbound_sockets()).unwrap_or_default()
     }

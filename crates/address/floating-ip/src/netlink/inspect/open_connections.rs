@@ -3,7 +3,9 @@
 use crate::netlink::kernel::socket::{NetlinkSocket, is_errno};
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::nlas::Nla;
-use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags};
+use netlink_packet_sock_diag::inet::{
+    ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags, Timer,
+};
 use netlink_packet_sock_diag::{SockDiagDestroy, SockDiagMessage};
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use rustix::io::Errno;
@@ -15,6 +17,8 @@ use std::time::Duration;
 // Offsets in `struct tcp_info` (`include/uapi/linux/tcp.h`). The structure only grows at its end.
 const LAST_ACK_RECV_AT: usize = 56;
 const BYTES_ACKED_AT: usize = 120;
+/// Time after which the kernel first repeats a SYN-ACK (`TCP_TIMEOUT_INIT`).
+const FIRST_RETRANSMIT: Duration = Duration::from_secs(1);
 
 /// A TCP connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,19 +39,29 @@ pub struct OpenConnection {
 
 /// Lists the established connections with one of these local addresses. It blocks while the kernel reports all connections of the host.
 pub fn open_connections(addresses: &BTreeSet<IpAddr>) -> io::Result<Vec<OpenConnection>> {
-    list(addresses, StateFlags::ESTABLISHED)
+    list(addresses, StateFlags::ESTABLISHED, connection)
 }
 
 /// Lists the connections of a local address that have unacknowledged data, also those that their program has closed. It blocks too.
 pub fn sending_connections(address: IpAddr) -> io::Result<Vec<OpenConnection>> {
     let closed = StateFlags::FIN_WAIT1 | StateFlags::CLOSING | StateFlags::LAST_ACK;
-    let mut found =
-        list(&BTreeSet::from([address]), StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT | closed)?;
-    found.retain(|connection| connection.bytes_queued > 0);
-    Ok(found)
+    let states = StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT | closed;
+    list(&BTreeSet::from([address]), states, |response| connection(response).filter(|it| it.bytes_queued > 0))
 }
 
-fn list(addresses: &BTreeSet<IpAddr>, states: StateFlags) -> io::Result<Vec<OpenConnection>> {
+/// Returns the age of each handshake at a local address that has not lost a packet yet. It blocks too.
+pub(crate) fn handshake_ages(address: IpAddr) -> io::Result<Vec<Duration>> {
+    list(&BTreeSet::from([address]), StateFlags::SYN_RECV, |response| match response.header.timer {
+        Some(Timer::Retransmit(left, 0)) => Some(FIRST_RETRANSMIT.saturating_sub(left)),
+        _ => None,
+    })
+}
+
+fn list<T>(
+    addresses: &BTreeSet<IpAddr>,
+    states: StateFlags,
+    read: impl Fn(&InetResponse) -> Option<T>,
+) -> io::Result<Vec<T>> {
     let (mut socket, mut found) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, Vec::new());
     for (family, socket_id) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
         if addresses.iter().all(|address| address.is_ipv4() != (family == AF_INET)) {
@@ -56,8 +70,10 @@ fn list(addresses: &BTreeSet<IpAddr>, states: StateFlags) -> io::Result<Vec<Open
         let (extensions, states) = (ExtensionFlags::INFO, states.clone());
         let request = InetRequest { family, protocol: IPPROTO_TCP, extensions, states, socket_id };
         for response in socket.list(SockDiagMessage::InetRequest(request))? {
-            if let SockDiagMessage::InetResponse(response) = response {
-                found.extend(connection(&response).filter(|it| addresses.contains(&it.local.ip())));
+            if let SockDiagMessage::InetResponse(response) = response
+                && addresses.contains(&response.header.socket_id.source_address)
+            {
+                found.extend(read(&response));
             }
         }
     }
