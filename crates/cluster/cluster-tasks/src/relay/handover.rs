@@ -196,7 +196,7 @@ impl Relay {
             let ended = M::timeout(timeout, finish).await.unwrap_or(Err(HandoverError::TimedOut));
             match ended {
                 Ok(()) => {
-                    tracing::info!(ip = %sweep.ip, connections = relay.carried(), "connections are kept")
+                    tracing::info!(ip = %sweep.ip, connections = relay.carried(), "connections are kept");
                 }
                 Err(error) if is_kept => {
                     tracing::warn!(ip = %sweep.ip, %error, "connections are kept, but the newest may be reset");

@@ -55,18 +55,29 @@ impl Proxy {
         let next = Group::new(current.authority.clone());
         next.set_phase(current.phase());
         let (group, ip, since) = (std::mem::replace(current, next), Some(ip.clone()), Instant::now());
-        group.set_phase(Phase::Kept);
+        // Idle connections stay for now. Their close would wait for the next owner, and cross requests on its way.
+        group.set_phase(Phase::Draining(None));
         floating.kept.iter_mut().filter(|kept| kept.ip == ip).for_each(|kept| kept.since = since);
         floating.kept.push(KeptGroup { ip, group, since });
         true
     }
 
+    /// Closes the idle connections of the addresses that left at least this long ago.
+    pub fn close_kept_idle(&self, age: Duration) {
+        for kept in &self.floating().kept {
+            if kept.since.elapsed() >= age && kept.group.phase() != Phase::Kept {
+                kept.group.set_phase(Phase::Kept);
+            }
+        }
+    }
+
     /// Stops accepting at the node's own addresses, so that a new process can listen there. Their connections are kept.
     pub async fn retire(&self) {
         self.stop_accepting().await;
-        self.inner.own.set_phase(Phase::Kept);
         let group = Arc::clone(&self.inner.own);
         self.floating().kept.push(KeptGroup { ip: None, group, since: Instant::now() });
+        // Without its node, this process cannot place the room of a further request.
+        self.close_kept_idle(Duration::ZERO);
     }
 
     /// Returns the counts of the kept connections. `is_own` selects those at the node's own addresses.

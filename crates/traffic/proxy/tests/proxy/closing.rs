@@ -93,6 +93,40 @@ async fn a_handshake_that_outlasts_its_upstream_is_ended() {
 }
 
 #[tokio::test]
+async fn a_kept_connection_answers_one_more_request_or_closes_later() {
+    const REQUEST: &[u8] = b"HEAD /web/ HTTP/1.1\r\nHost: x\r\n\r\n";
+    for is_reload in [false, true] {
+        let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+        let connect = async || {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 2], 0).into()).unwrap(); // clients at the address itself are not kept
+            let mut client = socket.connect(bench.floating).await.unwrap();
+            client.write_all(REQUEST).await.unwrap();
+            read_until(&mut client, b"\r\n\r\n").await;
+            client
+        };
+        let (mut active, mut idle) = (connect().await, connect().await);
+        for it in bench.proxy.unbound_sockets(&public()) {
+            it.socket.bind(|_| Ok(())).unwrap();
+        }
+        assert!(bench.proxy.keep_floating(&public()));
+        bench.proxy.close_kept_idle(Duration::from_hours(1));
+        assert!(timeout(Duration::from_millis(100), idle.read_u8()).await.is_err(), "it stays open");
+
+        active.write_all(REQUEST).await.unwrap();
+        let mut response = String::new();
+        timeout(SOON, active.read_to_string(&mut response)).await.unwrap().unwrap();
+        assert!(response.to_lowercase().contains("connection: close"), "{response}");
+        if is_reload {
+            bench.proxy.retire().await;
+        } else {
+            bench.proxy.close_kept_idle(Duration::ZERO);
+        }
+        assert_eq!(timeout(SOON, idle.read(&mut [0])).await.unwrap().unwrap(), 0);
+    }
+}
+
+#[tokio::test]
 async fn a_drain_applies_to_an_address_without_connections() {
     let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     bench.proxy.drain_floating(&public());

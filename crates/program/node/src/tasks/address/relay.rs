@@ -27,6 +27,8 @@ use twinsite_proxy::Proxy;
 
 /// Interval at which the time limit of kept connections is checked.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which idle connections stay open after their address has left. Active clients reconnect by then.
+const IDLE_GRACE: Duration = Duration::from_secs(3);
 /// Interval at which a node without media forwarding checks whether that has changed.
 const FORWARDING_POLL: Duration = Duration::from_secs(1);
 const CHECKS_POLL: Duration = Duration::from_millis(50);
@@ -118,6 +120,7 @@ impl HostRelay {
     pub(in crate::tasks) async fn enforce_limit(self, shared: Arc<NodeShared>) {
         loop {
             tokio::time::sleep(LIMIT_INTERVAL).await;
+            self.proxy.close_kept_idle(IDLE_GRACE);
             let state = shared.raft.state();
             let is_here = |ip: &_| state.owner(ip).is_some_and(|owner| owner.node == shared.me);
             self.proxy.close_kept(|ip, age| age > self.limit && !ip.is_some_and(is_here)).await;
