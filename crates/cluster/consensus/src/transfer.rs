@@ -26,7 +26,13 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     /// Transfers the leadership also to a distant voter. That may end in an election, so it is only for a leader that leaves.
     pub async fn transfer_leadership_to_distant(&self, to: NodeId) -> Result<(), TransferError> {
-        self.transfer(to, self.shared.options.timing.election_min).await
+        self.transfer(to, self.response_timeout()).await
+    }
+
+    /// A round trip takes up to one heartbeat, and a message may wait for the response to the one before it.
+    fn response_timeout(&self) -> Duration {
+        let timing = self.shared.options.timing;
+        timing.election_min.max(2 * timing.heartbeat)
     }
 
     /// `timeout` is the longest round trip to the target.
@@ -43,7 +49,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             let acked = metrics.heartbeat.as_ref().and_then(|all| all.get(&to.0).copied().flatten());
             acked.is_some_and(|acked| *acked >= asked_at)
         };
-        if !self.wait_for_metrics(timing.election_min, answers).await {
+        if !self.wait_for_metrics(self.response_timeout(), answers).await {
             return Err(TransferError::Unreachable(to));
         }
         if RT::Instant::now() - asked_at > timeout {
@@ -54,7 +60,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 metrics.replication.as_ref().and_then(|all| all.get(&to.0).copied().flatten());
             matched.map(|id| id.index) >= metrics.last_log_index
         };
-        if !self.wait_for_metrics(timing.election_min, complete).await {
+        if !self.wait_for_metrics(self.response_timeout(), complete).await {
             return Err(TransferError::NotCaughtUp { node: to, behind: self.behind(to) });
         }
         self.check_transfer(to)?;

@@ -20,10 +20,12 @@ fn some_seeds_break_no_rule() {
     }
 }
 
-/// In this seed a round trip takes 220 ms. An election would outlast the owner's lease.
+/// In these seeds a round trip takes 220 and 270 ms. An election would outlast the owner's lease.
 #[test]
 fn the_reload_of_a_distant_leader_closes_no_connection() {
-    assert_eq!(Run::of(67_100_355).execute().violation, None);
+    for seed in [67_100_355, 846_861_300_471] {
+        assert_eq!(Run::of(seed).execute().violation, None, "{seed}");
+    }
 }
 
 #[test]

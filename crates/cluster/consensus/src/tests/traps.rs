@@ -93,6 +93,24 @@ async fn trap_3_a_failed_transfer_causes_a_bounded_outage() {
     assert_eq!(leader.transfer_leadership(NodeId(9)).await.unwrap_err().retryable(), leader_moved(&leader));
 }
 
+/// A leaving leader still transfers to a slow voter, so that must not count as unreachable.
+#[tokio::test(start_paused = true)]
+async fn trap_3_a_distant_voter_is_reachable_while_a_heartbeat_is_in_transit() {
+    let round_trip = timing().election_min * 3 / 5;
+    let cluster =
+        Cluster::start_with(3, |options| options.timing.heartbeat = timing().election_min * 3 / 4).await;
+    cluster.propose("ready").await;
+    let leader = cluster.leader().await;
+    let to = NodeId(leader.node().0 % 3 + 1);
+    cluster.net.delay_answers(round_trip);
+    for pause in 1..=20 {
+        tokio::time::sleep(round_trip * pause / 20).await;
+        let refused = leader.transfer_leadership(to).await;
+        assert!(matches!(refused, Err(TransferError::TooSlow { .. })), "{pause}: {refused:?}");
+    }
+    leader.transfer_leadership_to_distant(to).await.unwrap();
+}
+
 /// Trap 3 on a slow network: with a round trip of a third of a second, a transfer left the cluster leaderless
 /// for two seconds.
 #[tokio::test(start_paused = true)]
