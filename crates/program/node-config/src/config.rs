@@ -5,6 +5,7 @@ mod sizes;
 
 pub use crate::config::providers::ProvidersConfig;
 
+use crate::exclusions_file;
 use crate::known_spec::KnownSpec;
 use crate::redis_settings::EndpointSettings;
 use crate::service_manager;
@@ -17,7 +18,9 @@ use std::time::Duration;
 use twinsite_diagnostics::{FileError, KeyPositions, parse_toml, read_text};
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{self, FloatingIpSpec, HumanDuration, ProviderKind};
-use twinsite_model::{ClusterSpec, FloatingIpName, Generation, InterfaceName, NodeName, UpstreamName};
+use twinsite_model::{
+    ClusterSpec, Exclusions, FloatingIpName, Generation, InterfaceName, NodeName, UpstreamName,
+};
 use twinsite_notify::NotifyConfig;
 
 /// The largest configuration file that is read, in bytes.
@@ -120,6 +123,7 @@ pub struct InstanceConfig {
     /// restart one at a time, empty ones first.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
+    #[schemars(extend("x-secret" = "value"))]
     pub restart: Option<CommandLine>,
 }
 
@@ -233,6 +237,8 @@ pub struct HostConfig {
     pub spec: ClusterSpec,
     /// This node's entry in the specification.
     pub me: spec::NodeSpec,
+    /// The certificates and nodes that `exclusions.toml` beside `cluster.toml` excludes.
+    pub exclusions: Exclusions,
 }
 
 /// Reads `node.toml` alone.
@@ -317,15 +323,16 @@ pub fn load(path: &Path) -> Result<HostConfig, FileError> {
             format!("{listen} is reachable from other hosts; use 127.0.0.1 or [::1]"),
         ));
     }
+    let exclusions = exclusions_file::read(&node.cluster_file.with_file_name(exclusions_file::NAME))?;
     // A change in the cluster must not keep a node from starting, so `node.toml` is not checked against it.
     if let Some(KnownSpec { node: id, spec, .. }) = KnownSpec::current(&node)
         && let Some(me) = spec.node(id).cloned()
     {
-        return Ok(HostConfig { node, spec, me });
+        return Ok(HostConfig { node, spec, me, exclusions });
     }
     let spec = read_cluster(&node.cluster_file)?;
     let me = own_entry(&node, &spec, contradiction)?;
-    Ok(HostConfig { node, spec, me })
+    Ok(HostConfig { node, spec, me, exclusions })
 }
 
 /// Checks `node.toml` against the specification that it names, and returns this node's entry.
@@ -391,8 +398,8 @@ impl NodeConfig {
 
     /// Returns the node's own files and directories, which no route may publish.
     pub fn private_paths(&self) -> Vec<PathBuf> {
-        let beside =
-            ["node.toml", "client.toml", "credentials"].map(|name| self.cluster_file.with_file_name(name));
+        let beside = ["node.toml", "client.toml", exclusions_file::NAME, "credentials"]
+            .map(|name| self.cluster_file.with_file_name(name));
         let named = [&self.data, &self.cluster_file, &self.tls.key].into_iter().chain(&self.access_log);
         named.cloned().chain(beside).chain(self.secret_files()).collect()
     }
