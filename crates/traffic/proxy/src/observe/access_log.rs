@@ -10,7 +10,7 @@ use serde::Serialize;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Write};
 use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +18,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 use twinsite_model::{ClusterName, RouteName, UpstreamName};
 
+/// Mode of a new file. Its lines hold the addresses of clients.
+const FILE_MODE: u32 = 0o640;
 /// Capacity of the queue for a slow disk. Further lines are dropped and counted.
 const LINES_MAX: usize = 8_192;
 /// Idle time after which buffered lines are flushed.
@@ -135,7 +137,7 @@ struct LogFile {
 
 impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
-        let file = OpenOptions::new().create(true).append(true).open(path)?;
+        let file = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(path)?;
         let inode = file.metadata()?.ino();
         Ok(Self { path: path.to_owned(), file: BufWriter::new(file), inode })
     }
@@ -214,6 +216,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("access.log");
         let log = AccessLog::start(&path).unwrap();
+        assert_eq!(path.metadata().unwrap().mode() & 0o007, 0, "other users cannot read it");
         let mut one = record("/secret-room");
         (one.status, one.upstream) = (200, Some("one".parse().unwrap()));
         log.write(&one);

@@ -27,7 +27,7 @@ use twinsite_model::spec::{FileEncoding, FilesSpec, matches_wildcards, normalize
 /// The `files` of a route.
 #[derive(Debug)]
 pub(crate) struct FileServer {
-    spec: FilesSpec,
+    pub(crate) spec: FilesSpec,
     /// Limits the warnings about an unusable root and about denied files.
     log: LogThrottle,
 }
@@ -75,8 +75,7 @@ impl FileServer {
 
     /// Whether a path is hidden, or is a compressed copy of a hidden file.
     fn hides(&self, path: &str) -> bool {
-        let original = [".br", ".zst", ".gz"].into_iter().find_map(|ending| path.strip_suffix(ending));
-        self.has_hidden_name(path) || original.is_some_and(|path| self.has_hidden_name(path))
+        self.has_hidden_name(path) || without_encoding(path).is_some_and(|path| self.has_hidden_name(path))
     }
 
     /// Whether a pattern matches a name in the path, or its beginning.
@@ -132,6 +131,11 @@ impl FileServer {
         let (file, encoding) = copies.next().unwrap_or((file, None));
         Ok(Selection { file, encoding, name, is_index })
     }
+}
+
+/// Returns the path of the file of which this one may be a compressed copy.
+pub(crate) fn without_encoding(path: &str) -> Option<&str> {
+    [".br", ".zst", ".gz"].into_iter().find_map(|ending| path.strip_suffix(ending))
 }
 
 /// Returns the content coding and the file extension of an encoding.

@@ -9,29 +9,41 @@ use twinsite_model::spec::{Cidr, MatchSpec, RegexPattern};
 impl MatchInput<'_> {
     /// Whether the request matches these conditions.
     pub(crate) fn matches(&self, wanted: &MatchSpec) -> bool {
+        self.matches_as(self, wanted)
+    }
+
+    /// Whether the request matches if `paths` and `path_regex` see the path of `alias`. The exceptions under `not`
+    /// see the request's own path, so that a path that they leave open stays open.
+    pub(crate) fn matches_as(&self, alias: &MatchInput<'_>, wanted: &MatchSpec) -> bool {
         if wanted.after_rewrite.is_empty() {
-            return self.meets(wanted);
+            return self.meets(alias, wanted);
         }
-        let length = self.uri.path_and_query().map_or(0, |target| target.as_str().len());
-        // A rewrite is several times faster than a regular expression.
-        self.memo.may_search(length / 4)
-            && rewrite::apply(&wanted.after_rewrite, self)
-                .is_some_and(|uri| self.with_uri(&uri).meets(wanted))
+        let rewritten = |facts: &MatchInput<'_>| {
+            let length = facts.uri.path_and_query().map_or(0, |target| target.as_str().len());
+            // A rewrite is several times faster than a regular expression.
+            self.memo.may_search(length / 4).then(|| rewrite::apply(&wanted.after_rewrite, facts)).flatten()
+        };
+        let Some(uri) = rewritten(self) else { return false };
+        let own = self.with_uri(&uri);
+        if std::ptr::eq(self.uri, alias.uri) {
+            return own.meets(&own, wanted);
+        }
+        rewritten(alias).is_some_and(|uri| own.meets(&alias.with_uri(&uri), wanted))
     }
 
     /// Tests the cheap conditions first, and files last.
-    fn meets(&self, wanted: &MatchSpec) -> bool {
+    fn meets(&self, alias: &MatchInput<'_>, wanted: &MatchSpec) -> bool {
         any_or_empty(&wanted.methods, |method| method == self.method.as_str())
             && wanted.scheme.is_none_or(|scheme| scheme == self.origin.scheme)
             && any_or_empty(&wanted.ports, |port| *port == self.origin.port)
             && any_or_empty(&wanted.hosts, |host| HostPattern::new(host).matches(self.host.name()))
             && is_within(self.origin.client, &wanted.client_ips)
             && is_within(self.connection, &wanted.remote_ips)
-            && any_or_empty(&wanted.paths, |glob| glob.matches(self.folded_path()))
+            && any_or_empty(&wanted.paths, |glob| glob.matches(alias.folded_path()))
             && self.has_headers(wanted)
             && self.has_parameters(wanted)
-            && wanted.path_regex.as_ref().is_none_or(|regex| self.capture(regex))
-            && wanted.all.iter().all(|table| self.matches(table))
+            && wanted.path_regex.as_ref().is_none_or(|regex| alias.capture(regex))
+            && wanted.all.iter().all(|table| self.matches_as(alias, table))
             && !wanted.not.iter().any(|table| self.matches_without_captures(table))
             && wanted
                 .file

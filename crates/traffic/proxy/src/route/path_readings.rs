@@ -1,14 +1,16 @@
 //! The ways in which servers read a path.
 //!
 //! Some take `\` for `/`, as URL parsers of Node.js do. Servlet containers drop the part of a segment after `;`.
+//! Many ignore a final slash, and a file server has several paths for one file.
 
 use super::match_input::MatchInput;
 use super::rewrite::{encode_path, strip_prefix};
+use crate::respond::files::without_encoding;
 use http::Uri;
 use http::uri::PathAndQuery;
 use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
-use twinsite_model::spec::RewriteSpec;
+use twinsite_model::spec::{FilesSpec, Part, RewriteSpec, Variable, clean_path, normalize_path};
 
 /// Whether any server finds one of these segments in an encoded path.
 pub(crate) fn has_segment(path: &str, segments: &[&str]) -> bool {
@@ -22,21 +24,77 @@ pub(crate) fn has_segment(path: &str, segments: &[&str]) -> bool {
 /// Returns the other targets that a request may stand for on a route with these rewrites. Most requests have none.
 /// Returns `None` if one of them is too long for a target.
 pub(crate) fn other_targets(facts: &MatchInput<'_>, rewrites: &[RewriteSpec]) -> Option<Vec<Uri>> {
-    let mut paths = Vec::new();
-    if facts.normal_path().contains(['\\', ';']) {
-        let with_slashes = encode_path(&facts.normal_path().replace('\\', "/"));
-        paths = vec![without_parameters(facts.uri.path()), without_parameters(&with_slashes), with_slashes];
+    let prefix = rewrites.first().and_then(|rewrite| rewrite.strip_prefix.as_deref());
+    let mut paths = spellings(facts.uri.path(), facts.normal_path());
+    let mut hostless = Vec::from_iter(without_host(facts.uri.path()).map(str::to_owned));
+    if let Some(prefix) = prefix.filter(|_| facts.uri.path().contains('\\')) {
+        let clean = clean_path(facts.uri.path());
+        let rest = strip_prefix(&clean, prefix);
+        let rest = format!("/{}", rest.strip_prefix('/').unwrap_or(rest));
+        hostless.extend(without_host(&rest).map(|path| format!("{}/{path}", prefix.trim_end_matches('/'))));
     }
-    if let Some(prefix) = rewrites.first().and_then(|rewrite| rewrite.strip_prefix.as_deref()) {
+    for path in hostless {
+        let path = clean_path(&path).into_owned();
+        paths.extend(spellings(&path, &normalize_path(&path)));
+        paths.push(path);
+    }
+    if let Some(prefix) = prefix {
         let all = paths.iter().map(String::as_str).chain([facts.uri.path()]);
         let split: Vec<_> = all.filter_map(|path| split_after(prefix, path)).collect();
         paths.extend(split);
     }
-    let target = |mut path: String| {
-        path.extend(facts.uri.query().into_iter().flat_map(|query| ["?", query]));
-        PathAndQuery::try_from(path).ok().map(Uri::from)
-    };
-    paths.into_iter().map(target).collect()
+    paths.into_iter().map(|path| with_path(facts.uri, path)).collect()
+}
+
+/// Returns a target with another path; `None` if that is too long.
+pub(crate) fn with_path(target: &Uri, mut path: String) -> Option<Uri> {
+    path.extend(target.query().into_iter().flat_map(|query| ["?", query]));
+    PathAndQuery::try_from(path).ok().map(Uri::from)
+}
+
+/// The other names of a decoded path: each stem with each ending.
+pub(crate) struct Aliases<'a> {
+    pub(crate) stems: Vec<&'a str>,
+    pub(crate) endings: Vec<Cow<'a, str>>,
+}
+
+impl<'a> Aliases<'a> {
+    /// Returns the names with and without a final slash. Static files add the index, the original of a compressed
+    /// copy, and the endings of `try_files`.
+    pub(crate) fn of(path: &'a str, files: Option<&'a FilesSpec>) -> Self {
+        let bare = path.trim_end_matches('/');
+        let (mut stems, mut endings) = (vec![bare], vec![Cow::Borrowed(""), Cow::Borrowed("/")]);
+        if let Some(files) = files {
+            let original = without_encoding(bare);
+            stems.extend(original);
+            let file = original.unwrap_or(bare);
+            stems.extend(
+                files.index.iter().filter_map(|index| file.strip_suffix(index.as_str())?.strip_suffix('/')),
+            );
+            endings.extend(files.index.iter().map(|index| Cow::Owned(format!("/{index}"))));
+            endings.extend(files.try_files.iter().filter_map(|template| match template.parts() {
+                [Part::Variable(Variable::Path), Part::Text(ending)] => Some(Cow::Borrowed(ending.as_str())),
+                _ => None,
+            }));
+        }
+        Self { stems, endings }
+    }
+}
+
+/// Returns the readings of `\` and `;` in a path, given encoded and decoded.
+fn spellings(path: &str, normal: &str) -> Vec<String> {
+    if !normal.contains(['\\', ';']) {
+        return Vec::new();
+    }
+    let with_slashes = encode_path(&normal.replace('\\', "/"));
+    vec![without_parameters(path), without_parameters(&with_slashes), with_slashes]
+}
+
+/// Returns `a` for `//x/a` and `/\x/a`, because a URL parser takes `x` for a host.
+fn without_host(path: &str) -> Option<&str> {
+    const SLASHES: [char; 2] = ['/', '\\'];
+    let from_host = path.strip_prefix('/')?.strip_prefix(SLASHES)?.trim_start_matches(SLASHES);
+    Some(from_host.split_once(SLASHES).map_or("", |(_, path)| path))
 }
 
 fn without_parameters(path: &str) -> String {

@@ -1,5 +1,6 @@
 //! The routing table: all data that requests need, derived from the replicated state.
 
+mod closed;
 mod tiers;
 mod update;
 
@@ -8,7 +9,6 @@ pub(crate) use update::{TableStats, TableUpdate};
 use super::basic_auth::BasicAuth;
 use super::edits::Edits;
 use super::match_input::MatchInput;
-use super::path_readings;
 use super::route_patterns::{HostPattern, PathPattern};
 use crate::accept::admission::LogThrottle;
 use crate::accept::tls::{CertificateSources, Challenges};
@@ -172,6 +172,8 @@ pub(crate) struct Route {
     path: PathPattern,
     /// Whether the route responds with an error or asks for a password. It then matches every spelling of its paths.
     is_closed: bool,
+    /// Whether it is closed, and takes only some paths. Only then can another name of a path match it.
+    closes_paths: bool,
     /// The `path` of a closed route, for decoded paths.
     decoded_path: Option<PathPattern>,
     /// Conditions other than host and path, if there are any.
@@ -254,32 +256,9 @@ impl RoutingTable {
     /// Returns the index of the first route that matches a request.
     pub(crate) fn route(&self, facts: &MatchInput<'_>) -> Option<usize> {
         let (host, path) = (facts.host.name(), facts.uri.path());
-        let place = self.routes.iter().position(|route| route.is_for(host, path, facts))?;
+        let place = self.routes.iter().position(|route| route.is_for(host, path, facts, facts))?;
         // A password for one route opens no earlier route.
         std::iter::successors(Some(place), |place| self.closed_before(*place, facts)).last()
-    }
-
-    /// Returns an earlier closed route that matches another reading of the request's path.
-    fn closed_before(&self, place: usize, facts: &MatchInput<'_>) -> Option<usize> {
-        let earlier = &self.routes[..place];
-        if !earlier.iter().any(|route| route.is_closed) {
-            return None;
-        }
-        let Some(targets) = path_readings::other_targets(facts, &self.routes[place].rewrites) else {
-            facts.memo.is_unanswerable.set(true);
-            return None;
-        };
-        let captures = facts.memo.captures.take();
-        let closed = targets.iter().find_map(|target| {
-            let facts = facts.with_uri(target);
-            earlier
-                .iter()
-                .position(|route| route.is_closed && route.is_for(facts.host.name(), target.path(), &facts))
-        });
-        if closed.is_none() {
-            facts.memo.captures.replace(captures);
-        }
-        closed
     }
 
     /// The sites in the order in which their upstreams are preferred.
@@ -344,6 +323,7 @@ impl Route {
         let path = PathPattern::new(&spec.path, spec.normalize_path);
         let is_closed =
             spec.basic_auth.is_some() || spec.respond.as_ref().is_some_and(|respond| respond.status >= 400);
+        let names_paths = |table: &MatchSpec| !table.paths.is_empty() || table.path_regex.is_some();
         Self {
             name: spec.name.clone(),
             id: rendezvous::score(spec.name.as_str(), &[]),
@@ -352,6 +332,8 @@ impl Route {
             decoded_path: path.decoded().filter(|_| is_closed),
             path,
             is_closed,
+            closes_paths: is_closed
+                && (spec.path != "/*" || spec.matches.required_tables().into_iter().any(names_paths)),
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
             rewrites: super::rewrite::of_route(spec),
             files: spec.files.as_ref().map(|files| Arc::new(FileServer::new(files))),
@@ -379,14 +361,15 @@ impl Route {
         }
     }
 
-    fn is_for(&self, host: &str, path: &str, facts: &MatchInput<'_>) -> bool {
+    /// Whether the route takes a request under the name `alias`, whose path is `path`.
+    fn is_for(&self, host: &str, path: &str, facts: &MatchInput<'_>, alias: &MatchInput<'_>) -> bool {
         let host_matches = self.hosts.is_empty() || self.hosts.iter().any(|pattern| pattern.matches(host));
-        let folded = || facts.folded_path();
+        let folded = || alias.folded_path();
         let matches_decoded =
-            |pattern: &PathPattern| path.starts_with('/') && pattern.matches(facts.normal_path(), folded);
+            |pattern: &PathPattern| path.starts_with('/') && pattern.matches(alias.normal_path(), folded);
         host_matches
             && (self.path.matches(path, folded) || self.decoded_path.as_ref().is_some_and(matches_decoded))
-            && self.matches.as_ref().is_none_or(|wanted| facts.matches(wanted))
+            && self.matches.as_ref().is_none_or(|wanted| facts.matches_as(alias, wanted))
     }
 }
 

@@ -108,3 +108,69 @@ async fn no_spelling_reaches_what_its_clean_form_cannot() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_final_slash_or_a_leading_host_opens_no_closed_path() {
+    let (proxy, _folder) = serving(ROUTES).await;
+    for path in [
+        "/admin",
+        "/mgmt/admin",
+        "/a/metrics/",
+        "/a/metrics//?b",
+        "/a/metrics\\",
+        "/caf%C3%A9/",
+        "//x/admin/users",
+        "/\\x/admin/users",
+        "///x\\admin",
+        "//x/a/metrics/",
+        "/mgmt/\\x/admin/users",
+    ] {
+        assert_eq!(status(&proxy, path).await, "403", "{path}");
+    }
+    for path in ["/admins", "/a/metrics/b", "/x/admin/users", "//x", "/"] {
+        assert_eq!(status(&proxy, path).await, "200", "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_closed_file_is_closed_under_each_of_its_names() {
+    for (closed, paths) in [
+        ("/app.js", ["/app.js.gz", "/app.js.br"]),
+        ("/docs/*", ["/docs", "//docs"]),
+        ("/docs/index.html", ["/docs", "/docs/"]),
+        ("/docs/", ["/docs", "/docs/index.html"]),
+        ("/digits.txt", ["/digits", "/digits.txt/"]),
+    ] {
+        let (proxy, _folder) = serving(&format!(
+            "{{ name = 'closed', path = '{closed}', respond.status = 403 }}, \
+             {{ name = 'open', files = {{ root = ROOT, try_files = ['{{path}}', '{{path}}.txt', '{{path}}/index.html'] }} }}"
+        ))
+        .await;
+        for path in paths {
+            assert_eq!(status(&proxy, path).await, "403", "{path} with {closed}");
+        }
+        assert_eq!(status(&proxy, "/long.txt").await, "200", "{closed}");
+    }
+}
+
+#[tokio::test]
+async fn exceptions_endings_and_redirects_stay_open() {
+    let (proxy, _folder) = serving(
+        "{ name = 'a', path = '/api/*', match.not = [{ paths = ['/api/health'] }], respond.status = 403 }, \
+         { name = 'b', match.paths = ['*/', '*.html', '/board/*', '/rooms/*/*'], respond.status = 403 }, \
+         { name = 'redirect', path = '/board', redirect.to = '/board/' }, \
+         { name = 'static', path = '/digits.txt', files.root = ROOT }, \
+         { name = 'rest' }",
+    )
+    .await;
+    for (path, expected) in [
+        ("/api/health", "200"),
+        ("/api", "403"),
+        ("/a", "200"),
+        ("/digits.txt", "200"),
+        ("/board", "308"),
+        ("/rooms/1", "403"),
+    ] {
+        assert_eq!(status(&proxy, path).await, expected, "{path}");
+    }
+}
