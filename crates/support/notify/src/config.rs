@@ -48,6 +48,7 @@ pub struct NtfyConfig {
 #[serde(deny_unknown_fields)]
 pub struct MailConfig {
     /// The SMTP server: `smtps://HOST`, `smtp://HOST:587?tls=required`, or `smtp://localhost` without TLS.
+    #[schemars(extend("x-secret" = "value"))]
     pub server: String,
     /// The sender's address.
     pub from: String,
@@ -55,6 +56,7 @@ pub struct MailConfig {
     pub to: Vec<String>,
     /// The user name for the SMTP login.
     #[serde(default)]
+    #[schemars(extend("x-secret" = "value"))]
     pub user: Option<String>,
     /// A file with the password.
     #[serde(default)]

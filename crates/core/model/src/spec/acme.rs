@@ -73,6 +73,7 @@ pub struct AuthoritySpec {
 #[serde(deny_unknown_fields)]
 pub struct ExternalAccountSpec {
     /// The key identifier from the authority.
+    #[schemars(extend("x-secret" = "value"))]
     pub key_id: String,
     /// Path of a file with the HMAC key in base64url, on every serving node.
     pub key_file: PathBuf,

@@ -36,6 +36,7 @@ pub struct HealthSpec {
     pub probe: ProbeKind,
     /// Path of the probe, with an optional query. With the default, an `http` probe also accepts 404, and a `socket.io` probe
     /// requests `/socket.io/socket.io.js`.
+    #[schemars(extend("x-secret" = "query"))]
     pub path: String,
     /// `Host` header of the probe; the upstream's address by default.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,6 +82,7 @@ pub struct ProbeOverrides {
     pub probe: Option<ProbeKind>,
     /// Path, with an optional query.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-secret" = "query"))]
     pub path: Option<String>,
     /// `Host` header.
     #[serde(skip_serializing_if = "Option::is_none")]

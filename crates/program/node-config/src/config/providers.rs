@@ -45,12 +45,14 @@ struct OvhSection {
     /// File with the certificate authorities that verify the API's certificate, instead of the system's.
     ca_file: Option<PathBuf>,
     /// Key of the application. Needs `application_secret_file` and `consumer_key_file`.
+    #[schemars(extend("x-secret" = "value"))]
     application_key: Option<String>,
     /// File with the application's secret.
     application_secret_file: Option<PathBuf>,
     /// File with the consumer key.
     consumer_key_file: Option<PathBuf>,
     /// ID of a service account, instead of an application. Needs `client_secret_file`.
+    #[schemars(extend("x-secret" = "value"))]
     client_id: Option<String>,
     /// File with the service account's secret.
     client_secret_file: Option<PathBuf>,
@@ -71,6 +73,7 @@ struct HetznerSection {
     /// File with the certificate authorities that verify the API's certificate, instead of the system's.
     ca_file: Option<PathBuf>,
     /// User of the Robot web service.
+    #[schemars(extend("x-secret" = "value"))]
     user: String,
     /// File with this user's password.
     password_file: PathBuf,
@@ -84,6 +87,7 @@ struct ExecSection {
     program: PathBuf,
     /// Arguments of the program.
     #[serde(default)]
+    #[schemars(extend("x-secret" = "value"))]
     arguments: Vec<String>,
     /// Timeout of one call, limited to between 100 ms and 10 minutes.
     #[serde(default = "exec_timeout")]

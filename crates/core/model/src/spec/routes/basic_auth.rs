@@ -12,5 +12,6 @@ pub struct BasicAuthSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub realm: Option<String>,
     /// The bcrypt hash of each user's password, as `htpasswd -nB USER` prints it.
+    #[schemars(extend("x-secret" = "value"))]
     pub users: BTreeMap<String, String>,
 }

@@ -26,9 +26,11 @@ pub struct MatchSpec {
     pub scheme: Option<Scheme>,
     /// Required headers, matched case-insensitively.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-secret" = "value"))]
     pub headers: BTreeMap<String, Pattern>,
     /// Required query parameters, matched after decoding.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-secret" = "value"))]
     pub query: BTreeMap<String, Pattern>,
     /// One of these ports, at which the request came in. Empty: any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -44,6 +46,7 @@ pub struct MatchSpec {
     pub path_regex: Option<RegexPattern>,
     /// Required headers, each with a regular expression for its value.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-secret" = "value"))]
     pub header_regex: BTreeMap<String, RegexPattern>,
     /// Prefixes, of which one contains the client's address as trusted proxies report it. Empty: any.
     #[serde(skip_serializing_if = "Vec::is_empty")]

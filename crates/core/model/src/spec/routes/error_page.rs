@@ -23,6 +23,7 @@ pub struct ErrorPageSpec {
     pub file: Option<String>,
     /// Headers to set, with fixed values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-secret" = "value"))]
     pub headers: BTreeMap<HeaderName, String>,
 }
 

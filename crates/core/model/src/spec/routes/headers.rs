@@ -83,12 +83,15 @@ pub struct HeaderEdits {
     pub remove: BTreeSet<HeaderName>,
     /// Headers to set, replacing any existing values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-secret" = "value"))]
     pub set: BTreeMap<HeaderName, Template>,
     /// Headers to add, keeping any existing values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-secret" = "value"))]
     pub add: BTreeMap<HeaderName, Template>,
     /// Headers to set if they are absent.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-secret" = "value"))]
     pub default: BTreeMap<HeaderName, Template>,
     /// Replacements within the values of headers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -102,8 +105,10 @@ pub struct HeaderReplacement {
     /// The header.
     pub name: HeaderName,
     /// Regular expression for the text to replace.
+    #[schemars(extend("x-secret" = "value"))]
     pub regex: RegexPattern,
     /// The new text. `$1` stands for the first group of `regex`.
+    #[schemars(extend("x-secret" = "value"))]
     pub replace: Template,
 }
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 pub struct RewriteSpec {
     /// The new path, as in `/v2{path}`. The query is kept, unless the text has a `?`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-secret" = "query"))]
     pub to: Option<Template>,
     /// Text to remove from the beginning of the path, in any spelling.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -21,12 +22,14 @@ pub struct RewriteSpec {
     pub strip_suffix: Option<String>,
     /// Text to replace in the encoded path and query.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-secret" = "value"))]
     pub find: Option<String>,
     /// Regular expression to replace in the encoded path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub regex: Option<RegexPattern>,
     /// The replacement for `find` or `regex`. With `regex`, `$1` stands for its first group.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-secret" = "value"))]
     pub replace: Option<String>,
     /// Maximum number of replacements. Default: no limit.
     #[serde(skip_serializing_if = "Option::is_none")]

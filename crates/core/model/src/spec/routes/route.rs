@@ -240,6 +240,7 @@ pub enum Scheme {
 #[serde(deny_unknown_fields)]
 pub struct RedirectSpec {
     /// The target URL, as in `https://{host}{uri}`.
+    #[schemars(extend("x-secret" = "query"))]
     pub to: Template,
     /// Status code: 301, 302, 303, 307 or 308.
     #[serde(default = "permanent_redirect")]
@@ -255,6 +256,7 @@ pub struct RespondSpec {
     pub status: u16,
     /// The response body. It may have several lines.
     #[serde(default, deserialize_with = "Template::deserialize_body")]
+    #[schemars(extend("x-secret" = "value"))]
     pub body: Template,
 }
 

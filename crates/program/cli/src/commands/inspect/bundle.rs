@@ -1,10 +1,13 @@
 //! `twinsite support-bundle`: writes a support bundle as one file. It contains no keys, passwords or room names.
 
+mod secrets;
+
 use crate::error::{CliError, Exit};
 use crate::output;
 use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use secrets::Secrets;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -14,7 +17,7 @@ use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::process::Command;
 use tokio::time::timeout;
-use twinsite_node_config::config;
+use twinsite_node_config::{config, schemas};
 
 /// Timeout for each part. A timeout is recorded in the bundle, because it is evidence too.
 const PART_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,7 +46,7 @@ pub struct BundleArguments {
 }
 
 /// File names in the bundle, and the twinsite commands that fill them.
-const ASKED: [(&str, &[&str]); 9] = [
+const ASKED: [(&str, &[&str]); 7] = [
     ("status.txt", &["status"]),
     ("status.json", &["status", "--json"]),
     ("explain.json", &["explain", "--json"]),
@@ -51,8 +54,6 @@ const ASKED: [(&str, &[&str]); 9] = [
     ("rto.json", &["rto", "--json"]),
     ("members.json", &["members", "list", "--json"]),
     ("upstreams.json", &["upstream", "list", "--json"]),
-    ("spec.toml", &["spec", "show"]),
-    ("spec-history.json", &["spec", "history", "--json"]),
 ];
 
 /// File names in the bundle, and the system commands that fill them.
@@ -108,11 +109,16 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
     let mut bundle = Bundle {
         folder: format!("{name}-{now}"),
         archive: tar::Builder::new(GzEncoder::new(file, Compression::default())),
+        secrets: Secrets::default(),
     };
 
     let this =
         std::env::current_exe().map_err(|source| CliError::System { what: "find this program", source })?;
     let this = this.display().to_string();
+    // These parts come first, because they tell the secrets that the others must not show.
+    for (name, text) in configurations(&this, &arguments.config, &mut bundle.secrets).await {
+        bundle.add(name, &text).map_err(failed)?;
+    }
     let config = arguments.config.display().to_string();
     let check: [&str; 4] = [&this, "check", "--config", &config];
     bundle.add("check.txt", &command_output(&check).await).map_err(failed)?;
@@ -122,11 +128,6 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
     }
     for (name, words) in OF_SYSTEM {
         bundle.add(name, &command_output(words).await).map_err(failed)?;
-    }
-    for name in ["node.toml", "cluster.toml"] {
-        let path = arguments.config.with_file_name(name);
-        let text = fs::read_to_string(&path).unwrap_or_else(|error| format!("{}: {error}\n", path.display()));
-        bundle.add(&format!("configuration/{name}"), &text).map_err(failed)?;
     }
     if let Some(metrics) = metrics {
         let page = tokio::task::spawn_blocking(move || fetch_metrics(metrics)).await;
@@ -145,14 +146,34 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
+/// Returns the host's files and the cluster's specifications without their secrets, each with its name in the bundle.
+async fn configurations(this: &str, config: &Path, secrets: &mut Secrets) -> [(&'static str, String); 4] {
+    let cluster = schemas::cluster();
+    let mut file = |path: &Path, schema| match config::read_cluster_text(path) {
+        Ok(text) => secrets.mask_toml(&text, schema),
+        Err(error) => format!("{error}\n"),
+    };
+    let own_schema = schemas::node();
+    let (own, first) = (file(config, &own_schema), file(&config.with_file_name("cluster.toml"), &cluster));
+    let (agreed, agreed_errors) = output_and_errors(&[this, "spec", "show"]).await;
+    let (history, history_errors) = output_and_errors(&[this, "spec", "history", "--json"]).await;
+    [
+        ("configuration/node.toml", own),
+        ("configuration/cluster.toml", first),
+        ("spec.toml", secrets.mask_toml(&agreed, &cluster) + &agreed_errors),
+        ("spec-history.json", secrets.mask_history(&history, &cluster) + &history_errors),
+    ]
+}
+
 struct Bundle {
     folder: String,
     archive: tar::Builder<GzEncoder<File>>,
+    secrets: Secrets,
 }
 
 impl Bundle {
     fn add(&mut self, name: &str, text: &str) -> io::Result<()> {
-        let text = without_passwords(text);
+        let text = self.secrets.mask_text(text);
         let text = text.as_bytes();
         let end = &text[text.len().saturating_sub(PART_BYTES_MAX)..];
         let mut header = tar::Header::new_gnu();
@@ -170,19 +191,23 @@ impl Bundle {
 
 /// Runs a command and returns its output, including errors.
 async fn command_output(words: &[&str]) -> String {
-    let Some((program, arguments)) = words.split_first() else { return String::new() };
+    let (output, errors) = output_and_errors(words).await;
+    output + &errors
+}
+
+async fn output_and_errors(words: &[&str]) -> (String, String) {
+    let Some((program, arguments)) = words.split_first() else { return Default::default() };
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     match timeout(PART_TIMEOUT, command.output()).await {
-        Err(_) => format!("`{}` did not end within {PART_TIMEOUT:?}\n", words.join(" ")),
-        Ok(Err(error)) => format!("`{}`: {error}\n", words.join(" ")),
+        Err(_) => (String::new(), format!("`{}` did not end within {PART_TIMEOUT:?}\n", words.join(" "))),
+        Ok(Err(error)) => (String::new(), format!("`{}`: {error}\n", words.join(" "))),
         Ok(Ok(output)) => {
-            let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
-            text += &String::from_utf8_lossy(&output.stderr);
+            let mut errors = String::from_utf8_lossy(&output.stderr).into_owned();
             if !output.status.success() {
-                text += &format!("\n(failed with {})\n", output.status);
+                errors += &format!("\n(failed with {})\n", output.status);
             }
-            text
+            (String::from_utf8_lossy(&output.stdout).into_owned(), errors)
         }
     }
 }
@@ -212,36 +237,9 @@ fn newest(folder: &Path) -> Vec<(String, PathBuf)> {
     reports.into_iter().map(|path| (name(&path), path)).collect()
 }
 
-/// Masks the credentials before the `@` in URLs such as `redis://user:password@host`.
-fn without_passwords(text: &str) -> String {
-    let mut clean = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once("://") {
-        clean += before;
-        clean += "://";
-        let end = after.find(|c: char| c.is_whitespace() || "/\"'<>".contains(c)).unwrap_or(after.len());
-        let host = after[..end].rfind('@').map_or(0, |at| at + 1);
-        if host > 0 {
-            clean += "***@";
-        }
-        clean += &after[host..end];
-        rest = &after[end..];
-    }
-    clean + rest
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn passwords_in_urls_are_masked() {
-        let text =
-            "url = \"redis://ada:se@cret@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://x:y@mail";
-        let clean = "url = \"redis://***@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://***@mail";
-        assert_eq!(without_passwords(text), clean);
-        assert_eq!(without_passwords("nothing ://"), "nothing ://");
-    }
 
     #[test]
     fn every_report_has_a_name_of_its_own() {
