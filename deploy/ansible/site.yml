@@ -28,6 +28,15 @@
         group: twinsite
         mode: "0640"
 
+    - name: Write the withdrawn certificates and removed nodes of a backup, if they lie beside the specification
+      ansible.builtin.copy:
+        src: "{{ item }}"
+        dest: /etc/twinsite/exclusions.toml
+        owner: root
+        group: twinsite
+        mode: "0640"
+      with_fileglob: "{{ [twinsite_cluster_file | dirname, 'exclusions.toml'] | path_join }}"
+
     - name: Write this host's settings
       ansible.builtin.template:
         src: "{{ item }}.j2"

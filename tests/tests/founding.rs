@@ -5,6 +5,7 @@ mod addresses;
 mod calls;
 mod closing;
 mod dynamic;
+mod exclusions;
 mod hosts;
 mod operate;
 mod situations;
@@ -92,6 +93,21 @@ impl Hosts {
         fs::read_to_string(output).unwrap()
     }
 
+    /// Withdraws a certificate without the folder's knowledge, so that only the backup can save that.
+    fn withdraw_eva_and_back_up(&self) {
+        self.run(DESK, "cp -r meet colleague && twinsite credentials withdraw eva --folder colleague");
+        // Neither a mistyped folder nor one without its key passes for a backup.
+        self.run(DESK, "rm colleague/authority/ca.key");
+        let backup = |folder: &str| {
+            format!("twinsite backup --folder {folder} --client meet/people/admin/client.toml")
+        };
+        for folder in ["mistyped", "colleague"] {
+            assert_eq!(self.shell(DESK, &backup(folder)).status.code(), Some(1), "{folder}");
+        }
+        assert!(!self.folder.path().join("mistyped").exists());
+        self.run(DESK, &backup("meet"));
+    }
+
     /// Replaces a dead host with one command, and waits until the new one votes.
     fn replace_sbg_2(&self, start: &str) {
         self.lose("10.2.0.2");
@@ -156,11 +172,12 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(refused.status.code() == Some(1) && stderr.contains("viewer eva may not do this"), "{stderr}");
 
+    hosts.run(DESK, "cp -r meet/hosts/sbg-2 removed");
     hosts.replace_sbg_2(&start);
+    hosts.withdraw_eva_and_back_up();
 
     // All hosts are lost, and only the cluster's folder remains.
     let owner = |status: &Value| status["floating_ips"][0]["owner"]["token"].to_string();
-    hosts.run(DESK, "twinsite backup --folder meet --client meet/people/admin/client.toml");
     for host in HOSTS {
         hosts.lose(host);
     }
@@ -171,4 +188,9 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
         owner(&after) > owner(&status),
         "the restored cluster must have a newer token than the former one: {after:#}"
     );
+    for (files, reason) in [("meet/people/eva", "withdrawn"), ("removed", "removed")] {
+        let refused = hosts.shell(DESK, &format!("twinsite spec show --client {files}/client.toml"));
+        let stderr = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && stderr.contains(&format!("was {reason}")), "{refused:?}");
+    }
 }

@@ -6,22 +6,31 @@
 //! | `draft` | generates the initial `cluster.toml` from a few options |
 //! | `service` | its upstreams, routes and probes for each kind of service |
 //! | `folder` | the cluster folder on the operator's machine |
+//! | `authority` | its certificate authority |
+//! | `copies` | keeps a copy of an edited file that a command replaces |
+//! | `exclusions` | its record of withdrawn certificates and removed nodes |
+//! | `restoration` | saves a cluster in the folder, and restores it |
 //! | `inheritance` | the settings and secrets that a new host takes from another |
 //! | `renewal` | renews certificates before they expire |
 //! | `invitation` | sends a host its files, once, in exchange for a token; the private key never leaves the host |
 
+mod authority;
 mod comments;
+mod copies;
 mod draft;
 mod error;
+mod exclusions;
 mod folder;
 mod inheritance;
 mod invitation;
 mod renewal;
+mod restoration;
 mod service;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use crate::files::write_atomically;
+pub(crate) use copies::keep_copy;
 pub(crate) use draft::{FloatingIpDraft, SiteValues, SpecDraft};
 pub(crate) use error::ClusterFolderError;
 pub(crate) use error::InvitationError;

@@ -56,7 +56,7 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Certify(arguments) => administer::bootstrap::certify(&arguments),
         CliCommand::Restore(arguments) => {
             administer::restore_guard::refuse(&arguments.folder)?;
-            administer::bootstrap::restore(&arguments)
+            administer::backup::restore(&arguments)
         }
         CliCommand::Check(arguments) => check::run(&arguments),
         CliCommand::Completion { shell } => {
@@ -101,7 +101,7 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Redis(command) => at_cluster(command.client(), operate::redis::run(&command)),
         CliCommand::Backup(arguments) => {
             enter_network_of_folder(&arguments.folder, &arguments.client)?;
-            block_on(administer::bootstrap::backup(&arguments))
+            block_on(administer::backup::backup(&arguments))
         }
         CliCommand::Invite(arguments) => block_on(administer::bootstrap::invite(&arguments)),
         CliCommand::Join(arguments) => block_on(administer::bootstrap::join(&arguments)),

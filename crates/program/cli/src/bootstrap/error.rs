@@ -2,10 +2,11 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
-use twinsite_model::NodeName;
+use twinsite_diagnostics::FileError;
 use twinsite_model::spec::SpecError;
+use twinsite_model::{NodeId, NodeName, PersonName, Role};
 use twinsite_pki::IssuanceError;
 
 /// Why the cluster folder cannot be read or written.
@@ -36,9 +37,32 @@ pub enum ClusterFolderError {
     /// The generation file written by `backup` is damaged.
     #[error("{}: write the number of the last generation, as `twinsite backup` does", .0.display())]
     NoGeneration(PathBuf),
-    /// The folder has no certificate authority.
-    #[error("{}: not found; this command needs the folder with the CA key, as created by `twinsite init`", .0.display())]
+    /// A file of the certificate authority is missing.
+    #[error("{}: not found; put it back, or name the folder with the CA key, as created by `twinsite init`", .0.display())]
     NoAuthority(PathBuf),
+    /// The authority's key does not belong to its certificate.
+    #[error("{}: this is not the key of ca.pem beside it; put this cluster's own key back", .0.display())]
+    WrongKey(PathBuf),
+    /// The authority has signed none of the folder's certificates.
+    #[error("{}: this authority signed none of the certificates in hosts/ and people/; put this cluster's own authority back", .0.display())]
+    WrongAuthority(PathBuf),
+    /// The path is not that of a cluster folder.
+    #[error("{} is not a cluster's folder, because it has no authority/ca.pem; name the folder that `twinsite init` created with --folder", .0.display())]
+    NoFolder(PathBuf),
+    /// The caller's certificate is of another cluster than the folder.
+    #[error("{} belongs to another cluster than your client file; check --folder, --client and TWINSITE_CLIENT", .0.display())]
+    OtherCluster(PathBuf),
+    /// The specification names a removed node.
+    #[error("{}: {name} with id {id} was removed; delete it from the specification, or give it a new id", path.display())]
+    Removed { path: PathBuf, name: NodeName, id: NodeId },
+    /// A person's newest certificate is withdrawn.
+    #[error(
+        "{name} is withdrawn, and gets no certificate; `twinsite credentials issue {name} --role {role}` admits this person again"
+    )]
+    Withdrawn { name: PersonName, role: Role },
+    /// A file of the folder is missing or has a mistake.
+    #[error(transparent)]
+    Content(#[from] FileError),
     /// The certificate authority expires soon and was created by another tool.
     #[error("{}: expires on {ends}, and twinsite did not create it; renew it with the tool that did", path.display())]
     OtherAuthority {
@@ -69,6 +93,14 @@ pub enum ClusterFolderError {
         /// The known hosts.
         known: String,
     },
+}
+
+impl ClusterFolderError {
+    /// Returns the function that adds this path to an error of the file system.
+    pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        let path = path.to_owned();
+        |source| Self::File { path, source }
+    }
 }
 
 /// Number of wrong secrets after which the invitation is cancelled, to stop guessing.

@@ -1,5 +1,5 @@
 //! The cluster folder on the operator's machine. Writing it again updates it to the specification, and keeps
-//! all keys and all files that the operator may have edited.
+//! all keys and every `node.toml`. Any other edited file is kept as a copy.
 
 use super::comments::update_text;
 use super::error::ClusterFolderError;
@@ -14,13 +14,13 @@ use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{self, NodeSpec, ProviderKind};
-use twinsite_model::{ClusterSpec, Generation, NodeName, PersonName, Principal, Role};
+use twinsite_model::{ClusterSpec, NodeName, PersonName, Principal, Role};
 use twinsite_node_config::certificate_status::CertificateStatus;
 use twinsite_node_config::config::{TlsConfig, read_cluster_text, read_stored_cluster};
+use twinsite_node_config::exclusions_file;
+use twinsite_node_config::identity::{CredentialsError, TlsCredentials};
 use twinsite_pki::{CertificateAuthority, IssuanceError, IssuedCertificate};
 
-/// The file with the generation of the last backup.
-const GENERATION: &str = "generation";
 /// Default port of a node's metrics.
 const METRICS_PORT: u16 = 7_102;
 /// Mode of private keys. Any reader could act for the cluster.
@@ -30,10 +30,11 @@ pub(super) const PLAIN: u32 = 0o644;
 const HOST_FOLDER: u32 = 0o750;
 
 /// Names and modes of a host's files. Only root can read `credentials`; the service manager passes them to the services.
-pub(crate) const HOST_FILES: [(&str, u32); 6] = [
+pub(crate) const HOST_FILES: [(&str, u32); 7] = [
     ("node.toml", PLAIN),
     ("cluster.toml", PLAIN),
     ("client.toml", PLAIN),
+    (exclusions_file::NAME, PLAIN),
     ("credentials/ca.pem", PLAIN),
     (HOST_CERTIFICATE, PLAIN),
     (HOST_KEY, SECRET),
@@ -47,25 +48,29 @@ pub struct ClusterFolder {
     pub(super) root: PathBuf,
     /// Whether a new `node.toml` has an `[[instance]]` for each upstream on its host.
     pub(crate) lists_instances: bool,
+    /// Whether warnings are omitted, because this is a temporary copy.
+    pub(super) is_quiet: bool,
 }
 
 /// Paths of the files generated in a cluster folder.
 pub struct GeneratedFiles {
     /// Each host's folder.
     pub hosts: Vec<(NodeSpec, PathBuf)>,
-    /// Client file of the folder's owner.
-    pub client: PathBuf,
+    /// Client file of the folder's owner, or else of another admin. `None` if all are withdrawn.
+    pub client: Option<PathBuf>,
 }
 
 impl ClusterFolder {
     /// Refers to the folder at this path, which need not exist.
     pub fn at(root: impl Into<PathBuf>) -> Self {
-        Self { root: root.into(), lists_instances: true }
+        Self { root: root.into(), lists_instances: true, is_quiet: false }
     }
 
-    /// Whether a command has ever updated the folder from a running cluster.
-    pub fn has_run(&self) -> bool {
-        self.root.join(GENERATION).exists()
+    /// Prints a warning about a side effect, or about a step that was skipped.
+    pub(super) fn warn(&self, text: &str) {
+        if !self.is_quiet {
+            anstream::eprintln!("warning: {text}");
+        }
     }
 
     /// Returns the path of the specification.
@@ -93,23 +98,26 @@ impl ClusterFolder {
         if read_cluster_text(&path).is_ok_and(|known| known == text) {
             return Ok(None);
         }
-        let former = path.exists().then(|| path.with_extension("toml.previous"));
-        if let Some(former) = &former {
-            fs::rename(&path, former).map_err(|source| ClusterFolderError::File { path, source })?;
-        }
-        self.write_initial_spec(text).map(|()| former)
+        Self::replace(&path, text)
     }
 
-    /// Generates the files of the folder's owner and of each host from a specification.
+    /// Generates the files of the folder's owner and of each host from a specification. A withdrawn owner gets none.
     pub fn generate(
         &self,
         spec: &ClusterSpec,
         text: &str,
+        authority: &CertificateAuthority,
         owner: &PersonName,
     ) -> Result<GeneratedFiles, ClusterFolderError> {
-        folder(&self.root)?;
-        let client = self.write_person(spec, &self.authority(spec)?, Role::Admin, owner)?;
-        Ok(GeneratedFiles { hosts: self.generate_hosts(spec, text)?, client: client.join("client.toml") })
+        let hosts = self.generate_hosts(spec, text, authority)?;
+        let holder = Principal::Person(Role::Admin, owner.clone());
+        if self.is_withdrawn(spec, &holder)? {
+            self.warn(&format!("{owner} is withdrawn, and gets no certificate"));
+            return Ok(GeneratedFiles { hosts, client: self.admin() });
+        }
+        let home = self.write_person(spec, authority, owner)?;
+        self.ensure_identity(spec, &home, "client", &holder, || authority.person(Role::Admin, owner))?;
+        Ok(GeneratedFiles { hosts, client: Some(home.join("client.toml")) })
     }
 
     /// Generates each host's files from a specification. Returns the hosts with their folders.
@@ -117,8 +125,16 @@ impl ClusterFolder {
         &self,
         spec: &ClusterSpec,
         text: &str,
+        authority: &CertificateAuthority,
     ) -> Result<Vec<(NodeSpec, PathBuf)>, ClusterFolderError> {
-        let authority = self.authority(spec)?;
+        let exclusions = self.exclusions()?;
+        if let Some(node) = spec.nodes.iter().find(|node| exclusions.removed.contains_key(&node.id)) {
+            return Err(ClusterFolderError::Removed {
+                path: self.exclusions_file(),
+                name: node.name.clone(),
+                id: node.id,
+            });
+        }
         // Only a cluster that has never run needs a founder.
         let is_new = !self.has_run();
         let bootstrap = spec.nodes.iter().find(|node| is_new && node.kind.serves()).map(|node| node.id);
@@ -133,14 +149,16 @@ impl ClusterFolder {
             // `scp -r HOST/.` gives the folder's mode to /etc/twinsite, which the service's group has to enter.
             fs::set_permissions(&home, Permissions::from_mode(HOST_FOLDER))
                 .map_err(|source| ClusterFolderError::File { path: home.clone(), source })?;
-            write(&home.join("cluster.toml"), text, PLAIN)?;
+            self.write_generated(&home.join("cluster.toml"), text)?;
+            // An empty list is written too, so that it replaces that of a former cluster on the same host.
+            self.write_generated(&home.join(exclusions_file::NAME), &exclusions_file::to_text(&exclusions))?;
             write(&credentials.join("ca.pem"), authority.pem(), PLAIN)?;
             let (holder, addresses) = (Principal::Node(node.id), addresses(node));
             self.ensure_identity(spec, &credentials, "node", &holder, || {
                 authority.node(node.id, &addresses)
             })?;
             // For root on that host.
-            write(&home.join("client.toml"), &client_toml(spec, "credentials/", "node")?, PLAIN)?;
+            self.write_generated(&home.join("client.toml"), &client_toml(spec, "credentials/", "node")?)?;
             let config = home.join("node.toml");
             if !config.exists() {
                 let own = node_toml(
@@ -203,49 +221,6 @@ impl ClusterFolder {
         Ok(())
     }
 
-    /// Saves the committed specification and the generation, which counts recoveries and restores.
-    pub fn save_backup(&self, spec: &str, generation: Generation) -> Result<(), ClusterFolderError> {
-        folder(&self.root)?;
-        // Leave a file with the same values untouched, to keep its comments.
-        let says = |text: &str| spec::stored_from_toml(text).ok();
-        let present = read(&self.spec_file()).ok().as_deref().and_then(says);
-        if present.is_none() || present != says(spec) {
-            write(&self.spec_file(), spec, PLAIN)?;
-        }
-        write(&self.root.join(GENERATION), &format!("{generation}\n"), PLAIN)
-    }
-
-    /// Configures every host to start the next generation with an empty data directory. The first serving
-    /// host bootstraps the cluster.
-    pub fn start_next_generation(
-        &self,
-        spec: &ClusterSpec,
-        after: Option<u64>,
-    ) -> Result<Generation, ClusterFolderError> {
-        let path = self.root.join(GENERATION);
-        let last: u64 =
-            read(&path)?.trim().parse().map_err(|_| ClusterFolderError::NoGeneration(path.clone()))?;
-        let next = Generation(last.max(after.unwrap_or(0)).saturating_add(1));
-        // A later restore must not use this generation again.
-        write(&path, &format!("{next}\n"), PLAIN)?;
-        let first = spec.nodes.iter().find(|node| node.kind.serves()).map(|node| node.id);
-        for node in &spec.nodes {
-            let config = self.host(&node.name).join("node.toml");
-            let text = read(&config)?;
-            // TOML requires top-level keys to precede the first table.
-            let is_old =
-                |line: &str| ["bootstrap", "first_generation"].iter().any(|key| line.starts_with(key));
-            let mut kept: Vec<_> = text.lines().filter(|line| !is_old(line)).map(str::to_owned).collect();
-            let at = kept.iter().position(|line| line.starts_with("node ")).map_or(0, |at| at + 1);
-            kept.insert(at, format!("first_generation = {next}             # the cluster was restored"));
-            if Some(node.id) == first {
-                kept.insert(at, "bootstrap = true".to_owned());
-            }
-            write(&config, &(kept.join("\n") + "\n"), PLAIN)?;
-        }
-        Ok(next)
-    }
-
     /// Returns the folder with a host's files.
     pub fn host(&self, name: &NodeName) -> PathBuf {
         self.root.join("hosts").join(name.as_str())
@@ -269,24 +244,6 @@ impl ClusterFolder {
         files.map(|file| read(&self.host(name).join(&file)).map(|text| (file, text))).collect()
     }
 
-    /// Loads the certificate authority, or creates one.
-    pub fn authority(&self, spec: &ClusterSpec) -> Result<CertificateAuthority, ClusterFolderError> {
-        let home = self.root.join("authority");
-        folder(&home)?;
-        let (pem, key) = (home.join("ca.pem"), home.join("ca.key"));
-        if key.exists() {
-            if read(&key)?.contains("ENCRYPTED") {
-                return Err(ClusterFolderError::EncryptedKey(key));
-            }
-            return CertificateAuthority::from_pem(&spec.cluster, &read(&pem)?, &read(&key)?)
-                .map_err(|source| ClusterFolderError::Authority { path: key, source });
-        }
-        let authority = CertificateAuthority::new(&spec.cluster)?;
-        write(&pem, authority.pem(), PLAIN)?;
-        write(&key, &authority.key_pem(), SECRET)?;
-        Ok(authority)
-    }
-
     /// Issues a certificate for a user or program. Returns the folder with its files.
     pub fn certify(
         &self,
@@ -294,17 +251,15 @@ impl ClusterFolder {
         role: Role,
         name: &PersonName,
     ) -> Result<PathBuf, ClusterFolderError> {
-        let home = self.person(name);
-        // Remove the old certificate, because one with another role would otherwise be kept.
-        for file in ["client.pem", "client.key"] {
-            match fs::remove_file(home.join(file)) {
-                Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                    return Err(ClusterFolderError::File { path: home.join(file), source });
-                }
-                _ => {}
-            }
-        }
-        self.write_person(spec, &self.authority(spec)?, role, name)
+        let authority = self.authority(spec)?;
+        let home = self.write_person(spec, &authority, name)?;
+        self.write_identity(
+            &home,
+            "client",
+            &Principal::Person(role, name.clone()),
+            &authority.person(role, name)?,
+        )?;
+        Ok(home)
     }
 
     pub(super) fn person(&self, name: &PersonName) -> PathBuf {
@@ -315,8 +270,8 @@ impl ClusterFolder {
         self.root.join("people")
     }
 
-    /// Writes a new identity if the current one is missing, expired or another principal's. Any other
-    /// identity stays, because it is already in use.
+    /// Writes a new identity if the current one is missing, damaged, expired or another principal's. Any other
+    /// identity stays, because it is already in use. A withdrawn holder gets none.
     fn ensure_identity(
         &self,
         spec: &ClusterSpec,
@@ -325,17 +280,25 @@ impl ClusterFolder {
         holder: &Principal,
         make: impl FnOnce() -> Result<IssuedCertificate, IssuanceError>,
     ) -> Result<(), ClusterFolderError> {
-        let (certificate, key) = (home.join(format!("{name}.pem")), home.join(format!("{name}.key")));
-        if certificate.exists() && key.exists() {
-            let has_ended = |status: &CertificateStatus| TokioRuntime::wall_now() > status.ends;
-            let text = read(&certificate)?;
-            let status = CertificateStatus::read_without_ca(&text);
-            let is_useless = |status: &CertificateStatus| {
-                has_ended(status) || !status.names.contains(&holder.uri(&spec.cluster))
-            };
-            if !status.as_ref().is_some_and(is_useless) {
-                return Ok(());
+        let (cert, key) = (home.join(format!("{name}.pem")), home.join(format!("{name}.key")));
+        let is_usable = match TlsCredentials::load(&TlsConfig { ca: home.join("ca.pem"), cert, key }) {
+            Ok(present) => {
+                let is_current = |status: CertificateStatus| {
+                    status.signed
+                        && TokioRuntime::wall_now() <= status.ends
+                        && status.names.contains(&holder.uri(&spec.cluster))
+                };
+                present.server().is_ok() && CertificateStatus::of(&present).is_ok_and(is_current)
             }
+            Err(CredentialsError::Read { path, source })
+                if source.kind() == io::ErrorKind::PermissionDenied =>
+            {
+                return Err(ClusterFolderError::File { path, source });
+            }
+            Err(_) => false,
+        };
+        if is_usable || self.is_withdrawn(spec, holder)? {
+            return Ok(());
         }
         self.write_identity(home, name, holder, &make()?)
     }
@@ -348,24 +311,24 @@ impl ClusterFolder {
         holder: &Principal,
         identity: &IssuedCertificate,
     ) -> Result<(), ClusterFolderError> {
+        let certificate = home.join(format!("{name}.pem"));
+        self.record_former(&certificate)?;
+        self.record_issued(holder, &identity.certificate)?;
         write(&home.join(format!("{name}.key")), &identity.key, SECRET)?;
-        write(&home.join(format!("{name}.pem")), &identity.certificate, PLAIN)?;
-        self.record_issued(holder, &identity.certificate)
+        write(&certificate, &identity.certificate, PLAIN)
     }
 
+    /// Writes a person's files, except for the certificate and its key.
     fn write_person(
         &self,
         spec: &ClusterSpec,
         authority: &CertificateAuthority,
-        role: Role,
         name: &PersonName,
     ) -> Result<PathBuf, ClusterFolderError> {
         let home = self.person(name);
         folder(&home)?;
         write(&home.join("ca.pem"), authority.pem(), PLAIN)?;
-        let holder = Principal::Person(role, name.clone());
-        self.ensure_identity(spec, &home, "client", &holder, || authority.person(role, name))?;
-        write(&home.join("client.toml"), &client_toml(spec, "", "client")?, PLAIN)?;
+        self.write_generated(&home.join("client.toml"), &client_toml(spec, "", "client")?)?;
         Ok(home)
     }
 }

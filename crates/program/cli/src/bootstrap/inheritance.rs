@@ -71,7 +71,9 @@ mod tests {
     fn a_new_host_gets_the_notifications_and_secrets_of_its_site() {
         let root = tempfile::tempdir().unwrap();
         let (folder, mut spec) = (ClusterFolder::at(root.path()), spec::from_toml(SPEC).unwrap());
-        let (model, home) = folder.generate_hosts(&spec, SPEC).unwrap().remove(2);
+        folder.create_authority(&spec).unwrap();
+        let authority = folder.authority(&spec).unwrap();
+        let (model, home) = folder.generate_hosts(&spec, SPEC, &authority).unwrap().remove(2);
         let text =
             read(&home.join("node.toml")).unwrap() + "\n[[notify.webhook]]\nurl_file = 'credentials/chat'\n";
         for (file, text) in [("node.toml", &*text), ("credentials/chat", "URL"), ("credentials/unused", "")] {
@@ -89,11 +91,11 @@ mod tests {
         };
         spec.nodes.insert(0, new.clone());
         folder.save_backup(SPEC, Generation(1)).unwrap();
-        folder.generate_hosts(&spec, &spec::to_toml(&spec).unwrap()).unwrap();
+        folder.generate_hosts(&spec, &spec::to_toml(&spec).unwrap(), &authority).unwrap();
 
         let loaded = config::load(&folder.host(&new.name).join("node.toml")).unwrap();
         assert!(loaded.node.notify.webhook.len() == 1 && !loaded.node.bootstrap);
-        let secrets = folder.files_of(&spec, &new.name).unwrap().split_off(4);
+        let secrets = folder.files_of(&spec, &new.name).unwrap().split_off(5);
         assert_eq!(secrets, [("credentials/chat".to_owned(), "URL".to_owned())]);
     }
 

@@ -4,7 +4,7 @@ use super::error::ClusterFolderError;
 use super::folder::{ClusterFolder, PLAIN, addresses, folder, read, write};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
@@ -30,6 +30,8 @@ pub struct RenewedCertificate {
     pub identity: IssuedCertificate,
     /// Details read from the certificate.
     pub status: CertificateStatus,
+    /// Whether the former certificate is withdrawn. The new key must then not be sent to the running host.
+    pub was_withdrawn: bool,
 }
 
 /// A certificate that was issued.
@@ -44,14 +46,10 @@ pub struct IssuedCertificateRecord {
 }
 
 impl ClusterFolder {
-    /// Loads the folder's certificate authority, and fails if there is none.
-    pub fn existing_authority(&self, spec: &ClusterSpec) -> Result<CertificateAuthority, ClusterFolderError> {
-        let key = self.root.join("authority").join("ca.key");
-        if key.exists() { self.authority(spec) } else { Err(ClusterFolderError::NoAuthority(key)) }
-    }
-
     /// Issues new certificates and keys for all nodes and users, or for the named ones. The CA certificate is
     /// renewed years before it expires. Its key stays, so that old and new certificates remain compatible.
+    ///
+    /// A withdrawn person gets no certificate. A withdrawn node gets one only if it is named.
     pub fn renew(
         &self,
         spec: &ClusterSpec,
@@ -67,6 +65,7 @@ impl ClusterFolder {
             return Err(ClusterFolderError::UnknownHolder { root, name: unknown.clone(), known });
         }
         holders.retain(|(_, name)| only.is_empty() || only.contains(name));
+        let holders = self.without_withdrawn(spec, holders, !only.is_empty())?;
         let renewed = holders.into_iter().map(|(holder, name)| {
             let (home, file, identity) = match &holder {
                 Principal::Node(id) => {
@@ -78,20 +77,47 @@ impl ClusterFolder {
                     (self.person(person), "client", authority.person(*role, person)?)
                 }
             };
+            let was_withdrawn = self.is_withdrawn(spec, &holder)?;
             folder(&home)?;
             write(&home.join("ca.pem"), authority.pem(), PLAIN)?;
             self.write_identity(&home, file, &holder, &identity)?;
             let status = CertificateStatus::read(authority.pem().as_bytes(), identity.certificate.as_bytes())
                 .ok_or_else(|| ClusterFolderError::NoAuthority(home.join("ca.pem")))?;
-            Ok(RenewedCertificate { holder, name, home, identity, status })
+            Ok(RenewedCertificate { holder, name, home, identity, status, was_withdrawn })
         });
         let renewed = renewed.collect::<Result<Vec<_>, ClusterFolderError>>()?;
         Ok((authority, renewed))
     }
 
+    fn without_withdrawn(
+        &self,
+        spec: &ClusterSpec,
+        holders: Vec<(Principal, String)>,
+        are_named: bool,
+    ) -> Result<Vec<(Principal, String)>, ClusterFolderError> {
+        let mut kept = Vec::new();
+        for (holder, name) in holders {
+            match &holder {
+                _ if !self.is_withdrawn(spec, &holder)? => kept.push((holder, name)),
+                Principal::Node(_) if are_named => kept.push((holder, name)),
+                Principal::Node(_) => self.warn(&format!(
+                    "{name} is withdrawn, and gets no certificate; once its host is reinstalled, run `twinsite credentials renew {name}`"
+                )),
+                Principal::Person(role, person) => {
+                    let refusal = ClusterFolderError::Withdrawn { name: person.clone(), role: *role };
+                    if are_named {
+                        return Err(refusal);
+                    }
+                    self.warn(&refusal.to_string());
+                }
+            }
+        }
+        Ok(kept)
+    }
+
     fn renewed_authority(&self, spec: &ClusterSpec) -> Result<CertificateAuthority, ClusterFolderError> {
-        let present = self.existing_authority(spec)?;
-        let path = self.root.join("authority").join("ca.pem");
+        let present = self.authority(spec)?;
+        let path = self.authority_file("ca.pem");
         let status = CertificateStatus::read_without_ca(present.pem());
         let Some(ends) = status.map(|status| status.ends) else { return Ok(present) };
         let left = ends.since(TokioRuntime::wall_now());
@@ -114,17 +140,15 @@ impl ClusterFolder {
         }
     }
 
-    /// Whether the folder's authority has signed a certificate, given in PEM.
-    pub fn has_signed(&self, certificate: &[u8]) -> bool {
-        let authority = read(&self.root.join("authority").join("ca.pem")).unwrap_or_default();
-        CertificateStatus::read(authority.as_bytes(), certificate).is_some_and(|status| status.signed)
-    }
-
-    /// Returns the `client.toml` of an admin, if the folder has one.
+    /// Returns the `client.toml` of an admin, if the folder has one that is not withdrawn.
     pub fn admin(&self) -> Option<PathBuf> {
         let people = self.known_people().unwrap_or_default();
-        let (_, admin) = people.into_iter().find(|(holder, _)| holder.role() == Role::Admin)?;
-        Some(self.people().join(admin).join("client.toml")).filter(|file| file.exists())
+        let admins = people.into_iter().filter(|(holder, _)| holder.role() == Role::Admin);
+        let is_withdrawn = |home: &PathBuf| {
+            read(&home.join("client.pem")).and_then(|text| self.has_withdrawn(&text)).unwrap_or(false)
+        };
+        let homes = admins.map(|(_, name)| self.people().join(name)).filter(|home| !is_withdrawn(home));
+        homes.map(|home| home.join("client.toml")).find(|file| file.exists())
     }
 
     /// Returns the users with a certificate in the folder, and the names of their folders.
@@ -152,7 +176,7 @@ impl ClusterFolder {
 
     /// Records a certificate as issued, so that it can be withdrawn after its files are gone.
     pub fn record_issued(&self, holder: &Principal, certificate: &str) -> Result<(), ClusterFolderError> {
-        let path = self.root.join("authority").join(ISSUED);
+        let path = self.authority_file(ISSUED);
         let Some(status) = CertificateStatus::read_without_ca(certificate) else {
             return Ok(());
         };
@@ -163,10 +187,23 @@ impl ClusterFolder {
             .map_err(|source| ClusterFolderError::File { path, source })
     }
 
+    /// Records the certificate in a file that is about to be replaced, if it predates the list.
+    pub(super) fn record_former(&self, file: &Path) -> Result<(), ClusterFolderError> {
+        let text = read(file).unwrap_or_default();
+        let Some(status) = CertificateStatus::read_without_ca(&text) else { return Ok(()) };
+        let list = read(&self.authority_file(ISSUED)).unwrap_or_default();
+        let is_listed =
+            list.lines().filter_map(issued_line).any(|issued| issued.serial == status.serial.as_str());
+        match status.names.iter().find_map(|name| holder_of(name)) {
+            Some(holder) if !is_listed => self.record_issued(&holder, &text),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the issued certificates, oldest first. Those that predate the list are included only if their
     /// files are in the folder.
     pub fn issued(&self, spec: &ClusterSpec) -> Result<Vec<IssuedCertificateRecord>, ClusterFolderError> {
-        let path = self.root.join("authority").join(ISSUED);
+        let path = self.authority_file(ISSUED);
         let text = if path.exists() { read(&path)? } else { String::new() };
         let mut issued: Vec<_> = text.lines().filter_map(issued_line).collect();
         let hosts = spec.nodes.iter().map(|node| {

@@ -1,5 +1,8 @@
 //! Tests of the files that a cluster's folder writes, keeps and renews.
 
+mod restores;
+mod slips;
+
 use super::error::ClusterFolderError;
 use super::folder::{ClusterFolder, GeneratedFiles, HOST_CERTIFICATE, HOST_FILES, HOST_KEY, read};
 use crate::client_file::ClientFile;
@@ -14,7 +17,12 @@ const SPEC: &str = include_str!("../../../../../deploy/example/cluster.toml");
 
 fn founded(folder: &ClusterFolder) -> GeneratedFiles {
     let spec = spec::from_toml(SPEC).unwrap();
-    folder.generate(&spec, SPEC, &PersonName::new("ada").unwrap()).unwrap()
+    folder.create_authority(&spec).unwrap();
+    folder.generate(&spec, SPEC, &folder.authority(&spec).unwrap(), &person("ada")).unwrap()
+}
+
+fn person(name: &str) -> PersonName {
+    PersonName::new(name).unwrap()
 }
 
 #[test]
@@ -38,7 +46,7 @@ fn every_host_gets_a_complete_configuration() {
         assert_eq!(named.count(), HOST_FILES.len());
     }
     assert_eq!(bootstraps, 1);
-    let client = ClientFile::find(Some(&first.client)).unwrap();
+    let client = ClientFile::find(first.client.as_deref()).unwrap();
     assert!(client.endpoints.len() == 5 && client.tls.key.is_file());
 }
 
@@ -77,7 +85,9 @@ fn a_host_with_another_id_gets_another_certificate() {
     let mut spec = spec::from_toml(SPEC).unwrap();
     spec.nodes[0].id = NodeId(6);
     folder.save_backup(&spec::to_toml(&spec).unwrap(), Generation(1)).unwrap();
-    folder.generate_hosts(&spec, &read(&folder.spec_file()).unwrap()).unwrap();
+    folder
+        .generate_hosts(&spec, &read(&folder.spec_file()).unwrap(), &folder.authority(&spec).unwrap())
+        .unwrap();
     folder.join_only(&node.name).unwrap();
     assert_eq!(names(), ["twinsite://meet/node/6"]);
     let loaded = config::load(&host.join("node.toml")).unwrap();
@@ -129,20 +139,9 @@ fn all_certificates_are_renewed_and_the_former_ones_stay_known() {
 #[test]
 fn the_folder_gets_the_specification_and_keeps_the_former() {
     let home = tempfile::tempdir().unwrap();
-    let folder = ClusterFolder::at(home.path().join("meet"));
+    let folder = ClusterFolder::at(home.path());
     assert_eq!([folder.store_spec(SPEC).unwrap(), folder.store_spec(SPEC).unwrap()], [None, None]);
     let changed = format!("{SPEC}# changed\n");
     let former = folder.store_spec(&changed).unwrap().unwrap();
     assert_eq!([former, folder.spec_file()].map(|file| fs::read_to_string(file).unwrap()), [SPEC, &changed]);
-}
-
-#[test]
-fn each_restore_gets_a_new_generation() {
-    let home = tempfile::tempdir().unwrap();
-    let (folder, spec) = (ClusterFolder::at(home.path()), spec::from_toml(SPEC).unwrap());
-    founded(&folder);
-    folder.save_backup(SPEC, Generation(1)).unwrap();
-    let restored =
-        [None, None, Some(7), Some(1)].map(|last| folder.start_next_generation(&spec, last).unwrap().0);
-    assert_eq!(restored, [2, 3, 8, 9]);
 }

@@ -1,13 +1,16 @@
 //! Commands that create and recover a cluster, and manage its members and certificates.
 
+pub mod backup;
 pub mod bootstrap;
 pub(crate) mod certificates;
 pub(crate) mod certificates_arguments;
 mod certificates_withdraw;
+mod folder_sync;
 pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod new_hosts;
 pub(crate) mod recover;
 pub(crate) mod restore_guard;
-pub(crate) mod retire;
+pub(crate) mod remains;
+mod retire;
 pub(crate) mod server_certificates;

@@ -1,8 +1,7 @@
 //! The tree of all commands.
 
-use super::administer::bootstrap::{
-    BackupArguments, InitArguments, InviteArguments, JoinArguments, RestoreArguments,
-};
+use super::administer::backup::{BackupArguments, RestoreArguments};
+use super::administer::bootstrap::{InitArguments, InviteArguments, JoinArguments};
 use super::administer::certificates_arguments::{CertificatesCommand, CertifyArguments};
 use super::administer::server_certificates::ServerCertificateCommand;
 use super::arguments::{

@@ -1,13 +1,14 @@
 //! `twinsite init`, `invite`, `join` and `credentials issue`: creates a cluster and adds hosts and users to it.
 
 use super::certificates_arguments::CertifyArguments;
+use super::folder_sync::{folder_client, sync_folder};
 use crate::bootstrap::{
     ClusterFolder, FloatingIpDraft, GeneratedFiles, Invitation, InvitationToken, ServiceKind, SiteValues,
-    SpecDraft, accept, mode_of, text_of, write_atomically,
+    SpecDraft, accept, keep_copy, mode_of, write_atomically,
 };
-use crate::client_file::client;
-use crate::commands::arguments::{ClientArguments, duration};
-use crate::commands::connect::{client_file, stored_spec};
+use crate::client_file::ClientFile;
+use crate::commands::arguments::duration;
+use crate::commands::connect::client_file;
 use crate::error::{CliError, Exit};
 use crate::output;
 use clap::{Args, ValueEnum};
@@ -15,10 +16,9 @@ use std::fs::{self, DirBuilder};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use twinsite_api::Client;
 use twinsite_diagnostics::shell_path;
 use twinsite_model::spec::{ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
-use twinsite_model::{ClusterName, Generation, InterfaceName, NodeName, PersonName, Principal, Profile};
+use twinsite_model::{ClusterName, InterfaceName, NodeName, PersonName, Principal, Profile};
 use twinsite_node_config::config::{parse_cluster, read_cluster_text, read_stored_cluster};
 
 /// Default port on which an invitation listens.
@@ -151,42 +151,9 @@ pub struct JoinArguments {
     /// Folder to write the node's files to
     #[arg(long, value_name = "FOLDER", default_value = "/etc/twinsite")]
     pub to: PathBuf,
-    /// Overwrite the files of a node previously set up on this host
+    /// Overwrite the files of a node previously set up on this host; its settings are kept as NAME.previous
     #[arg(long)]
     pub replace: bool,
-}
-
-/// `backup`.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  twinsite backup --folder meet                      after each change of the specification, or every night
-
-Updates the folder to the cluster's current specification. Keep a copy of the folder away from the hosts. It
-includes the CA key, and `twinsite restore` needs no other input.")]
-pub struct BackupArguments {
-    /// Connection options
-    #[command(flatten)]
-    pub client: ClientArguments,
-    /// Cluster folder created by `twinsite init`
-    #[arg(long, value_name = "FOLDER", default_value = "meet")]
-    pub folder: PathBuf,
-}
-
-/// `restore`.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  twinsite restore --folder meet                     then copy the files and start the hosts
-
-Use this only if all hosts have lost their data. If one still has it, `twinsite recover` on that host loses
-less. The new cluster starts in the next generation, so that Redis and the meeting instances accept it as
-newer.")]
-pub struct RestoreArguments {
-    /// Cluster folder as saved by the last `twinsite backup`
-    #[arg(long, value_name = "FOLDER", default_value = "meet")]
-    pub folder: PathBuf,
-    /// The cluster's last generation, if `twinsite recover` ran after the last backup [default: that of the backup]
-    #[arg(long, value_name = "NUMBER")]
-    pub last_generation: Option<u64>,
 }
 
 pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
@@ -215,10 +182,22 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
         ),
     };
     let spec = parse_cluster(&file, &text)?;
+    let is_first = folder.is_new();
+    if !is_first {
+        // A folder without its key stays unchanged.
+        folder.authority(&spec)?;
+        refuse_other_name(&folder, &spec)?;
+    }
     if is_new {
         folder.write_initial_spec(&text)?;
     }
-    let founded = folder.generate(&spec, &text, &arguments.me)?;
+    folder.create_authority(&spec)?;
+    let founded = folder.generate(&spec, &text, &folder.authority(&spec)?, &arguments.me)?;
+    if is_first {
+        output::line(
+            "created a new certificate authority: these files are for a new cluster, and fit no existing one",
+        )?;
+    }
     if let Some(former) = folder.store_spec(&text)? {
         output::line(&format!("the folder's former specification is now {}", former.display()))?;
     }
@@ -227,6 +206,18 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
     }
     print_next_steps(&file, &spec, &founded)?;
     Ok(Exit::Done)
+}
+
+/// Refuses to rename a cluster that has run, because that would replace every key in its folder.
+fn refuse_other_name(folder: &ClusterFolder, spec: &ClusterSpec) -> Result<(), CliError> {
+    let admin = folder.admin().and_then(|file| ClientFile::find(Some(&file)).ok());
+    match admin.map(|admin| admin.cluster).filter(|name| folder.has_run() && *name != spec.cluster) {
+        Some(name) => Err(CliError::Refused(format!(
+            "the folder belongs to cluster {name}, and the specification is for {}; correct `cluster`, or choose another folder with --out",
+            spec.cluster
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn draft(arguments: &InitArguments) -> SpecDraft {
@@ -263,7 +254,11 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
 }
 
 /// Prints a summary and the commands to run next.
-fn print_next_steps(file: &Path, spec: &ClusterSpec, founded: &GeneratedFiles) -> Result<(), CliError> {
+pub(super) fn print_next_steps(
+    file: &Path,
+    spec: &ClusterSpec,
+    founded: &GeneratedFiles,
+) -> Result<(), CliError> {
     output::line(&format!(
         "cluster {}: {} hosts. Review {}, which holds the whole specification.\n\n\
          Copy each host's files to it; they include its private key:\n",
@@ -280,7 +275,12 @@ fn print_next_steps(file: &Path, spec: &ClusterSpec, founded: &GeneratedFiles) -
          \x20 twinsite check --config /etc/twinsite/node.toml\n\
          \x20 systemctl enable --now twinsite-guardian twinsite-node\n",
     )?;
-    let client = shell_path(&founded.client);
+    let Some(client) = founded.client.as_deref().map(shell_path) else {
+        let folder = shell_path(file.parent().unwrap_or(file));
+        return output::line(&format!(
+            "and on this machine, because every admin is withdrawn:\n\n  twinsite credentials issue NAME --role admin --folder {folder}"
+        ));
+    };
     output::line(&format!("and on this machine:\n\n  twinsite status --client {client}"))?;
     if let Some(acme) = &spec.acme {
         output::line(&format!(
@@ -292,61 +292,18 @@ fn print_next_steps(file: &Path, spec: &ClusterSpec, founded: &GeneratedFiles) -
     Ok(())
 }
 
-/// `twinsite backup`.
-pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
-    let folder = ClusterFolder::at(&arguments.folder);
-    let client = client(&client_file(&folder, arguments.client.client.as_deref())?)?;
-    let (spec, revision) = sync_folder(&folder, &client).await?;
-    output::line(&format!(
-        "{} now holds the specification of cluster {} at revision {revision}; keep a copy of {} outside the cluster's sites",
-        folder.spec_file().display(),
-        spec.cluster,
-        arguments.folder.display()
-    ))?;
-    Ok(Exit::Done)
-}
-
-/// `twinsite restore`.
-pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
-    let folder = ClusterFolder::at(&arguments.folder);
-    let text =
-        text_of(&read_cluster_text(&folder.spec_file())?, &read_folder_spec(&folder)?.without_orphans())?;
-    let spec = parse_cluster(&folder.spec_file(), &text)?;
-    folder.store_spec(&text)?;
-    let founded = folder.generate(
-        &spec,
-        &text,
-        &PersonName::new("admin").map_err(|error| CliError::Usage(error.to_string()))?,
-    )?;
-    let generation = folder.start_next_generation(&spec, arguments.last_generation)?;
-    output::line(&format!("cluster {} starts again in generation {generation}.\n", spec.cluster))?;
-    output::line("Every host must have an empty /var/lib/twinsite. Then:\n")?;
-    print_next_steps(&folder.spec_file(), &spec, &founded)?;
-    Ok(Exit::Done)
-}
-
 /// `twinsite invite`.
 pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     let mut spec = read_folder_spec(&folder)?;
     // Before the first start, no node responds, and the wait for that would be in vain.
     if (folder.has_run() || spec.node_named(&arguments.node).is_none())
-        && let Ok(client) = client_file(&folder, None).and_then(|file| client(&file))
+        && let Ok(client) = client_file(&folder, None).and_then(|file| folder_client(&folder, &file))
         && let Ok((known, _)) = sync_folder(&folder, &client).await
     {
         spec = known;
     }
     hand_over_files(&folder, &spec, &arguments.node, arguments.listen, arguments.patience).await
-}
-
-/// Updates the folder to the cluster's committed specification.
-pub async fn sync_folder(folder: &ClusterFolder, client: &Client) -> Result<(ClusterSpec, u64), CliError> {
-    let state = client.state().await?.state.unwrap_or_default();
-    let spec = stored_spec(&state.spec_json)?;
-    let text = text_of(&read_cluster_text(&folder.spec_file()).unwrap_or_default(), &spec)?;
-    folder.save_backup(&text, Generation(state.generation))?;
-    folder.update_clients(&spec)?;
-    Ok((spec, state.revision))
 }
 
 /// Waits for a host to join and sends it its files, generated from the folder's current specification.
@@ -357,9 +314,9 @@ pub async fn hand_over_files(
     listen: SocketAddr,
     timeout: HumanDuration,
 ) -> Result<Exit, CliError> {
-    let authority = folder.existing_authority(spec)?;
+    let authority = folder.authority(spec)?;
     if spec.node_named(name).is_some() {
-        folder.generate_hosts(spec, &read_cluster_text(&folder.spec_file())?)?;
+        folder.generate_hosts(spec, &read_cluster_text(&folder.spec_file())?, &authority)?;
     }
     let files = folder.files_of(spec, name)?;
     let Some(node) = spec.node_named(name) else {
@@ -401,6 +358,11 @@ pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
     for (name, text) in &files {
         if let Some(mode) = mode_of(name) {
             let path = to.join(name);
+            if !name.starts_with("credentials/")
+                && let Some(copy) = keep_copy(&path, text).map_err(|source| write(&path, source))?
+            {
+                output::line(&format!("the former {name} is now {}", copy.display()))?;
+            }
             write_atomically(&path, text, mode).map_err(|source| write(&path, source))?;
         }
     }

@@ -3,6 +3,7 @@
 use super::certificates_arguments::{
     CertificateListArguments, CertificatesCommand, InstallArguments, RenewArguments,
 };
+use super::folder_sync::{folder_client, sync_exclusions};
 use crate::bootstrap::{ClusterFolder, RenewedCertificate};
 use crate::client_file::{ClientFile, client};
 use crate::commands::connect::{agreed_spec, client_file, connect};
@@ -33,15 +34,19 @@ pub(crate) async fn run(command: &CertificatesCommand) -> Result<Exit, CliError>
 async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     let file = client_file(&folder, arguments.client.client.as_deref())?;
-    // Nodes may have been added since the folder was last updated.
-    let spec = match agreed_spec(&client(&file)?).await {
-        Ok(spec) => spec,
+    let cluster = folder_client(&folder, &file)?;
+    // Nodes may have been added, and certificates withdrawn, since the folder was last updated.
+    let spec = match agreed_spec(&cluster).await {
+        Ok(spec) => {
+            sync_exclusions(&folder, &cluster).await?;
+            spec
+        }
         Err(error) => {
             anstream::eprintln!(
-                "warning: {error}; using the nodes listed in {}",
-                folder.spec_file().display()
+                "warning: {error}; using the nodes and withdrawals that {} lists",
+                arguments.folder.display()
             );
-            read_stored_cluster(&folder.spec_file())?
+            folder.without_removed(read_stored_cluster(&folder.spec_file())?)?
         }
     };
     let (authority, renewed) = folder.renew(&spec, &arguments.names)?;
@@ -59,7 +64,17 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
                     key: one.identity.key.clone(),
                 };
                 let node = spec.node(*id).ok_or_else(|| CliError::Usage(format!("there is no node {id}")))?;
-                Some(cluster.install_certificate(node.api, &files).await.map(drop).map_err(|error| {
+                let installed = if one.was_withdrawn {
+                    Err("its certificate was withdrawn, so no key was sent; first reinstall the host"
+                        .to_owned())
+                } else {
+                    cluster
+                        .install_certificate(node.api, &files)
+                        .await
+                        .map(drop)
+                        .map_err(|error| error.to_string())
+                };
+                Some(installed.map_err(|error| {
                     let home = folder.host(&node.name);
                     format!("{error}; `{}`", manual_install_commands(&home, node.peer.ip()))
                 }))

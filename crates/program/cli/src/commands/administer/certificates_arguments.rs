@@ -42,7 +42,8 @@ pub struct CertificateListArguments {
   twinsite credentials renew gra-1 ada --folder meet
 
 Run it on the machine with the cluster folder; the CA key never leaves it. `twinsite status` warns 60 days
-before the first certificate expires. The old certificates stay valid until they expire.")]
+before the first certificate expires. The old certificates stay valid until they expire. A withdrawn person
+gets none.")]
 pub struct RenewArguments {
     /// Connection options [default: an admin certificate from the folder]
     #[command(flatten)]
@@ -62,8 +63,8 @@ pub struct RenewArguments {
   twinsite credentials list --folder meet           shows serial numbers
   twinsite credentials withdraw 4f1c09ab...         only this certificate
 
-This cannot be undone. Issue a new certificate with `twinsite credentials issue` or `twinsite credentials renew
-NAME`.")]
+This cannot be undone. A person gets a new certificate from `twinsite credentials issue`, and a node from
+`twinsite credentials renew NAME`.")]
 pub struct WithdrawArguments {
     /// Connection options
     #[command(flatten)]

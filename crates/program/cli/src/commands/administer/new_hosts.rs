@@ -1,9 +1,9 @@
 //! `twinsite members add --site` and `members replace`: makes a new host a member, and gives it its files.
 
-use super::bootstrap::{hand_over_files, read_folder_spec, sync_folder};
+use super::bootstrap::{hand_over_files, read_folder_spec};
+use super::folder_sync::{folder_client, sync_folder};
 use super::retire::retire;
 use crate::bootstrap::ClusterFolder;
-use crate::client_file::client;
 use crate::commands::connect::{agreed_spec, client_file, stored_spec};
 use crate::commands::operate::maintenance_arguments::{AddArguments, ReplaceArguments};
 use crate::error::{CliError, Exit};
@@ -18,8 +18,8 @@ use twinsite_node_config::config::read_cluster_text;
 pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
     // Check the CA key before changing the cluster, because the new certificate needs it.
-    folder.existing_authority(&read_folder_spec(&folder)?)?;
-    let client = client(&client_file(&folder, arguments.client.client.as_deref())?)?;
+    folder.authority(&read_folder_spec(&folder)?)?;
+    let client = folder_client(&folder, &client_file(&folder, arguments.client.client.as_deref())?)?;
     let known = agreed_spec(&client).await?;
     let former = known.node_named(&arguments.node).cloned();
     // A forced recovery, or an interrupted run of this command, has removed the node already.
@@ -73,7 +73,7 @@ async fn prepare_host(
     former_ip: IpAddr,
 ) -> Result<(), CliError> {
     let (spec, _) = sync_folder(folder, client).await?;
-    folder.generate_hosts(&spec, &read_cluster_text(&folder.spec_file())?)?;
+    folder.generate_hosts(&spec, &read_cluster_text(&folder.spec_file())?, &folder.authority(&spec)?)?;
     folder.move_host(&node.name, former_ip, node.peer.ip())?;
     Ok(folder.join_only(&node.name)?)
 }
@@ -105,8 +105,8 @@ pub(super) async fn add_at_site(
     address: IpAddr,
 ) -> Result<Exit, CliError> {
     let folder = ClusterFolder::at(&arguments.folder);
-    folder.existing_authority(&read_folder_spec(&folder)?)?;
-    let client = client(&client_file(&folder, arguments.client.client.as_deref())?)?;
+    folder.authority(&read_folder_spec(&folder)?)?;
+    let client = folder_client(&folder, &client_file(&folder, arguments.client.client.as_deref())?)?;
     let known = agreed_spec(&client).await?;
     let new = match known.nodes.iter().find(|node| node.peer.ip() == address) {
         Some(node) if has_never_started(&client, node.id).await? => node.clone(),

@@ -3,6 +3,7 @@
 use crate::client_file::{ClientFile, client};
 use crate::error::CliError;
 use crate::runtime::runtime;
+use futures_util::future::join_all;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -23,11 +24,11 @@ struct RunningNode {
 /// Returns [`CliError::Refused`] in that case. A folder without a usable client file is not an error, because
 /// no node can be queried.
 pub(crate) fn refuse(folder: &Path) -> Result<(), CliError> {
-    let Some((path, file)) = client_file(folder) else { return Ok(()) };
-    let runtime = runtime()?;
-    let Some(RunningNode { api, revision }) = runtime.block_on(find_running_node(&file)) else {
-        return Ok(());
-    };
+    // Every person asks, because the cluster rejects a withdrawn or expired certificate.
+    let files = client_files(folder);
+    let answers = runtime()?.block_on(join_all(files.iter().map(|(_, file)| find_running_node(file))));
+    let mut running = files.iter().zip(answers).filter_map(|(asked, answer)| Some((asked, answer?)));
+    let Some(((path, file), RunningNode { api, revision })) = running.next() else { return Ok(()) };
     Err(CliError::Refused(format!(
         "cluster {} is not lost: the node at {api} has its state, revision {revision}. `twinsite status \
          --client {}` shows the cluster. If the quorum is permanently lost, run `twinsite recover` on that \
@@ -37,12 +38,12 @@ pub(crate) fn refuse(folder: &Path) -> Result<(), CliError> {
     )))
 }
 
-/// Returns the first usable client file of a user.
-fn client_file(folder: &Path) -> Option<(PathBuf, ClientFile)> {
-    let people = fs::read_dir(folder.join("people")).ok()?;
-    let mut paths: Vec<_> = people.flatten().map(|person| person.path().join("client.toml")).collect();
+/// Returns the usable client files of the folder's people.
+fn client_files(folder: &Path) -> Vec<(PathBuf, ClientFile)> {
+    let people = fs::read_dir(folder.join("people")).into_iter().flatten().flatten();
+    let mut paths: Vec<_> = people.map(|person| person.path().join("client.toml")).collect();
     paths.sort();
-    paths.into_iter().find_map(|path| Some((path.clone(), ClientFile::find(Some(&path)).ok()?)))
+    paths.into_iter().filter_map(|path| Some((path.clone(), ClientFile::find(Some(&path)).ok()?))).collect()
 }
 
 async fn find_running_node(file: &ClientFile) -> Option<RunningNode> {

@@ -1,0 +1,83 @@
+//! `twinsite backup` and `restore`.
+
+use super::bootstrap::print_next_steps;
+use super::folder_sync::{folder_client, sync_folder};
+use crate::bootstrap::ClusterFolder;
+use crate::commands::arguments::ClientArguments;
+use crate::commands::connect::client_file;
+use crate::error::{CliError, Exit};
+use crate::output;
+use clap::Args;
+use std::path::PathBuf;
+use twinsite_model::PersonName;
+
+/// `backup`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite backup --folder meet                      after each change of the specification, or every night
+
+Saves the cluster's specification, withdrawn certificates and removed nodes in the folder. It fails unless a trial
+of `twinsite restore` succeeds. Keep a copy of the folder away from the hosts; it includes the CA key.")]
+pub struct BackupArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Cluster folder created by `twinsite init`
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+}
+
+/// `restore`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite restore --folder meet                     then copy the files and start the hosts
+
+Use this only if all hosts have lost their data. If one still has it, `twinsite recover` on that host loses
+less. The new cluster starts in the next generation, so that Redis and the meeting instances accept it as
+newer.")]
+pub struct RestoreArguments {
+    /// Cluster folder as saved by the last `twinsite backup`
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+    /// The cluster's last generation, if `twinsite recover` ran after the last backup [default: that of the backup]
+    #[arg(long, value_name = "NUMBER")]
+    pub last_generation: Option<u64>,
+}
+
+/// `twinsite backup`.
+pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
+    let folder = ClusterFolder::at(&arguments.folder);
+    let client = folder_client(&folder, &client_file(&folder, arguments.client.client.as_deref())?)?;
+    // A folder whose key is kept elsewhere is still brought up to date.
+    let (spec, revision) = sync_folder(&folder, &client).await?;
+    let root = arguments.folder.display();
+    folder.rehearse_restore(&first_admin()?).map_err(|problem| {
+        CliError::Refused(format!("{root} is up to date, but a restore from it would fail: {problem}"))
+    })?;
+    output::line(&format!(
+        "{} now holds the specification of cluster {} at revision {revision}, and a trial restore succeeded; \
+         keep a copy of {root} outside the cluster's sites",
+        folder.spec_file().display(),
+        spec.cluster
+    ))?;
+    Ok(Exit::Done)
+}
+
+/// `twinsite restore`.
+pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
+    let folder = ClusterFolder::at(&arguments.folder);
+    let restored = folder.restore(&first_admin()?, arguments.last_generation)?;
+    for problem in &restored.problems {
+        anstream::eprintln!("warning: correct this before you copy the files: {problem}");
+    }
+    let (spec, generation) = (&restored.spec, restored.generation);
+    output::line(&format!("cluster {} starts again in generation {generation}.\n", spec.cluster))?;
+    output::line("Every host must have an empty /var/lib/twinsite. Then:\n")?;
+    print_next_steps(&folder.spec_file(), spec, &restored.files)?;
+    Ok(Exit::Done)
+}
+
+/// Returns the name of the admin whose files a restore writes.
+fn first_admin() -> Result<PersonName, CliError> {
+    PersonName::new("admin").map_err(|error| CliError::Usage(error.to_string()))
+}
