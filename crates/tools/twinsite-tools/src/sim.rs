@@ -125,19 +125,25 @@ fn many(arguments: &SimArguments) -> Result<Exit, CliError> {
     Ok(if has_passed { Exit::Done } else { Exit::Refused })
 }
 
+/// Released keys of `counts`, each with the present name of its counter. The JSON has both.
+const FORMER_COUNTS: [(&str, &str); 1] =
+    [("hosts that strangers did not reach", "hosts that clients did not reach")];
+
 fn as_json(found: &SweepReport, first: u64, seconds: f64) -> serde_json::Value {
     let violations: Vec<_> = found
         .violations
         .iter()
         .map(|(seed, violation)| json!({ "seed": seed, "violation": violation.to_string() }))
         .collect();
+    let mut counts = found.counts.clone();
+    counts.extend(FORMER_COUNTS.iter().filter_map(|(former, now)| Some((*former, *found.counts.get(now)?))));
     json!({
         "seeds": found.seeds,
         "first": first,
         "unfinished": found.unfinished,
         "seconds": seconds,
         "trace": format!("{:016x}", found.hash),
-        "counts": found.counts,
+        "counts": counts,
         "never": found.missing(),
         "violations": violations,
     })
