@@ -18,9 +18,14 @@ pub fn line(text: &str) -> Result<(), CliError> {
     ignore_broken_pipe(writeln!(anstream::stdout(), "{text}"))
 }
 
+/// Prints text that came from the cluster. Characters that change the direction of writing are escaped.
+pub(crate) fn escaped(text: &str) -> Result<(), CliError> {
+    line(&twinsite_diagnostics::printable_document(text))
+}
+
 /// Prints one JSON document on a line of its own.
 pub fn json(value: &serde_json::Value) -> Result<(), CliError> {
-    line(&value.to_string())
+    escaped(&value.to_string())
 }
 
 fn ignore_broken_pipe(result: io::Result<()>) -> Result<(), CliError> {

@@ -7,11 +7,14 @@ function h(tag, attributes, ...children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (value !== false && value != null) element.setAttribute(name, value);
   }
-  element.append(...present(children));
+  element.append(...present(children).map(printable));
   return element;
 }
 
 const present = (children) => children.flat(Infinity).filter((child) => child !== false && child != null);
+// Escapes the characters that change the direction of writing.
+const printable = (child) =>
+  typeof child === "string" ? child.replace(/[\u202a-\u202e\u2066-\u2069]/g, (mark) => `\\u${mark.charCodeAt(0).toString(16)}`) : child;
 const byId = (id) => document.getElementById(id);
 
 // Changes the children of an element in place, so that focus, selection and open details survive an update.

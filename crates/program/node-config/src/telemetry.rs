@@ -105,7 +105,11 @@ impl LineQueue {
 fn write_lines(waiting: &Receiver<Entry>, mut output: impl Write) {
     for entry in waiting {
         match entry {
-            Entry::Line(line) => drop(output.write_all(&line)), // a failed log write cannot be logged
+            Entry::Line(line) => {
+                // A path or a reason must not change the direction of writing in the reader's terminal.
+                let line = twinsite_diagnostics::printable_document(&String::from_utf8_lossy(&line));
+                drop(output.write_all(line.as_bytes())); // a failed log write cannot be logged
+            }
             Entry::Flush(written) => drop(written.send(())),
         }
         let dropped = QUEUE.get().map_or(0, |queue| queue.dropped.swap(0, Ordering::Relaxed));
@@ -149,6 +153,16 @@ pub enum LogFormat {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_cannot_change_the_direction_of_writing() {
+        let (entries, waiting) = sync_channel(1);
+        entries.send(Entry::Line("/srv/é\u{202e}\n".into())).unwrap();
+        drop(entries);
+        let mut written = Vec::new();
+        write_lines(&waiting, &mut written);
+        assert_eq!(written, "/srv/é\\u202e\n".as_bytes());
+    }
 
     #[test]
     fn a_valid_rust_log_replaces_the_default_filter() {

@@ -66,7 +66,7 @@ pub(crate) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> 
 
 fn print(names: &NodeNames, revision: Revision, at: WallTime, events: Vec<Event>) -> Result<(), CliError> {
     for event in events {
-        output::line(&line(names, &DrillEvent { revision, at, event }))?;
+        output::escaped(&line(names, &DrillEvent { revision, at, event }))?;
     }
     Ok(())
 }
@@ -97,7 +97,7 @@ pub(crate) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
         output::line("no moves yet")?;
     }
     for operation in &operations {
-        output::line(&operation_text(operation))?;
+        output::escaped(&operation_text(operation))?;
     }
     Ok(exit)
 }

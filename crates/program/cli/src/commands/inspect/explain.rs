@@ -29,7 +29,7 @@ pub(crate) async fn run(arguments: &ExplainArguments) -> Result<Exit, CliError> 
         output::json(&Value::Array(all.iter().map(to_json).collect()))?;
     } else {
         for explanation in &all {
-            output::line(&text(explanation))?;
+            output::escaped(&text(explanation))?;
         }
         if !state.without_media {
             output::line(&announced_text(&state.upstreams))?;

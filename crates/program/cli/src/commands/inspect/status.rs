@@ -66,7 +66,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
     if arguments.client.json {
         output::json(&screen.json())?;
     } else {
-        output::line(&screen.text())?;
+        output::escaped(&screen.text())?;
     }
     Ok(if screen.view.newest.has_quorum { Exit::Done } else { Exit::NoQuorum })
 }
